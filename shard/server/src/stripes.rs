@@ -102,7 +102,8 @@ pub(crate) fn owner_name(catalog: &Catalog, name: String) -> String {
 
 /// Sends a request without a payload to a stripe.
 async fn call(shard: &Rc<Shard>, request: Request) -> Outcome {
-    for _ in 1..ROUTING_ATTEMPTS {
+    let attempts = if request.level().is_for_replicas() { 1 } else { ROUTING_ATTEMPTS };
+    for _ in 1..attempts {
         match submit_request(shard, request.clone(), Vec::new()).await.await {
             Err(error) if error.is(ErrorCode::NotOwner) => {}
             outcome => return outcome,

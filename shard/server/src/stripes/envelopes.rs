@@ -18,11 +18,13 @@ pub(super) struct EnvelopeReader<'a> {
     /// The log of the stripes.
     log: LogId,
     last: Option<(PartitionId, CoreReply)>,
+    /// Whether a local replica has lacked an envelope. It waits before it reports that, so no other one is tried.
+    is_lagging: bool,
 }
 
 impl<'a> EnvelopeReader<'a> {
     pub(super) const fn new(shard: &'a Rc<Shard>, log: LogId) -> Self {
-        Self { shard, log, last: None }
+        Self { shard, log, last: None, is_lagging: false }
     }
 
     /// Returns the unsealed batch for `reference`, or `None` if its stripe certainly has removed or lost it. If a fetch is
@@ -52,7 +54,8 @@ impl<'a> EnvelopeReader<'a> {
     async fn fetch(&mut self, reference: Reference, bytes_max: u32) -> Result<(), ErrorReply> {
         let (log, partition, from) =
             (self.log, reference.stripe, FetchFrom::Offset(reference.offset));
-        let is_local = self.shard.directory.as_ref().is_some_and(|it| it.keeps(log, partition));
+        let is_local = !self.is_lagging
+            && self.shard.directory.as_ref().is_some_and(|it| it.keeps(log, partition));
         let levels = [ReadLevel::Eventual, ReadLevel::Committed, ReadLevel::Linearizable];
         for level in levels.into_iter().skip(usize::from(!is_local)) {
             self.last = None;
@@ -66,6 +69,7 @@ impl<'a> EnvelopeReader<'a> {
             if self.find(reference).is_some() {
                 break;
             }
+            self.is_lagging |= level == ReadLevel::Eventual;
         }
         Ok(())
     }
