@@ -92,8 +92,8 @@ pub(crate) struct OwnedPartition {
     opening: FairLock,
     /// The earliest time of the next attempt to reopen the partition.
     reopen_after: Cell<Monotonic>,
-    /// The earliest time of the next attempt to repair the partition.
-    pub(crate) repair_after: Cell<Monotonic>,
+    /// The earliest time of the next attempt to repair the partition, and the backoff that led to it.
+    pub(crate) repair_backoff: Cell<(Monotonic, Duration)>,
     /// The newest high watermark that the leader has confirmed to this replica, for bounded reads.
     pub(crate) confirmed: Cell<Option<ConfirmedWatermark>>,
 }
@@ -385,7 +385,7 @@ impl Shard {
             striping,
             opening: FairLock::default(),
             reopen_after: Cell::default(),
-            repair_after: Cell::default(),
+            repair_backoff: Cell::default(),
             confirmed: Cell::default(),
         });
         if let Some(owned) = self.partitions.get(entry.id, partition) {

@@ -23,8 +23,9 @@ use crate::shard::{Phase, Shard};
 /// The interval at which the repair task checks for corruption that recovery found at startup. Such repairs are not
 /// urgent, and at this rate the checks cost almost nothing.
 const REPAIR_CHECK_INTERVAL: Duration = Duration::from_secs(10);
-/// The backoff before retrying a repair for which the other replicas had no intact copy.
-const REPAIR_BACKOFF: Duration = Duration::from_mins(1);
+/// The first and the longest backoff before retrying a repair for which the other replicas had no intact copy. It starts
+/// short, because the usual cause is a replica that is restarting, and the records may have no other copy.
+const REPAIR_BACKOFF: (Duration, Duration) = (Duration::from_secs(1), Duration::from_mins(1));
 
 /// Starts the repair task on a cluster member, and the scrub task unless scrubbing is disabled. Both end when the core
 /// is quiesced.
@@ -73,7 +74,7 @@ async fn run_repairs(shard: Rc<Shard>) {
         let interval = REPAIR_CHECK_INTERVAL.min(shard.config.housekeeping.interval);
         time::timeout(interval, woken).await.ok(); // On timeout, the next check is due.
         for owned in shard.partitions.all() {
-            if shard.phase() < Phase::Quiesced && time::now() >= owned.repair_after.get() {
+            if shard.phase() < Phase::Quiesced && time::now() >= owned.repair_backoff.get().0 {
                 repair_partition(&shard, &owned, &[]).await;
             }
         }
@@ -104,12 +105,13 @@ async fn repair_partition(shard: &Rc<Shard>, owned: &OwnedPartition, found: &[Co
         return;
     }
     let others = replicas::remote_replica_reader(shard, owned);
-    owned.repair_after.set(time::now() + REPAIR_BACKOFF);
+    let backoff = (owned.repair_backoff.get().1 * 2).clamp(REPAIR_BACKOFF.0, REPAIR_BACKOFF.1);
+    owned.repair_backoff.set((time::now() + backoff, backoff));
     match partition.repair_from_replicas(&*others, found, &shard.limiter).await {
         Ok(records) => {
             shard.metrics.add(Counter::HealedRecords, records);
             if partition.damaged_ranges().is_empty() {
-                owned.repair_after.take(); // New corruption needs no backoff.
+                owned.repair_backoff.take(); // New corruption needs no backoff.
             }
         }
         Err(error) => {
