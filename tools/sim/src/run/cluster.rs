@@ -32,6 +32,8 @@ use crate::workload::Shared;
 const SETTLE_WAIT: Duration = Duration::from_secs(2);
 /// The backoff before the administrator retries a failed request.
 const RETRY_BACKOFF: Duration = Duration::from_millis(100);
+/// The time within which the nodes execute the requests that were waiting for a leader when the faults ended.
+const LATE_REQUEST_WAIT: Duration = Duration::from_secs(1);
 /// `CONVERGENCE_WAIT` is the virtual time after which differing replicas count as diverged. `REPAIR_WAIT` is the
 /// virtual time after which corrupt replicas count as permanently corrupt. `REPAIR_WAIT` is longer, because a node
 /// requests its corrupt ranges from another node only once a minute.
@@ -433,10 +435,14 @@ async fn change_quorums(shared: Rc<Shared>, client: SimClient, least: u32, mut r
         };
         set(log, &mut draw).await.ok(); // The next round tries again.
     }
-    for log in changed {
-        while let Err(error) = set(log, &mut Quorums::majority).await {
-            note(format!("cannot reset the quorums of {log} yet: {error}"));
-            time::sleep(RETRY_BACKOFF).await;
+    // A request that has timed out can still take effect after a later one, so reset the quorums twice.
+    for pause in [Duration::ZERO, LATE_REQUEST_WAIT] {
+        time::sleep(pause).await;
+        for log in &changed {
+            while let Err(error) = set(log, &mut Quorums::majority).await {
+                note(format!("cannot reset the quorums of {log} yet: {error}"));
+                time::sleep(RETRY_BACKOFF).await;
+            }
         }
     }
 }

@@ -62,7 +62,8 @@ pub(super) async fn check(shared: &Shared, client: SimClient) {
                 level: None,
                 batches: vec![2, 1],
                 recipe: RecordSpec::default(),
-                attempts: 3,
+                // After a restart, a node waits up to 50 ms before it dials another node again.
+                attempts: 6,
             };
             let result = match client.append_raw(append).await {
                 Outcome::Acked { .. } => Ok(()),
