@@ -6,9 +6,12 @@
 //! is *settled* once it is below the commit point and on stable storage. An unsettled batch can still be rolled back,
 //! and its only effect is to block readers.
 
+mod fences;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
 
+use self::fences::CoordinatorFences;
 use crate::batch::{BatchError, BatchHeader, Flags, Outcome, reflag};
 use crate::ids::{Offset, SessionId, Timestamp};
 use crate::layout::{Builder, Fields, FormatError};
@@ -61,8 +64,7 @@ pub(crate) struct Transactions {
     /// An upper bound on the end offset of all committed transactions' records. Recovery checkpoints do not store this
     /// value, so recovery sets it to `end`.
     commit_end: Offset,
-    /// The highest coordinator epoch seen in a marker.
-    coordinator: u32,
+    coordinators: CoordinatorFences,
     /// The producer sessions whose open transaction accepts no more records. Only the leader tracks these sessions, and
     /// recovery checkpoints do not store them.
     fenced: BTreeSet<SessionId>,
@@ -84,7 +86,7 @@ impl Transactions {
         let offsets = header.covered_from().max(self.end)..header.next_offset();
         let (session, outcome) = (session.id, header.outcome());
         if outcome.is_some() {
-            self.coordinator = self.coordinator.max(header.schema_id);
+            self.coordinators.note(header.schema_id);
             self.fenced.remove(&session);
         }
         if outcome == Some(Outcome::Committed) {
@@ -154,12 +156,12 @@ impl Transactions {
     }
 
     /// Returns whether the coordinator that sent `marker` has been replaced by one with a higher epoch.
-    pub(crate) const fn is_outdated(&self, marker: &BatchHeader) -> bool {
-        marker.schema_id < self.coordinator
+    pub(crate) fn is_outdated(&self, marker: &BatchHeader) -> bool {
+        self.coordinators.is_outdated(marker.schema_id)
     }
 
     pub(crate) const fn coordinator_epoch(&self) -> u32 {
-        self.coordinator
+        self.coordinators.highest
     }
 
     /// Returns whether a producer session has transactional records that are not yet followed by a transaction marker.
@@ -262,7 +264,8 @@ impl Transactions {
                 builder.u64(piece.start.get()).u64(piece.end.get());
             }
         };
-        builder.u64(self.end.get()).u32(self.coordinator).u64(self.open.len() as u64);
+        self.coordinators.encode(builder.u64(self.end.get()));
+        builder.u64(self.open.len() as u64);
         for (session, open) in &self.open {
             builder.u64(session.get()).i64(open.since.get());
             pieces(builder, &open.ranges);
@@ -278,8 +281,8 @@ impl Transactions {
 
     /// Decodes the state that [`Self::encode`] wrote.
     pub(crate) fn decode(fields: &mut Fields<'_>) -> Result<Self, FormatError> {
-        let (end, coordinator) = (Offset::new(fields.u64()?), fields.u32()?);
-        let mut found = Self { end, commit_end: end, coordinator, ..Self::default() };
+        let (end, coordinators) = (Offset::new(fields.u64()?), CoordinatorFences::decode(fields)?);
+        let mut found = Self { end, commit_end: end, coordinators, ..Self::default() };
         for _ in 0..fields.count(OPEN_BYTES)? {
             let (session, since) = (SessionId::new(fields.u64()?), Timestamp::new(fields.i64()?));
             found.open.insert(session, OpenTransaction { since, ranges: decode_pieces(fields)? });

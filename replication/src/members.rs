@@ -32,7 +32,7 @@ pub use removal::RemoveNodeError;
 /// The newest feature level of the replicated state that this release supports. A release raises this level when it
 /// adds a command or a field to a Raft group's state. The new command or field must not be used until
 /// [`Members::level`] has reached the new level. Members on an older release could not apply it and would have to stop.
-pub const FEATURE_LEVEL: u32 = 8;
+pub const FEATURE_LEVEL: u32 = 9;
 
 /// The description that a node gave of itself at its most recent start.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

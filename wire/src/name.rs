@@ -17,6 +17,9 @@ use crate::limits::{ACCOUNT_NAME_BYTES_MAX, NAME_BYTES_MAX};
 /// and the server supplies its configuration.
 pub const POSITIONS_LOG: &str = "_positions";
 
+/// The internal log that stores the state of a cluster's group and transaction coordinators, one in each partition.
+pub const COORDINATORS_LOG: &str = "_pyralog.coordinators";
+
 /// The internal log that stores the definitions of materialized views. The first client that needs it creates it.
 pub const VIEWS_LOG: &str = "_views";
 
@@ -108,8 +111,10 @@ pub fn check(name: &str) -> Result<(), NameError> {
 /// Returns whether `name` is the name of an internal log.
 #[must_use]
 pub fn is_internal(name: &str) -> bool {
-    matches!(name, AUDIT_LOG | CATALOG_LOG | POSITIONS_LOG | SCHEMAS_LOG | VIEWS_LOG)
-        || is_of_stripes(name)
+    matches!(
+        name,
+        AUDIT_LOG | CATALOG_LOG | COORDINATORS_LOG | POSITIONS_LOG | SCHEMAS_LOG | VIEWS_LOG
+    ) || is_of_stripes(name)
 }
 
 /// Returns the name of the internal log that stores the batches of a log with [stripes](crate::ReplicationMode::Copysets).

@@ -67,7 +67,7 @@ pub use mirror_builder::{MirrorBatchBuilder, nothing_in};
 pub use restamp::restamp;
 pub use rows::{Headers, RecordView, Rows};
 pub use stream::{Item, Items, MARK_BYTES, MARK_MAGIC, has_body, split_first};
-pub use transaction::{Outcome, marker, reflag};
+pub use transaction::{Outcome, coordinator_fence, marker, reflag, split_fence};
 
 /// The magic at the start of a batch, `PYB1`, as a little-endian number.
 pub const BATCH_MAGIC: u32 = u32::from_le_bytes(*b"PYB1");

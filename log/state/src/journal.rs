@@ -11,7 +11,7 @@ use pyralog_wire::message::{FetchFrom, ReadLevel};
 use pyralog_wire::{ErrorCode, ErrorDetail, ErrorReply};
 
 use crate::Transport;
-use crate::records::{StateRecord, append, encode, replay};
+use crate::records::{StateRecord, append, encode, read_latest, replay};
 
 /// Maximum number of attempts for an append. An append that conflicts with concurrent appends is retried with a new
 /// sequence number.
@@ -79,13 +79,39 @@ impl<T: Transport<Error = ErrorReply>> Journal<T> {
     /// # Errors
     /// Fails while another call is loading, and permanently once loading has failed.
     pub async fn ensure_loaded(&self, visit: impl Fn(&RecordView<'_>)) -> Result<(), JournalError> {
+        self.start(self.load(visit)).await
+    }
+
+    /// Checks that the writer is ready, like [`Journal::ensure_loaded`], but the first call reads only the previous
+    /// epoch. It fences earlier writers, and then fails unless `is_current` returns `true`.
+    ///
+    /// # Errors
+    /// Fails like [`Journal::ensure_loaded`].
+    pub async fn ensure_fenced(
+        &self,
+        is_current: impl AsyncFn() -> bool,
+    ) -> Result<(), JournalError> {
+        let fence = async {
+            let stored = read_latest(&self.transport, self.epoch_key.clone(), epoch_in).await;
+            let stored = stored.map_err(|_refused| JournalError::Unavailable)?;
+            self.epoch.set(stored.unwrap_or(0) + 1);
+            self.confirm().await?;
+            if is_current().await { Ok(()) } else { Err(JournalError::Replaced) }
+        };
+        self.start(fence).await
+    }
+
+    async fn start(
+        &self,
+        load: impl Future<Output = Result<(), JournalError>>,
+    ) -> Result<(), JournalError> {
         match self.phase.get() {
             JournalPhase::Ready => return Ok(()),
             JournalPhase::Loading => return Err(JournalError::Loading),
             JournalPhase::Over => return Err(JournalError::Replaced),
             JournalPhase::New => self.phase.set(JournalPhase::Loading),
         }
-        let loaded = self.load(visit).await;
+        let loaded = load.await;
         self.phase.set(if loaded.is_ok() { JournalPhase::Ready } else { JournalPhase::Over });
         loaded
     }
@@ -96,8 +122,7 @@ impl<T: Transport<Error = ErrorReply>> Journal<T> {
                 if row.key != Some(&self.epoch_key) {
                     return visit(row);
                 }
-                let epoch = row.value.and_then(|value| value.try_into().ok());
-                self.epoch.set(self.epoch.get().max(epoch.map_or(0, u32::from_le_bytes)));
+                self.epoch.set(self.epoch.get().max(epoch_in(row).unwrap_or(0)));
             });
             read.await.map_err(|_refused| JournalError::Unavailable)
         };
@@ -156,4 +181,8 @@ impl<T: Transport<Error = ErrorReply>> Journal<T> {
         }
         Err(JournalError::Unavailable)
     }
+}
+
+fn epoch_in(record: &RecordView<'_>) -> Option<u32> {
+    Some(u32::from_le_bytes(record.value?.try_into().ok()?))
 }

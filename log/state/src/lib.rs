@@ -16,20 +16,25 @@ mod follower;
 mod journal;
 mod records;
 
-use pyralog_formats::ids::{LogId, Timestamp};
+use pyralog_formats::ids::{LogId, PartitionId, Timestamp};
 use pyralog_wire::{ErrorCode, ErrorReply, Request, Response};
 
 pub use follower::{Follower, State, WritePosition};
 pub use journal::{Journal, JournalError};
-pub use records::{StateRecord, replay};
+pub use records::{StateRecord, append_records, read_latest, replay};
 
-/// Access to a log that stores state in its only partition.
+/// Access to the partition that stores a state.
 pub trait Transport {
     /// The error of a request.
     type Error: TransportError;
 
     /// Returns the id of the log.
     fn log(&self) -> LogId;
+
+    /// Returns the partition. Most state logs have only one.
+    fn partition(&self) -> PartitionId {
+        PartitionId::ZERO
+    }
 
     /// Returns the create time for new records.
     fn now(&self) -> impl Future<Output = Result<Timestamp, Self::Error>>;

@@ -4,8 +4,10 @@ use pyralog_formats::batch::{
     Batch, BatchHeader, BuilderConfig, Decoder, Flags, Items, Record, RecordView, RowsBuilder,
     Session,
 };
-use pyralog_formats::ids::{Offset, PartitionId, Timestamp};
-use pyralog_wire::message::{Acks, Append, AppendIf, Appended, Fetch, FetchFrom, ReadLevel};
+use pyralog_formats::ids::{Offset, Timestamp};
+use pyralog_wire::message::{
+    Acks, Append, AppendIf, Appended, Fetch, FetchFrom, FetchKey, ReadLevel,
+};
 use pyralog_wire::{ErrorCode, ErrorReply, Response};
 
 use crate::{Transport, TransportError};
@@ -36,7 +38,7 @@ pub async fn replay<T: Transport>(
     level: ReadLevel,
     mut visit: impl FnMut(&BatchHeader, &RecordView<'_>),
 ) -> Result<Offset, T::Error> {
-    let (log, partition, mut decoder) = (transport.log(), PartitionId::ZERO, Decoder::new());
+    let (log, partition, mut decoder) = (transport.log(), transport.partition(), Decoder::new());
     loop {
         let fetch =
             Fetch { log, partition, from, bytes_min: 0, bytes_max: FETCH_BYTES, wait_ms: 0, level };
@@ -70,6 +72,40 @@ pub async fn replay<T: Transport>(
     }
 }
 
+/// Applies `read` to the newest record with `key`, in a linearizable read.
+///
+/// # Errors
+/// Fails if the log is unavailable or has no key index.
+pub async fn read_latest<T: Transport, V>(
+    transport: &T,
+    key: Vec<u8>,
+    read: impl FnOnce(&RecordView<'_>) -> Option<V>,
+) -> Result<Option<V>, T::Error> {
+    let (log, partition) = (transport.log(), transport.partition());
+    let fetch = FetchKey { log, partition, key, level: ReadLevel::Linearizable };
+    let (Response::FetchKey(fetched), records) = transport.call(fetch.into(), Vec::new()).await?
+    else {
+        return Err(T::Error::from_reply(ErrorCode::Internal.into()));
+    };
+    let mut decoder = Decoder::new();
+    let batch = Items::new(&records).batches().flatten().next();
+    let rows = batch.as_ref().and_then(|batch| decoder.rows(batch).ok());
+    let row = rows.filter(|_| fetched.found).and_then(|rows| rows.at(fetched.offset));
+    Ok(row.and_then(|row| read(&row)))
+}
+
+/// Appends records atomically, without a condition or a producer session, and waits for a write quorum.
+///
+/// # Errors
+/// Fails if the records exceed one batch, or if the log is unavailable. They may then have been appended.
+pub async fn append_records<T: Transport>(
+    transport: &T,
+    records: &[StateRecord],
+) -> Result<(), T::Error> {
+    let batch = encode(records, transport.now().await?, None).map_err(T::Error::from_reply)?;
+    append(transport, batch, None).await.map(drop)
+}
+
 /// Encodes records as one batch, so that they are appended atomically.
 pub(crate) fn encode(
     records: &[StateRecord],
@@ -100,7 +136,7 @@ pub(crate) async fn append<T: Transport>(
     batch: Vec<u8>,
     expected_end: Option<Offset>,
 ) -> Result<Appended, T::Error> {
-    let (log, partition) = (transport.log(), PartitionId::ZERO);
+    let (log, partition) = (transport.log(), transport.partition());
     let request = match expected_end {
         Some(expected_end) => {
             AppendIf { log, partition, expected_end, waits_for_all: false }.into()

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures_util::future::LocalBoxFuture;
-use pyralog_formats::ids::Timestamp;
+use pyralog_formats::ids::{LogId, Timestamp};
 use pyralog_wire::fields::Pieces;
 use pyralog_wire::message::{FetchFrom, FindOffset, LogRoute, Metadata, OffsetFound, ReadLevel};
 use pyralog_wire::{ErrorReply, Request, Response};
@@ -33,6 +33,12 @@ pub trait Host {
     /// Returns whether new producer ids are [bound to their owner](crate::producer_id).
     fn binds_producer_ids(&self) -> bool {
         false
+    }
+
+    /// Returns the coordinators log with its number of partitions. Creates it if the server is part of a cluster whose
+    /// nodes all support it.
+    fn coordinators_log(&self) -> LocalBoxFuture<'_, Option<(LogId, u32)>> {
+        Box::pin(std::future::ready(None))
     }
 
     /// Logs that a client sent unacceptable input. A client can trigger this call continuously.

@@ -68,6 +68,10 @@ declare_limits! {
     /// requests per second to one core.
     pub const LEASE_CLAIMS_MAX: usize = 10_000, "clients";
 
+    /// Number of coordinators of groups and transactions in a cluster. It divides evenly among 2, 3, 4 or 6 nodes or
+    /// cores. A snapshot and the start of a consumer each send a request to all of them.
+    pub const COORDINATORS: u32 = 12, "partitions";
+
     /// Maximum size of the metadata of a committed offset, as in Kafka.
     pub const METADATA_BYTES_MAX: usize = 4096, "bytes";
 

@@ -27,6 +27,7 @@ pub use pattern::Pattern;
 pub(crate) use server_assigned::ServerAssignedGroup;
 pub use server_assigned::{Assignment, Heartbeat, JOIN_EPOCH, LEAVE_EPOCH};
 pub use stored::StoredGroups;
+pub(crate) use stored::name_of;
 
 /// The default of [`Context::session`], which is the same as in Kafka.
 pub const SESSION_TIMEOUT: Duration = Duration::from_secs(45);

@@ -1,10 +1,12 @@
 //! Reads and writes committed offsets in the offsets log. Any core can read them.
 
+pub(crate) mod writer;
+
 use std::collections::BTreeMap;
 
-use pyralog_formats::batch::{BuilderConfig, Decoder, Items, Record, RecordView, RowsBuilder};
-use pyralog_formats::ids::{LogId, Offset, PartitionId, Timestamp};
-use pyralog_wire::message::{CreateLog, FetchKey, ReadLevel};
+use pyralog_formats::batch::{BuilderConfig, Record, RecordView, RowsBuilder};
+use pyralog_formats::ids::{LogId, Offset, Timestamp};
+use pyralog_wire::message::CreateLog;
 use pyralog_wire::name::POSITIONS_LOG;
 use pyralog_wire::positions::{METADATA, PositionKey, Subject, decode_position, encode_position};
 use pyralog_wire::{ErrorReply, LogConfig};
@@ -12,6 +14,7 @@ use pyralog_wire::{ErrorReply, LogConfig};
 use crate::limits::METADATA_BYTES_MAX;
 use crate::shares::queue::{self, Queue};
 use crate::{CoordinatorError, Host, PartitionKey, ask};
+pub use writer::{OffsetWriter, WriterRole, records_of};
 
 /// A group's committed offset for one partition.
 #[derive(Clone, Debug, Default)]
@@ -103,7 +106,7 @@ impl dyn Host {
         partition: PartitionKey,
     ) -> Result<Option<Committed>, ErrorReply> {
         let key = offset_key(group, partition).encode();
-        self.read_latest_record(offsets_log, key, Committed::of).await
+        self.read_latest_record((offsets_log, 0), key, Committed::of).await
     }
 
     /// Scans the offsets log for the entries of the groups that `wanted` selects. An entry that describes a reader of
@@ -117,7 +120,7 @@ impl dyn Host {
         wanted: impl Fn(&str) -> bool,
     ) -> Result<BTreeMap<PositionKey, Option<Committed>>, ErrorReply> {
         let mut found = BTreeMap::new();
-        let read = self.scan_offsets_log(log, |row| {
+        let read = self.scan((log, 0), |row| {
             let key = row.key.and_then(PositionKey::decode);
             let Some(key) = key.filter(|key| wanted(&key.group)) else { return };
             if row.value.is_some() {
@@ -128,22 +131,6 @@ impl dyn Host {
         });
         read.await?;
         Ok(found)
-    }
-
-    /// Applies `read` to the newest record with `key` in the offsets log.
-    pub(crate) async fn read_latest_record<T>(
-        &self,
-        log: LogId,
-        key: Vec<u8>,
-        read: impl FnOnce(&RecordView<'_>) -> Option<T>,
-    ) -> Result<Option<T>, ErrorReply> {
-        let (partition, level) = (PartitionId::ZERO, ReadLevel::Linearizable);
-        let (fetched, records) = ask!(self, FetchKey, FetchKey { log, partition, key, level })?;
-        let mut decoder = Decoder::new();
-        let batch = Items::new(&records).batches().flatten().next();
-        let rows = batch.as_ref().and_then(|batch| decoder.rows(batch).ok());
-        let row = rows.filter(|_| fetched.found).and_then(|rows| rows.at(fetched.offset));
-        Ok(row.and_then(|row| read(&row)))
     }
 }
 

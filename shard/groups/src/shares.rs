@@ -34,15 +34,15 @@ use std::time::Duration;
 use pyralog_formats::ids::{Offset, SessionId, Timestamp};
 use pyralog_formats::limits::BATCH_BYTES_DEFAULT;
 use pyralog_state::{JournalError, StateRecord};
-use pyralog_wire::message::{AskCoordinator, FetchFrom};
+use pyralog_wire::message::FetchFrom;
 use pyralog_wire::positions::encode_position;
 use pyralog_wire::{ErrorCode, ErrorReply};
 
 use crate::limits::{SHARE_NAME_BYTES_MAX, SHARE_QUEUES_MAX, SHARE_WINDOW_MAX};
 use crate::membership::{Groups, ServerAssignedGroup};
-use crate::offsets::offset_key;
-use crate::offsets_log::{Journal, OffsetsLog};
-use crate::{CoordinatorError, Host, PartitionKey};
+use crate::offsets::{WriterRole, offset_key, writer};
+use crate::state_log::{Journal, StateLog};
+use crate::{CoordinatorError, Home, Host, PartitionKey};
 pub use queue::{Acknowledgement, Disposition, Queue};
 use queue::{Lock, LockHolder, ResponseCapacity};
 use settings::{AutoOffsetReset, Settings};
@@ -88,10 +88,10 @@ pub struct ShareFetchResponse {
     pub is_busy: bool,
 }
 
-/// The coordinator of the queues of a cluster's share groups. It runs on the core that owns the offsets log.
+/// The coordinator of the queues of the share groups of one [`Home`].
 pub struct Shares {
     host: Rc<dyn Host>,
-    log: AskCoordinator,
+    home: Home,
     journal: Journal,
     groups: RefCell<BTreeMap<String, Group>>,
     /// The records for the next write, by key.
@@ -132,11 +132,14 @@ impl fmt::Debug for Shares {
 impl Shares {
     /// Creates the coordinator without reading the log.
     #[must_use]
-    pub fn new(host: Rc<dyn Host>, log: AskCoordinator) -> Self {
-        let journal =
-            Journal::new(OffsetsLog(Rc::clone(&host), log.log), COORDINATOR, settings::key_of(""));
+    pub fn new(host: Rc<dyn Host>, home: Home) -> Self {
+        let (writer, log) = (Rc::clone(&host), home.placement.offsets);
+        let journal = match home.slot() {
+            Some(slot) => writer::journal(writer, log, (WriterRole::Shares, slot)),
+            None => Journal::new(StateLog(writer, (log, 0)), COORDINATOR, settings::key_of("")),
+        };
         let (groups, unwritten, is_locked, waiting, dropped) = Default::default();
-        Self { host, log, journal, groups, unwritten, is_locked, waiting, dropped }
+        Self { host, home, journal, groups, unwritten, is_locked, waiting, dropped }
     }
 
     /// Returns whether this coordinator must be replaced, because a newer one exists or a write has failed.
@@ -337,7 +340,8 @@ impl Shares {
                 }
             };
             let found = self.host.find_offset(key, at).await?;
-            let committed = self.host.committed_offset(self.log.log, name, key).await?;
+            let committed =
+                self.host.committed_offset(self.home.placement.offsets, name, key).await?;
             let stored = committed.as_ref().and_then(|committed| committed.queue.clone());
             let start = committed.map_or(found.offset, |committed| committed.next);
             let mut queue = stored.clone().unwrap_or_else(|| Queue::new(start.get()));
@@ -367,7 +371,9 @@ impl Shares {
             Poll::Ready(OffsetsLogGuard(self))
         });
         let turn = turn.await;
-        self.journal.ensure_loaded(|_| {}).await?;
+        // The host fails a linearizable read of the home once this coordinator has been deposed.
+        let is_current = async || self.host.is_handed_over(self.home).await.is_ok();
+        self.journal.ensure_fenced(is_current).await?;
         self.write().await?;
         Ok(turn)
     }

@@ -9,13 +9,14 @@
 //! Records are appended to their partitions immediately, and become visible once a commit marker follows them in the
 //! partition. To end a transaction, the coordinator first persists the outcome, then writes the markers to the
 //! partitions, and then applies the transaction's offset commits. After a failover, the next coordinator completes any
-//! unfinished steps. Transaction states are stored as records in the offsets log, alongside the records of groups. The
-//! transaction coordinator runs on the same core as the group coordinator, and writes to that log in its own producer
-//! session. Its successor uses a higher epoch, which fences the old coordinator.
+//! unfinished steps. Transaction states are stored in the coordinator's home, alongside the records of groups. The
+//! coordinator writes to that partition in its own producer session. Its successor uses a higher epoch, which fences
+//! the old coordinator.
 
 mod connections;
 mod epochs;
 mod hanging;
+mod peers;
 mod snapshot;
 mod state;
 
@@ -28,23 +29,26 @@ use std::task::{Poll, Waker};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use pyralog_formats::batch::{Outcome, marker};
+use pyralog_formats::batch::{Outcome, coordinator_fence, marker};
 use pyralog_formats::durability::Durability;
 use pyralog_formats::ids::SessionId;
 use pyralog_state::StateRecord;
 use pyralog_wire::ErrorCode;
-use pyralog_wire::message::{Acks, Append, AskCoordinator};
+use pyralog_wire::message::{Acks, Append};
 
 use crate::limits::{TRANSACTION_ID_UNUSED_MAX, TRANSACTION_IDS_MAX, TRANSACTION_MAX};
-use crate::offsets_log::{Journal, OffsetsLog};
+use crate::offsets::{OffsetWriter, WriterRole};
 use crate::producer_id::{self, Owner};
-use crate::{CoordinatorError, Host, PartitionKey, ask};
+use crate::state_log::{Journal, StateLog};
+use crate::{CoordinatorError, Home, Host, PartitionKey, ask};
 pub use connections::Connection;
 use connections::ProducerConnections;
-use snapshot::SnapshotWatch;
+pub use peers::{AnnouncedOffsets, MayCommit};
+use snapshot::Snapshots;
+pub(crate) use state::id_of;
 pub use state::{PendingOffset, Stage, Transaction, TransactionPartition};
 
-/// The producer session in which the transaction coordinator writes to the offsets log.
+/// The producer session in which the transaction coordinator writes to its home.
 pub(crate) const COORDINATOR: SessionId = SessionId::new(u64::from_le_bytes(*b"PYTXNCOO"));
 
 /// Backoff before retrying a transaction that could not be ended.
@@ -59,18 +63,21 @@ pub struct ProducerEpoch {
     pub epoch: i16,
 }
 
-/// The transaction coordinator of a cluster. It runs on the core that owns the offsets log.
+/// The coordinator of the transactional ids of one [`Home`].
 pub struct Transactions {
     host: Rc<dyn Host>,
+    home: Home,
     journal: Journal,
+    /// The writer for committed offsets, unless the home is the offsets log.
+    offsets: Option<OffsetWriter>,
     all: RefCell<BTreeMap<String, Transaction>>,
     /// The producers' connections by transactional id, for the ids in `all`.
     connections: RefCell<BTreeMap<String, ProducerConnections>>,
     /// The transactional ids that a task has currently locked.
     busy: RefCell<BTreeSet<String>>,
     waiting: RefCell<Vec<Waker>>,
-    /// The snapshots that are being taken.
-    snapshots: RefCell<Vec<Weak<SnapshotWatch>>>,
+    announced: RefCell<Vec<Weak<AnnouncedOffsets>>>,
+    snapshots: RefCell<Snapshots>,
 }
 
 impl fmt::Debug for Transactions {
@@ -92,11 +99,15 @@ impl Drop for TransactionGuard<'_> {
 impl Transactions {
     /// Creates the coordinator without reading the log.
     #[must_use]
-    pub fn new(host: Rc<dyn Host>, log: AskCoordinator) -> Self {
-        let (all, connections, busy, waiting, snapshots) = Default::default();
+    pub fn new(host: Rc<dyn Host>, home: Home) -> Self {
+        let (all, connections, busy, waiting, announced, snapshots) = Default::default();
         let journal =
-            Journal::new(OffsetsLog(Rc::clone(&host), log.log), COORDINATOR, state::key_of(""));
-        Self { host, journal, all, connections, busy, waiting, snapshots }
+            Journal::new(StateLog(Rc::clone(&host), home.key()), COORDINATOR, state::key_of(""));
+        let offsets = home.slot().map(|slot| {
+            let log = home.placement.offsets;
+            OffsetWriter::new(Rc::clone(&host), log, WriterRole::Transactions, slot)
+        });
+        Self { host, home, journal, offsets, all, connections, busy, waiting, announced, snapshots }
     }
 
     /// Returns whether another coordinator has replaced this one.
@@ -112,13 +123,6 @@ impl Transactions {
     pub async fn states(&self) -> Result<Ref<'_, BTreeMap<String, Transaction>>, CoordinatorError> {
         self.ensure_loaded().await?;
         Ok(self.all.borrow())
-    }
-
-    /// Returns whether any of the groups that `wanted` selects may have offset commits pending in a transaction. If so,
-    /// a member that started at the committed offsets would reread records that the transaction has processed.
-    pub async fn has_pending_offsets(&self, wanted: impl Fn(&str) -> bool) -> bool {
-        let Ok(all) = self.states().await else { return true };
-        all.values().flat_map(|it| &it.offsets).any(|offset| wanted(&offset.group))
     }
 
     /// Aborts transactions that have timed out, and retries those that could not be ended before. Returns the time
@@ -413,8 +417,7 @@ impl Transactions {
         }
         self.disturb_snapshots(&transaction);
         let session = Owner::Transaction(id).session(transaction.producer_id, transaction.epoch);
-        let marker =
-            marker(session.id, session.epoch, outcome, (self.journal.epoch(), self.host.now()));
+        let marker = marker(session.id, session.epoch, outcome, (self.fence(), self.host.now()));
         let appends = transaction.partitions.iter().map(|it| self.append_marker(it.0, &marker));
         join_all(appends).await.into_iter().collect::<Result<(), CoordinatorError>>()?;
         let offsets = std::mem::take(&mut transaction.offsets);
@@ -423,6 +426,11 @@ impl Transactions {
         let offsets = if outcome == Outcome::Committed { offsets } else { Vec::new() };
         self.persist_state(id, Some(transaction.clone()), offsets).await?;
         Ok(transaction)
+    }
+
+    /// Returns the value with which this coordinator's markers fence those of its predecessors.
+    fn fence(&self) -> u32 {
+        coordinator_fence(self.home.slot(), self.journal.epoch())
     }
 
     /// Appends a transaction marker to a partition.
@@ -461,7 +469,9 @@ impl Transactions {
         Err(CoordinatorError::ConcurrentTransaction)
     }
 
-    /// Persists the new state of a transactional id, together with the offset commits that take effect with it.
+    /// Persists the new state of a transactional id, together with the offset commits that take effect with it. If the
+    /// offsets are stored in another partition, they are written first. They remain pending until the state is stored,
+    /// so no other transaction can have replaced them when a successor writes them again.
     async fn persist_state(
         &self,
         id: &str,
@@ -469,6 +479,11 @@ impl Transactions {
         offsets: Vec<PendingOffset>,
     ) -> Result<(), CoordinatorError> {
         let mut records: Vec<_> = offsets.iter().map(PendingOffset::record).collect();
+        if let Some(writer) = self.offsets.as_ref().filter(|_| !records.is_empty()) {
+            let is_current = async || self.journal.confirm().await.is_ok();
+            let written = writer.append(&std::mem::take(&mut records), is_current).await;
+            written.map_err(|_unavailable| CoordinatorError::ConcurrentTransaction)?;
+        }
         let value = transaction.as_ref().map(state::encode);
         records.push(StateRecord { key: state::key_of(id), value, header: None });
         self.journal.append(&records).await?;

@@ -1,9 +1,11 @@
-//! Runs the coordinators of `pyralog-groups` on the core that leads the offsets log, and passes requests to them.
+//! Runs the coordinators of `pyralog-groups` on the cores that lead their homes, and passes requests to them.
 
+mod commits;
 mod heartbeat;
 pub(crate) mod host;
 mod leases;
 mod native;
+pub(crate) mod placement;
 mod shares;
 mod term;
 pub(crate) mod transactions;
@@ -13,11 +15,13 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::future::try_join_all;
 use pyralog_groups::Host;
 use pyralog_groups::membership::{
     Context, Groups, RebalanceResult, SESSION_TIMEOUT, StoredGroups, Ticket, Topics,
 };
+use pyralog_groups::peers::{self, PeerRequest};
 use pyralog_groups::shares::Shares;
 use pyralog_groups::transactions::Transactions;
 use pyralog_kafka::Malformed;
@@ -29,9 +33,9 @@ use pyralog_runtime::channel::{Event, FairLock, OnceSender, oneshot};
 use pyralog_runtime::time::Monotonic;
 use pyralog_runtime::{rng, spawn, time};
 use pyralog_wire::message::{AskCoordinator, CoordinatorAnswered, MemberCount};
-use pyralog_wire::name::POSITIONS_LOG;
 use pyralog_wire::{ErrorCode, ErrorReply, Request, Response};
 
+use self::commits::CommitQueue;
 use self::host::LocalHost;
 use self::leases::LeaseCoordinator;
 use self::term::{CoordinatorTerm, deposed};
@@ -39,18 +43,18 @@ use crate::catalog::Catalog;
 use crate::connection::run_until_interrupted;
 use crate::data_dir::membership::FEATURE_LEVEL;
 use crate::partitions::OwnedPartition;
-use crate::protocols::kafka::error_log_limiter::ClientErrorLogLimiter;
+use crate::protocols::kafka::server_broker;
 use crate::service::local_requests::submit_request;
-use crate::service::{CoreReply, Outcome, Payload, PendingRequest, RequestTarget, busy};
+use crate::service::{CoreReply, Outcome, Payload, PendingRequest, RequestTarget};
 use crate::shard::{Phase, Shard};
 
 /// The first [`FEATURE_LEVEL`] that supports bound producer ids, stored group membership, native transactions and
 /// leases.
 const STORED_GROUPS_FEATURE_LEVEL: u32 = 6;
 
-/// The consumer groups of a core, and their members' requests that await a response.
+/// The state of the coordinator of one home on this core.
 #[derive(Debug, Default)]
-pub(crate) struct Coordinator {
+struct Coordinator {
     groups: RefCell<Groups>,
     transactions: RefCell<Option<Rc<Transactions>>>,
     shares: RefCell<Option<Rc<Shares>>>,
@@ -61,8 +65,9 @@ pub(crate) struct Coordinator {
     term: Cell<Option<CoordinatorTerm>>,
     /// The lock that is held while groups are loaded or stored.
     storage: FairLock,
-    /// The lock that is held while an append is submitted to the offsets log.
+    /// The lock that is held while an append is submitted to the home.
     appending: FairLock,
+    commits: CommitQueue,
     waiting: RefCell<BTreeMap<Ticket, OnceSender<RebalanceResult>>>,
     /// The number of times that the coordinator's cached state was dropped. A request uses this count to detect whether
     /// the state that it saw is still loaded.
@@ -74,22 +79,11 @@ pub(crate) struct Coordinator {
     is_watched: Cell<bool>,
     has_watched_transactions: Cell<bool>,
     has_watched_shares: Cell<bool>,
-    pub(crate) error_log_limiter: ClientErrorLogLimiter,
-    /// The number of open Kafka client connections.
-    pub(crate) connections: Cell<usize>,
-    /// Fires when the node loses contact with the majority of its cluster.
-    pub(crate) isolated: Event,
 }
 
 impl Coordinator {
-    /// Makes the coordinator recheck its term. Another node may lead the offsets log now, or may have led it since the
-    /// last check.
-    pub(crate) fn recheck_term(&self) {
-        self.changed.notify_all();
-    }
-
     /// Drops all cached state, and fails the waiting requests so that their clients find the next coordinator.
-    pub(crate) fn unload(&self) {
+    fn unload(&self) {
         self.term.set(None);
         self.groups.take();
         self.transactions.take();
@@ -107,14 +101,23 @@ impl Coordinator {
             return Ok(());
         }
         let _turn = self.storage.take().await;
-        if CoordinatorTerm::current(shard, term.positions) != term {
+        if !term.is_current(shard) {
             return Err(deposed());
         }
         if self.term.get() != Some(term) {
             self.unload();
-            let stored =
-                StoredGroups::read(&*LocalHost::for_term(shard, term), term.positions).await?;
-            self.groups.replace(Groups::restore(stored, now(), session_timeout(shard)));
+            let (host, home) = (LocalHost::for_term(shard, term), term.home);
+            if home.placement.spread.is_some() {
+                Box::pin(host.complete_handover(home)).await?;
+            } else if host.is_handed_over(home).await? {
+                // Either the catalog is stale, or a backup was restored without the coordinators log.
+                Box::pin(placement::spread(shard)).await;
+                return Err(deposed());
+            }
+            if !home.is_retired() {
+                let stored = StoredGroups::read(&*host, home).await?;
+                self.groups.replace(Groups::restore(stored, now(), session_timeout(shard)));
+            }
             self.term.set(Some(term));
         }
         Ok(())
@@ -129,6 +132,10 @@ impl Coordinator {
         let mut batches = self.groups.borrow_mut().take_changes(shard.wall());
         if !is_upgraded(shard) {
             batches.clear(); // Store nothing, because a coordinator of an earlier release would not keep the stored groups up to date.
+        }
+        if !batches.is_empty() {
+            // The next owner of a partition must see the commits that were accepted before the rebalance.
+            self.commits.drain().await;
         }
         let appends = batches.into_iter().map(async |(name, batch)| {
             match term.append(shard, batch).await {
@@ -154,25 +161,9 @@ impl Coordinator {
 /// seen.
 struct ActiveCoordinator {
     shard: Rc<Shard>,
+    coordinator: Rc<Coordinator>,
     term: CoordinatorTerm,
     unloads: u64,
-}
-
-/// Returns the id of the offsets log, if this core knows it.
-pub(crate) fn offsets_log(shard: &Shard) -> Option<LogId> {
-    shard.catalog.borrow().by_name(POSITIONS_LOG).map(|log| log.id)
-}
-
-/// Executes a request for the coordinator when this core does not know the offsets log yet.
-pub(crate) async fn create_offsets_log_and_resubmit(
-    shard: &Rc<Shard>,
-    request: Request,
-) -> Result<Response, ErrorReply> {
-    let host = LocalHost::for_client(shard, None);
-    host.offsets_log().await?;
-    let known = async || offsets_log(shard).ok_or_else(|| busy("the offsets log is being created"));
-    host.retry_while_busy(known, |_| true).await?;
-    Ok(submit_request(shard, request, Vec::new()).await.await?.response)
 }
 
 /// Returns whether [`handle_request`] handles a request.
@@ -188,16 +179,9 @@ pub(crate) fn handle_request(
     request: Request,
     payload: Vec<u8>,
 ) {
-    if owned.name() != POSITIONS_LOG {
-        let text = "a coordinator request must be addressed to the offsets log";
-        return pending.refuse(ErrorReply::new(ErrorCode::InvalidRequest, text));
-    }
-    let term = CoordinatorTerm::current(
-        pending.shard(),
-        AskCoordinator { log: owned.log(), partition: owned.number() },
-    );
+    let partition = AskCoordinator { log: owned.log(), partition: owned.number() };
     let answering = async move {
-        let outcome = execute(&pending, term, request, payload).await;
+        let outcome = execute(&pending, partition, request, payload).await;
         pending.answer(outcome);
     };
     spawn(answering).detach(); // The task owns the request.
@@ -205,14 +189,27 @@ pub(crate) fn handle_request(
 
 async fn execute(
     pending: &PendingRequest,
-    term: CoordinatorTerm,
+    partition: AskCoordinator,
     request: Request,
     payload: Vec<u8>,
 ) -> Outcome {
     let shard = Rc::clone(pending.shard());
-    shard.coordinator.load(&shard, term).await?;
-    start_watching(&shard);
-    let active = ActiveCoordinator { unloads: shard.coordinator.unloads.get(), shard, term };
+    placement::spread_if_due(&shard).await;
+    let term = CoordinatorTerm::current(&shard, partition)?;
+    let peer = PeerRequest::decode(&payload).transpose().map_err(malformed)?;
+    if !matches!(request, Request::AskCoordinator(_)) {
+        if placement::home_for(term.home.placement, &request) != partition {
+            // The request was routed before the coordinators log was known.
+            return submit_request(&shard, request, Vec::new()).await.await;
+        }
+    } else if term.home.is_retired() && peer.is_none() {
+        // Native clients send every Kafka request to the offsets log.
+        return Ok(frame_reply(Box::pin(server_broker(&shard).ask_coordinator(payload)).await?));
+    }
+    let coordinator = shard.coordinators.at(partition);
+    coordinator.load(&shard, term).await?;
+    let active = ActiveCoordinator { unloads: coordinator.unloads.get(), shard, coordinator, term };
+    active.start_watching();
     let response = match request {
         Request::GroupHeartbeat(it) => {
             Response::GroupHeartbeat(Box::pin(active.heartbeat(it)).await?)
@@ -230,22 +227,25 @@ async fn execute(
             Response::SnapshotOffsets(Box::pin(active.snapshot(it.names)).await?)
         }
         _ => {
-            let frame = match Destination::of(&payload) {
-                Destination::Groups => active.kafka_group_request(payload).await?,
-                Destination::Shares => Box::pin(active.kafka_share_request(payload)).await?,
-                Destination::Transactions => {
+            let frame = match (peer, Destination::of(&payload)) {
+                (Some(request), _) => Box::pin(active.peer_request(&request)).await?,
+                (None, Destination::Groups) => active.kafka_group_request(payload).await?,
+                (None, Destination::Shares) => {
+                    Box::pin(active.kafka_share_request(payload)).await?
+                }
+                (None, Destination::Transactions) => {
                     Box::pin(active.kafka_transaction_request(payload)).await?
                 }
             };
-            let response = Response::AskCoordinator(CoordinatorAnswered {});
-            return Ok(CoreReply {
-                response,
-                payload: Payload::Bytes(vec![frame.into()]),
-                reservation: None,
-            });
+            return Ok(frame_reply(frame.into()));
         }
     };
     Ok(response.into())
+}
+
+fn frame_reply(frame: Bytes) -> CoreReply {
+    let response = Response::AskCoordinator(CoordinatorAnswered {});
+    CoreReply { response, payload: Payload::Bytes(vec![frame]), reservation: None }
 }
 
 impl ActiveCoordinator {
@@ -254,7 +254,7 @@ impl ActiveCoordinator {
     }
 
     fn check_loaded(&self) -> Result<(), ErrorReply> {
-        if self.shard.coordinator.unloads.get() == self.unloads { Ok(()) } else { Err(deposed()) }
+        if self.coordinator.unloads.get() == self.unloads { Ok(()) } else { Err(deposed()) }
     }
 
     /// Runs `change` on the consumer groups. Any response that exposes group state must first wait for
@@ -267,24 +267,42 @@ impl ActiveCoordinator {
         let (shard, catalog) = (&self.shard, self.shard.catalog.borrow());
         let (random, session) = (rng::entropy_u64(), session_timeout(shard));
         let context = Context { now: now(), random, topics: &CatalogTopics(&catalog), session };
-        let outcome = change(&mut shard.coordinator.groups.borrow_mut(), context);
+        let outcome = change(&mut self.coordinator.groups.borrow_mut(), context);
         // Wake the `watch` task, which delivers the responses that have become ready. Its next deadline may also have
         // moved.
-        shard.coordinator.changed.notify_all();
-        start_watching(shard);
+        self.coordinator.changed.notify_all();
+        self.start_watching();
         Ok(outcome)
     }
 
     /// Resolves when all membership changes so far are committed, and this node is confirmed to be the coordinator.
     async fn settle(&self) -> Result<(), ErrorReply> {
-        self.shard.coordinator.store(&self.shard, self.term).await?;
+        self.coordinator.store(&self.shard, self.term).await?;
         self.check_loaded()?;
         self.term.confirm(&self.shard).await
     }
 
+    fn start_watching(&self) {
+        if !self.coordinator.is_watched.replace(true) {
+            // The task ends when no member is left or the core is quiesced.
+            spawn(watch(Rc::clone(&self.shard), Rc::clone(&self.coordinator))).detach();
+        }
+    }
+
+    async fn peer_request(&self, request: &PeerRequest) -> Result<Vec<u8>, ErrorReply> {
+        match request {
+            // Loading the retired term has stored the handover record.
+            PeerRequest::Retire if self.term.home.is_retired() => Ok(peers::encode(&true)),
+            _ => {
+                let may_commit = self.may_commit();
+                self.with_transactions(async |it| it.answer_peer(request, &may_commit).await).await
+            }
+        }
+    }
+
     async fn kafka_group_request(&self, frame: Vec<u8>) -> Result<Vec<u8>, ErrorReply> {
         let frame = frame.into();
-        let deposed_ms = self.shard.coordinator.deposed_ms.get();
+        let deposed_ms = self.coordinator.deposed_ms.get();
         if commit_connection_opened_ms(&frame).is_some_and(|opened_ms| opened_ms < deposed_ms) {
             return Err(late_commit()); // The client may have made later commits on another coordinator.
         }
@@ -295,16 +313,12 @@ impl ActiveCoordinator {
         let frame = match decision.map_err(malformed)? {
             GroupDecision::Respond(frame) => frame,
             GroupDecision::Commit(records, [stored, failed]) => {
-                return Ok(self
-                    .term
-                    .append(&self.shard, records)
-                    .await
-                    .map_or(failed, |()| stored));
+                return Ok(self.commit_offsets(records).await.map_or(failed, |()| stored));
             }
             GroupDecision::Disconnect => return Err(late_commit()),
             GroupDecision::Wait(ticket, encoder) => {
                 let (sender, receiver) = oneshot();
-                self.shard.coordinator.waiting.borrow_mut().insert(ticket, sender);
+                self.coordinator.waiting.borrow_mut().insert(ticket, sender);
                 encoder.encode(receiver.await.map_err(|_unloaded| deposed())?)
             }
         };
@@ -356,21 +370,12 @@ fn now() -> Duration {
     time::now().since(Monotonic::ZERO)
 }
 
-fn start_watching(shard: &Rc<Shard>) {
-    if !shard.coordinator.is_watched.replace(true) {
-        spawn(watch(Rc::clone(shard))).detach(); // Ends when no member is left or the core is quiesced.
-    }
-}
-
 /// Removes expired group members, and wakes the requests whose rebalance has progressed. Runs for as long as any group
 /// has members.
-async fn watch(shard: Rc<Shard>) {
-    let coordinator = &shard.coordinator;
+async fn watch(shard: Rc<Shard>, coordinator: Rc<Coordinator>) {
     while let Some(term) = coordinator.term.get() {
         let (changed, stopping) = (coordinator.changed.listen(), shard.phase_changed());
-        if CoordinatorTerm::current(&shard, term.positions) != term
-            || shard.phase() >= Phase::Quiesced
-        {
+        if !term.is_current(&shard) || shard.phase() >= Phase::Quiesced {
             coordinator.deposed_ms.set(shard.wall().get() / 1000);
             coordinator.unload();
             break;
@@ -381,9 +386,9 @@ async fn watch(shard: Rc<Shard>) {
                 sender.send(result).ok(); // An error means that the request's task has ended.
             }
         }
-        let storing = Rc::clone(&shard);
-        // The task ends when its append to the offsets log completes. If the append fails, the coordinator is unloaded.
-        spawn(async move { storing.coordinator.store(&storing, term).await.ok() }).detach();
+        let (host, storing) = (Rc::clone(&shard), Rc::clone(&coordinator));
+        // The task ends when its append completes. If the append fails, the coordinator is unloaded.
+        spawn(async move { storing.store(&host, term).await.ok() }).detach();
         let Some(next) = next else { break };
         let sleeping = time::sleep(next.saturating_sub(now()));
         run_until_interrupted(stopping, run_until_interrupted(changed, sleeping)).await;

@@ -390,7 +390,7 @@ impl Drop for ShardCleanupGuard {
     fn drop(&mut self) {
         let shard = &self.0;
         drop((shard.operations.take(), shard.connections.take(), shard.changes.take()));
-        shard.coordinator.unload();
+        shard.coordinators.unload();
         shard.spaces.clear();
         shard.partitions.clear();
         shard.set_cluster(None);

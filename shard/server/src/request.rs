@@ -126,7 +126,7 @@ pub(crate) async fn execute_node_request(
         Request::MeasureLogs(measure) => logs::measure(shard, &measure.names, is_from_node).await,
         Request::SealPartitions(seal) => Ok(replicas::sealed(shard.seal(seal.partitions).await)),
         request if RequestTarget::of(&request) == RequestTarget::Coordinator => {
-            Box::pin(groups::create_offsets_log_and_resubmit(shard, request)).await
+            Box::pin(groups::placement::create_logs_and_resubmit(shard, request)).await
         }
         Request::ExportCatalog(export) => export::page(shard, &export).await,
         Request::Stats(_) => node::stats(shard).await,

@@ -38,6 +38,7 @@ use pyralog_wire::{ErrorCode, ErrorDetail, ErrorReply, Kind, Request, Response};
 use crate::access::{self, Principal};
 use crate::cluster;
 use crate::groups;
+use crate::groups::placement::{home_for, placement};
 use crate::limits::{APPEND_WAIT, BUSY_RETRY, FORWARDED_FETCH_BYTES_MAX, LEADER_LOOK, LEADER_WAIT};
 use crate::ownership::{self, CATALOG_SHARD};
 use crate::partitions::OwnedPartition;
@@ -464,8 +465,8 @@ impl Shard {
             return RequestRoute::Rejected(error);
         }
         if subject == RequestTarget::Coordinator {
-            let log = groups::offsets_log(self);
-            return log.map_or(RequestRoute::Local, |log| self.leader(log, PartitionId::ZERO));
+            let home = placement(self).map(|it| home_for(it, request));
+            return home.map_or(RequestRoute::Local, |it| self.leader(it.log, it.partition));
         }
         let RequestTarget::Partition(log, partition) = subject else {
             if !pending.is_from_node()

@@ -42,10 +42,11 @@ use crate::config::ServerConfig;
 use crate::connection::{Connection, ListenerKind};
 use crate::data_dir::NodeIdentityFile;
 use crate::encryption::MasterKeyCache;
-use crate::groups::Coordinator;
+use crate::groups::placement::Coordinators;
 use crate::limits::{CALL_WAIT, CALLS_IN_FLIGHT_MAX, LEADER_LOOK};
 use crate::metrics::{Counter, Metrics, PartitionSnapshot, ShardSnapshot};
 use crate::partitions::{OwnedPartition, Partitions};
+use crate::protocols::kafka::KafkaClients;
 use crate::sequencers::counters::Counters;
 use crate::sequencers::ids::Ids;
 use crate::service::threads::ThreadCaller;
@@ -109,8 +110,8 @@ pub(crate) struct Shard {
     pub(crate) partitions: Partitions,
     pub(crate) ids: Ids,
     pub(crate) counters: Counters,
-    /// The coordinator of the consumer groups whose committed offsets this core stores.
-    pub(crate) coordinator: Coordinator,
+    pub(crate) coordinators: Coordinators,
+    pub(crate) kafka: KafkaClients,
     pub(crate) spaces: Spaces,
     /// Fires when a log is altered, so that housekeeping runs immediately.
     pub(crate) housekeeping_due: Event,
@@ -189,7 +190,8 @@ impl Shard {
             partitions: Partitions::default(),
             ids: Ids::default(),
             counters: Counters::default(),
-            coordinator: Coordinator::default(),
+            coordinators: Coordinators::default(),
+            kafka: KafkaClients::default(),
             spaces: Spaces::default(),
             housekeeping_due: Event::new(),
             connections: RefCell::default(),

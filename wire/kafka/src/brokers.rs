@@ -139,8 +139,8 @@ impl Broker {
         self.core.locate(log, partition) != LeaderLocation::ThisBroker
     }
 
-    /// Selects the response to a request that lists groups or transactions. Responds with `none` if another broker is
-    /// the coordinator, and with `list` otherwise.
+    /// Selects the response to a request that lists groups or transactions. Responds with `none` if another broker
+    /// leads the offsets log, and with `list` otherwise.
     pub(crate) fn if_coordinator(&self, list: Pending, none: Vec<u8>) -> Pending {
         let broker = self.clone();
         Box::pin(async move {

@@ -6,6 +6,7 @@
 mod consumer_groups;
 mod describe;
 mod groups;
+mod routing;
 mod shares;
 mod transactions;
 
@@ -17,7 +18,6 @@ use pyralog_groups::PartitionKey;
 use pyralog_groups::transactions::Connection;
 
 pub use groups::{GroupDecision, GroupRequest, RebalanceEncoder};
-pub use transactions::MayCommit;
 
 /// The coordinator that handles a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,20 +1,18 @@
 //! The consumer group requests that any core can serve: finding the coordinator and fetching committed offsets.
 //!
-//! Committed offsets are stored in the internal offsets log, which `pyralog consume --group` also uses. The leader of
-//! that log's partition is the group coordinator.
+//! Committed offsets are stored in the internal offsets log, which `pyralog consume --group` also uses.
 
 mod admin;
 
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
-use pyralog_formats::ids::{LogId, PartitionId};
+use pyralog_formats::ids::LogId;
 use pyralog_groups::offsets::Committed;
 use pyralog_wire::ErrorReply;
-use pyralog_wire::message::AskCoordinator;
 use pyralog_wire::positions::Subject;
 
 use crate::api::RequestHead;
-use crate::broker::{Broker, Pending, Reply, ask};
+use crate::broker::{Broker, Pending, Reply};
 use crate::brokers::BrokerInfo;
 use crate::error;
 use crate::limits::PARTITIONS_AT_ONCE;
@@ -28,56 +26,65 @@ pub(crate) use admin::{delete, describe, list};
 /// The highest supported key type of a [`FindCoordinatorRequest`]. Type 0 is a group id, and type 1 a transactional id.
 const TRANSACTION: i8 = 1;
 
-/// Handles `FindCoordinator`. The coordinator is the broker that leads the offsets log.
+/// Handles `FindCoordinator`. The coordinator of a key is the broker that leads the key's home.
 pub(crate) async fn find(
     broker: Broker,
     request: FindCoordinatorRequest,
 ) -> FindCoordinatorResponse {
     let found = if request.key_type <= TRANSACTION {
+        let keys = request.coordinator_keys.iter();
+        let keys: Vec<_> = if keys.len() == 0 { vec![&request.key] } else { keys.collect() };
         let text = "no broker is available: try again";
-        broker.coordinator().await.ok_or((error::COORDINATOR_NOT_AVAILABLE, text.to_owned()))
+        let found = broker.coordinators(&keys).await;
+        found.ok_or((error::COORDINATOR_NOT_AVAILABLE, text.to_owned()))
     } else {
         Err((error::INVALID_REQUEST, "only groups and transactions have a coordinator".to_owned()))
     };
-    let (node_id, host, port) = found
-        .as_ref()
-        .map_or((-1, String::new(), -1), |it| (it.id, it.host.clone(), it.port.into()));
-    let (error_code, error_message) = error::to_error_fields(found.map(drop));
-    let coordinators = request.coordinator_keys.into_iter().map(|key| Coordinator {
-        key,
-        node_id,
-        host: host.clone(),
-        port,
-        error_code,
-        error_message: error_message.clone(),
-    });
+    let (error_code, error_message) = error::to_error_fields(found.clone().map(drop));
+    let found = found.unwrap_or_default();
+    let coordinator = |(index, key)| {
+        let (node_id, host, port) =
+            found.get(index).map_or((-1, String::new(), -1), |it: &BrokerInfo| {
+                (it.id, it.host.clone(), it.port.into())
+            });
+        Coordinator { key, node_id, host, port, error_code, error_message: error_message.clone() }
+    };
+    let Coordinator { node_id, host, port, .. } = coordinator((0, request.key));
     FindCoordinatorResponse {
         throttle_time_ms: 0,
         error_code,
-        error_message: error_message.clone(),
         node_id,
-        host: host.clone(),
+        host,
         port,
-        coordinators: coordinators.collect(),
+        coordinators: request.coordinator_keys.into_iter().enumerate().map(coordinator).collect(),
+        error_message,
     }
 }
 
 impl Broker {
-    /// Returns the broker that coordinates groups and transactions. If the election of a coordinator takes too long,
+    /// Returns the broker that coordinates each group or transactional id. If the election of a coordinator takes too long,
     /// falls back to any available broker.
     ///
     /// The fallback exists for librdkafka, which retries when the fallback broker responds with `NOT_COORDINATOR`. If
     /// `FindCoordinator` failed instead, librdkafka's `send_offsets_to_transaction` would block until some connection
     /// changed its state.
-    async fn coordinator(&self) -> Option<BrokerInfo> {
-        let leader = async || {
-            let log = self.host.offsets_log().await.map_err(|_refused| error::UNKNOWN)?;
-            let leader = self.core.leaders(log, 1).await.pop().and_then(|it| it.leader);
-            leader.ok_or(error::COORDINATOR_NOT_AVAILABLE)
+    async fn coordinators(&self, keys: &[&String]) -> Option<Vec<BrokerInfo>> {
+        let find = async || {
+            let placement = self.host.placement().await.map_err(|_refused| None)?;
+            let (log, count) = placement.spread.unwrap_or((placement.offsets, 1));
+            let all = self.core.leaders(log, count).await;
+            let leader =
+                |key: &&String| all.get(placement.home_of(key).partition.get() as usize)?.leader;
+            let leaders: Vec<_> = keys.iter().map(leader).collect();
+            if leaders.contains(&None) { Err(Some(leaders)) } else { Ok(leaders) }
         };
-        let leader = self.retry_while_busy(leader, |code| *code).await;
-        let mut brokers = self.core.brokers().into_iter();
-        brokers.find(|it| leader.map_or(it.is_available, |id| it.id == id))
+        let leaders = self.host.retry_while_busy(find, Option::is_some).await;
+        let leaders = leaders.unwrap_or_else(|known| known.unwrap_or(vec![None; keys.len()]));
+        let brokers = self.core.brokers();
+        let broker = |leader: Option<i32>| {
+            brokers.iter().find(|it| leader.map_or(it.is_available, |id| it.id == id)).cloned()
+        };
+        leaders.into_iter().map(broker).collect()
     }
 
     /// Forwards a member's request to the coordinator of its group.
@@ -93,11 +100,6 @@ impl Broker {
                 }
             }
         })
-    }
-
-    pub(crate) async fn ask_coordinator(&self, frame: Vec<u8>) -> Result<Bytes, ErrorReply> {
-        let (log, partition) = (self.host.offsets_log().await?, PartitionId::ZERO);
-        Ok(ask!(self.internal_host, AskCoordinator, AskCoordinator { log, partition }, frame)?.1)
     }
 
     /// Returns a group's committed offsets for the given partitions, or for all partitions if `topics` is `None`.

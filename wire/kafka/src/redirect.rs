@@ -6,7 +6,6 @@
 //! transaction.
 
 use bytes::Bytes;
-use pyralog_formats::ids::PartitionId;
 
 use crate::api::{self, RequestHead};
 use crate::broker::{Broker, Pending, Reply};
@@ -31,8 +30,7 @@ impl Broker {
     pub(crate) fn coordinate_or_redirect(&self, frame: Bytes) -> Pending {
         let broker = self.clone();
         Box::pin(async move {
-            let positions = broker.host.offsets_log().await;
-            if positions.is_ok_and(|log| broker.check_leader(log, PartitionId::ZERO).is_err()) {
+            if broker.is_for_other_broker(frame.clone()).await {
                 return failure(frame, error::NOT_COORDINATOR).unwrap_or(Reply::Close);
             }
             let is_commit = frame.starts_with(&api::OFFSET_COMMIT.key.to_be_bytes());

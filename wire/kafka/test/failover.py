@@ -23,7 +23,9 @@ from typing import Any
 from confluent_kafka import Consumer, KafkaError, KafkaException, Message, Producer, TopicPartition
 
 SEED = 1
-ROUNDS = [("_positions", "kill"), ("events", "pause"), ("payments", "kill"), ("_positions", "pause")]
+COORDINATORS = "_pyralog.coordinators"
+INTERNAL_PARTITIONS = {"_positions": 0, COORDINATORS: 9}  # Partition 9 coordinates the transactional id "payer".
+ROUNDS = [(COORDINATORS, "kill"), ("events", "pause"), ("payments", "kill"), ("_positions", "pause")]
 PARTITIONS = 3
 DEADLINE = 60.0
 
@@ -233,7 +235,7 @@ def inject_faults(cluster: Cluster, histories: list[History], clients: list[Futu
     dice = random.Random(SEED)
     wait_for_progress("at the start")
     for log, fault in ROUNDS:
-        node = cluster.leader(log, 0 if log == "_positions" else dice.randrange(PARTITIONS))
+        node = cluster.leader(log, INTERNAL_PARTITIONS.get(log, dice.randrange(PARTITIONS)))
         if fault == "kill":
             cluster.kill(node)
             wait_for_progress(f"without the leader of {log}")

@@ -168,13 +168,13 @@ pub struct OffsetFound {
     pub high: Offset,
 }
 
-/// Passes a member's request to the coordinator of its consumer group, which is the core that owns the group's
-/// committed offsets.
+/// Passes a member's request to the coordinator of its consumer group, which is the core that leads the given
+/// partition. The leader of the offsets log accepts requests for every group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct AskCoordinator {
-    /// The log that stores committed offsets.
+    /// The offsets log, or the coordinators log.
     pub log: LogId,
-    /// The partition that stores the committed offsets of the consumer group.
+    /// The partition that stores the coordinator's state.
     pub partition: PartitionId,
 }
 

@@ -3,7 +3,7 @@
 //! A transaction consists of the batches that a producer session has sent with [`Flags::TRANSACTIONAL`] since its last
 //! marker. A marker is a batch of the same session that also has [`Flags::CONTROL`], so readers skip it. The marker's
 //! sequence number field encodes the outcome and is not part of the session's numbering. The marker's schema id field
-//! holds the transaction coordinator's epoch. A partition uses that epoch to reject a long-delayed marker, which could
+//! holds the transaction coordinator's [fence](coordinator_fence). A partition uses it to reject a long-delayed marker, which could
 //! arrive after the producer has begun its next transaction.
 
 use super::header::{header_bytes_mut, write_body_crc};
@@ -12,6 +12,10 @@ use super::{
     Session,
 };
 use crate::ids::{SessionId, Timestamp};
+
+/// The first byte of the fence of the coordinator in slot 0. The slots end at 63.
+const FIRST_SLOT_TAG: u8 = 0x80;
+const SLOTS: u8 = 64;
 
 /// The outcome of a transaction. The numbers are part of the format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -33,6 +37,25 @@ impl BatchHeader {
     }
 }
 
+/// Returns the value that identifies a coordinator in its markers. Without a slot, this is the epoch. With a slot, the
+/// highest byte is `0x80` plus the slot, and the other three hold the epoch, which saturates.
+///
+/// # Panics
+/// Panics if the slot is above 63.
+#[must_use]
+pub fn coordinator_fence(slot: Option<u8>, epoch: u32) -> u32 {
+    let Some(slot) = slot else { return epoch };
+    assert!(slot < SLOTS, "coordinator slot {slot}");
+    u32::from(FIRST_SLOT_TAG + slot) << 24 | epoch.min(0xff_ffff)
+}
+
+/// Returns the slot and the epoch of a [`coordinator_fence`].
+#[must_use]
+pub fn split_fence(fence: u32) -> (Option<u8>, u32) {
+    let slot = fence.to_be_bytes()[0].checked_sub(FIRST_SLOT_TAG).filter(|slot| *slot < SLOTS);
+    (slot, if slot.is_some() { fence & 0xff_ffff } else { fence })
+}
+
 /// Builds the marker batch that ends a session's transaction. After the marker is appended, batches of that session
 /// with a lower epoch are rejected.
 ///
@@ -45,7 +68,7 @@ impl BatchHeader {
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 ///
-/// The last argument is a pair: the transaction coordinator's epoch, and the wall-clock time that becomes the marker's
+/// The last argument is a pair: the transaction coordinator's fence, and the wall-clock time that becomes the marker's
 /// create time.
 ///
 /// # Panics

@@ -18,7 +18,7 @@ use pyralog_state::StateRecord;
 use pyralog_wire::fields::{Field, Reader, Writer};
 
 use super::{Claim, LeaseQueue, Leases};
-use crate::offsets_log::{Journal, OffsetsLog};
+use crate::state_log::{Journal, StateLog};
 use crate::{CoordinatorError, Host};
 
 /// The producer session in which lease coordinators write.
@@ -130,7 +130,7 @@ impl LeaseJournal {
         host: Rc<dyn Host>,
         log: LogId,
     ) -> Result<(Self, StoredLeases), CoordinatorError> {
-        let journal = Journal::new(OffsetsLog(host, log), COORDINATOR, LEASE_KEY.to_vec());
+        let journal = Journal::new(StateLog(host, (log, 0)), COORDINATOR, LEASE_KEY.to_vec());
         let stored = RefCell::new(StoredLeases::default());
         journal
             .ensure_loaded(|row| stored.borrow_mut().apply(row.key.unwrap_or_default(), row.value))

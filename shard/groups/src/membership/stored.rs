@@ -1,4 +1,4 @@
-//! Stores group membership in the offsets log, so that the next coordinator continues without a rebalance.
+//! Stores group membership in the coordinator's home, so that the next coordinator continues without a rebalance.
 //!
 //! ```text
 //! key     0 version u8 = 1 | 1 kind u8 = 5 | 2 name of the group
@@ -18,13 +18,12 @@ use pyralog_formats::ids::Timestamp;
 use pyralog_formats::limits::VALUE_BYTES_MAX;
 use pyralog_wire::ErrorReply;
 use pyralog_wire::fields::{Field, Reader, Writer};
-use pyralog_wire::message::AskCoordinator;
 
 use super::classic::{ClassicGroup, Member, State};
 use super::server_assigned::stored::StoredConsumerGroup;
 use super::{ClientInfo, GroupKind, Groups, Protocol, ServerAssignedGroup};
-use crate::Host;
 use crate::limits::SESSION_MAX;
+use crate::{Home, Host};
 
 const KEY: [u8; 2] = [1, 5];
 const CLASSIC: u8 = 1;
@@ -60,23 +59,19 @@ pyralog_wire::structures! {
 pub struct StoredGroups(BTreeMap<String, Bytes>);
 
 impl StoredGroups {
-    /// Loads the stored groups by reading the whole offsets log.
+    /// Loads the stored groups by reading the whole partition.
     ///
     /// # Errors
     /// Fails if the log is currently unreadable.
-    pub async fn read(
-        host: &(dyn Host + 'static),
-        log: AskCoordinator,
-    ) -> Result<Self, ErrorReply> {
+    pub async fn read(host: &(dyn Host + 'static), home: Home) -> Result<Self, ErrorReply> {
         let mut stored = Self::default();
-        host.scan_offsets_log(log.log, |row| stored.apply(row.key, row.value)).await?;
+        host.scan(home.key(), |row| stored.apply(row.key, row.value)).await?;
         Ok(stored)
     }
 
-    /// Applies the next record of the offsets log.
+    /// Applies the next record of the partition.
     pub fn apply(&mut self, key: Option<&[u8]>, value: Option<&[u8]>) {
-        let name = key.and_then(|key| str::from_utf8(key.strip_prefix(&KEY)?).ok());
-        match (name, value) {
+        match (key.and_then(name_of), value) {
             (Some(name), Some(value)) => drop(self.0.insert(name.into(), value.to_vec().into())),
             (Some(name), None) => drop(self.0.remove(name)),
             (None, _) => {}
@@ -113,7 +108,7 @@ impl Groups {
     }
 
     /// Returns the name and a batch for each group that has changed since the last call. The caller appends the batches
-    /// to the offsets log.
+    /// to the coordinator's home.
     pub fn take_changes(&mut self, create_time: Timestamp) -> Vec<(String, Vec<u8>)> {
         let changed = std::mem::take(&mut self.changed);
         let batches = changed.into_iter().filter_map(|name| {
@@ -184,6 +179,11 @@ impl ClassicGroup {
         });
         Self { state, generation, protocol_type, protocol, leader, members: members.collect() }
     }
+}
+
+/// Returns the group name in a record key, or `None` for a key of another kind.
+pub(crate) fn name_of(key: &[u8]) -> Option<&str> {
+    str::from_utf8(key.strip_prefix(&KEY)?).ok()
 }
 
 fn encode(protocol: u8, group: &impl Field) -> Vec<u8> {

@@ -97,7 +97,7 @@ impl dyn Host {
     /// # Errors
     /// Fails if the offsets log is unavailable.
     pub async fn share_settings(&self, group: &str) -> Result<SettingOverrides, ErrorReply> {
-        let found = self.read_latest_record(self.offsets_log().await?, key_of(group), |row| {
+        let found = self.read_latest_record((self.offsets_log().await?, 0), key_of(group), |row| {
             let lines = str::from_utf8(row.value?).ok()?.lines();
             let pairs = lines.filter_map(|line| line.split_once('='));
             Some(pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect())

@@ -8,6 +8,7 @@ use pyralog_formats::batch::Outcome;
 
 use super::{PendingOffset, ProducerEpoch, Stage, Transaction, Transactions};
 use crate::limits::{TRANSACTION_OFFSETS_MAX, TRANSACTION_PARTITIONS_MAX};
+use crate::peers::FindPending;
 use crate::{CoordinatorError, PartitionKey};
 
 impl Transactions {
@@ -29,16 +30,13 @@ impl Transactions {
             return Err(CoordinatorError::InvalidTransactionState);
         }
         // A consumer that has taken over a group must see the outcome of its predecessor's transaction.
-        let is_contested = |pending: &PendingOffset| {
-            offsets.first().is_some_and(|it| {
-                it.group == pending.group && it.partition.0.0 == pending.partition.0.0
-            })
-        };
-        let is_rival = |(other, it): (&String, &Transaction)| {
-            other != id && it.offsets.iter().any(is_contested)
-        };
-        if !offsets.is_empty() && self.all.borrow().iter().any(is_rival) {
-            return Err(CoordinatorError::ConcurrentTransaction);
+        let _announced = self.announce(id, &offsets);
+        if let Some(first) = offsets.first() {
+            let (groups, except) = (vec![first.group.clone()], id.to_owned());
+            let log = first.partition.0.0.get().cast_signed();
+            if self.has_pending(FindPending { groups, log, except }).await {
+                return Err(CoordinatorError::ConcurrentTransaction);
+            }
         }
         next.begin(self.host.now_ms());
         next.add_partitions(partitions);

@@ -5,6 +5,7 @@ use pyralog_formats::batch::{Outcome, marker};
 use pyralog_formats::ids::SessionId;
 
 use super::{TransactionGuard, TransactionPartition, Transactions};
+use crate::peers::{CheckHanging, PeerRequest, Verdict};
 use crate::producer_id::{Owner, to_session};
 use crate::{CoordinatorError, PartitionKey};
 
@@ -13,13 +14,15 @@ impl Transactions {
     /// may also [identify a session](crate::producer_id::from_session).
     ///
     /// # Errors
-    /// Fails if the coordinator will end that transaction, or is not ready.
+    /// Fails if a coordinator will end that transaction, or is not ready.
     pub async fn confirm_hanging(
         &self,
         producer_id: i64,
         partition: PartitionKey,
     ) -> Result<(), CoordinatorError> {
-        self.lock_hanging(producer_id, partition).await.map(drop)
+        let partition = TransactionPartition(partition);
+        let check = CheckHanging { producer_id, partition, aborts: false };
+        self.check_hanging(check).await?.into_iter().try_for_each(|it| it.0)
     }
 
     /// Aborts a hanging transaction at the request of an administrator.
@@ -31,8 +34,37 @@ impl Transactions {
         producer_id: i64,
         partition: PartitionKey,
     ) -> Result<(), CoordinatorError> {
-        let (_guard, session) = self.lock_hanging(producer_id, partition).await?;
-        let now = (self.journal.epoch(), self.host.now());
+        let check =
+            CheckHanging { producer_id, partition: TransactionPartition(partition), aborts: true };
+        let mut verdicts = self.check_hanging(check).await?.into_iter().map(|it| it.0);
+        match verdicts.find(|it| *it != Err(CoordinatorError::UnknownProducer)) {
+            Some(verdict) => verdict,
+            None => self.abort_session(to_session(producer_id), partition).await,
+        }
+    }
+
+    async fn check_hanging(&self, check: CheckHanging) -> Result<Vec<Verdict>, CoordinatorError> {
+        let verdicts = self.ask_all(&PeerRequest::CheckHanging(check)).await;
+        verdicts.map_err(|_unavailable| CoordinatorError::Unavailable)
+    }
+
+    pub(super) async fn check_hanging_here(
+        &self,
+        check: &CheckHanging,
+    ) -> Result<(), CoordinatorError> {
+        match self.lock_hanging(check.producer_id, check.partition.0).await? {
+            _ if !check.aborts => Ok(()),
+            (Some(_guard), session) => self.abort_session(session, check.partition.0).await,
+            (None, _) => Err(CoordinatorError::UnknownProducer),
+        }
+    }
+
+    async fn abort_session(
+        &self,
+        session: SessionId,
+        partition: PartitionKey,
+    ) -> Result<(), CoordinatorError> {
+        let now = (self.fence(), self.host.now());
         self.append_marker(partition, &marker(session, 0, Outcome::Aborted, now)).await
     }
 

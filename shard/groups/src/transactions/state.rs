@@ -1,4 +1,4 @@
-//! The state of a transactional id, and its format in the offsets log.
+//! The state of a transactional id, and its stored format.
 //!
 //! ```text
 //! key      0 version u8 = 1 | 1 kind u8 = 3 | 2 transactional id, empty for the epoch of the coordinator
@@ -182,7 +182,7 @@ pub(super) fn key_of(id: &str) -> Vec<u8> {
 }
 
 /// Returns the transactional id in a record key, or `None` for a key of another kind.
-pub(super) fn id_of(key: &[u8]) -> Option<&str> {
+pub(crate) fn id_of(key: &[u8]) -> Option<&str> {
     str::from_utf8(key.strip_prefix(&KEY)?).ok()
 }
 

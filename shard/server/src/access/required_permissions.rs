@@ -3,7 +3,7 @@
 //! A denial does not reveal whether an object exists. A name is authorized before it is looked up. If an account has no
 //! permission on a log, using that log's id gives the same error as using an id that was never allocated.
 
-use pyralog_groups::{COORDINATOR_SESSIONS, producer_id};
+use pyralog_groups::{is_coordinator_session, producer_id};
 use pyralog_log::batch::{Decoder, Items};
 use pyralog_log::ids::LogId;
 use pyralog_wire::message::{
@@ -316,7 +316,7 @@ impl PermissionChecker<'_> {
             // fence that coordinator.
             let header = batch.header();
             if header.flags != pyralog_log::batch::Flags::default()
-                || header.session.is_some_and(|it| COORDINATOR_SESSIONS.contains(&it.id))
+                || header.session.is_some_and(|it| is_coordinator_session(it.id))
             {
                 return self.rights.require(Admin, Scope::Server, "");
             }

@@ -59,7 +59,7 @@ pub(crate) fn is_isolated(endpoints: &Endpoints) -> bool {
 pub(crate) fn update(shard: &Shard, endpoints: Endpoints) {
     let is_isolated_now = is_isolated(&endpoints);
     if !is_isolated(&shard.directory().endpoints.replace(endpoints)) && is_isolated_now {
-        shard.coordinator.isolated.notify_all();
+        shard.kafka.isolated.notify_all();
     }
 }
 

@@ -103,7 +103,7 @@ impl Shard {
         };
         let Some(leadership) = directory.leadership(key).filter(is_mine) else {
             owned.set_led_epoch(None);
-            return self.coordinator.recheck_term();
+            return self.coordinators.recheck_terms();
         };
         let epoch = leadership.epoch;
         let current =
@@ -112,7 +112,7 @@ impl Shard {
             if leading.is_serving() && directory.has_handed_over(key, directory.local_node) {
                 leading.give_up();
             }
-            return self.coordinator.recheck_term();
+            return self.coordinators.recheck_terms();
         }
         let led = replicas::lead(self, links, owned, &leadership);
         match led.and_then(|leading| Ok((Rc::new(leading), owned.partition()?))) {
@@ -129,7 +129,7 @@ impl Shard {
                     LeaderEpoch { epoch, leading, _watch: watch, _checkpoints: checkpoints };
                 owned.set_led_epoch(Some(reign));
                 self.apply_replication_mode(owned);
-                self.coordinator.recheck_term();
+                self.coordinators.recheck_terms();
             }
             Err(error) => {
                 tracing::error!(partition = %key, %epoch, %error, "cannot become the partition's leader");

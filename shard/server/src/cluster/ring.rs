@@ -41,7 +41,7 @@ impl Cluster {
             logs: logs().count() as u64,
             partitions: logs().map(|log| u64::from(log.config.partitions)).sum(),
             chain_logs: logs().filter(is_chain).count() as u64,
-            has_lease_log: groups::offsets_log(&self.shard).is_some(),
+            has_lease_log: groups::placement::placement(&self.shard).is_some(),
         }
     }
 }

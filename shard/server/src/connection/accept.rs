@@ -74,7 +74,7 @@ fn admit(shard: &Rc<Shard>, accepted: Accepted, port: ListenerKind) {
         ListenerKind::Kafka | ListenerKind::Redis if is_closed(shard, port) => {
             return shard.metrics.add(Counter::ConnectionsRefused, 1);
         }
-        ListenerKind::Kafka => shard.coordinator.connections.get(),
+        ListenerKind::Kafka => shard.kafka.connections.get(),
         ListenerKind::Redis => shard.spaces.connections.get(),
         ListenerKind::Clients | ListenerKind::Nodes => shard.connections.borrow().len(),
     };
@@ -124,7 +124,7 @@ fn is_closed(shard: &Shard, port: ListenerKind) -> bool {
     };
     let is_closed = address.is_some_and(|address| shard.config.requires_accounts_and_tls(address))
         && shard.catalog.borrow().accounts().has_no_users();
-    if is_closed && shard.coordinator.error_log_limiter.is_due("accounts", time::now()) {
+    if is_closed && shard.kafka.error_log_limiter.is_due("accounts", time::now()) {
         tracing::warn!(
             "refused a {port:?} client: the port is exposed to the network, and stays closed \
              until you run `pyralog user add`"

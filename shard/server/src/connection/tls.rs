@@ -24,7 +24,7 @@ pub(crate) async fn accept(shard: &Shard, stream: Stream, port: ListenerKind) ->
     let peer = stream.peer_addr().ok()?; // An error means that the peer has disconnected.
     let complain = |problem: &str| {
         shard.metrics.add(Counter::ConnectionsFailed, 1);
-        if shard.coordinator.error_log_limiter.is_due(&peer.to_string(), time::now()) {
+        if shard.kafka.error_log_limiter.is_due(&peer.to_string(), time::now()) {
             tracing::info!(%peer, "refused a client: {problem}");
         }
     };

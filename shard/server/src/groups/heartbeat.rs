@@ -94,10 +94,9 @@ impl MemberRequest<'_> {
     }
 
     async fn commit(&self, epoch: i32, positions: &[GroupPosition]) -> Result<(), ErrorReply> {
-        let ActiveCoordinator { shard, term, .. } = self.coordinator;
         let offsets: Vec<_> =
             positions.iter().map(|it| (self.key(it.partition), it.next)).collect();
-        let mut batch = OffsetBatch::new(shard.wall());
+        let mut batch = OffsetBatch::new(self.coordinator.shard.wall());
         for (partition, next) in &offsets {
             let key = offset_key(&self.request.group, *partition);
             batch.push(&key, Some((*next, ""))).map_err(|_full| ErrorCode::Internal)?;
@@ -122,7 +121,7 @@ impl MemberRequest<'_> {
         if !is_in_order.map_err(|error| self.explain((error, String::new())))? {
             return Ok(());
         }
-        term.append(shard, records).await.map_err(|_error| busy(UNAVAILABLE))
+        self.coordinator.commit_offsets(records).await.map_err(|_error| busy(UNAVAILABLE))
     }
 
     /// Applies a heartbeat with all fields set, so that the result includes the member's assignment.
@@ -158,7 +157,7 @@ impl MemberRequest<'_> {
             self.start_at_end_or_leave(epoch).await?;
         }
         let is_pending = async |it: &Transactions| {
-            it.has_pending_offsets(|name| name == self.request.group).await
+            it.has_pending_offsets(vec![self.request.group.clone()]).await
         };
         if !new.is_empty() && !self.coordinator.with_transactions(is_pending).await.unwrap_or(true)
         {
@@ -209,7 +208,7 @@ impl MemberRequest<'_> {
         &self,
         partitions: Vec<PartitionKey>,
     ) -> Result<Vec<(PartitionKey, Option<Offset>)>, ErrorReply> {
-        let (host, log) = (self.coordinator.host(), self.coordinator.term.positions.log);
+        let (host, log) = (self.coordinator.host(), self.coordinator.term.home.placement.offsets);
         let look_up = async |partition| {
             let committed = host.committed_offset(log, &self.request.group, partition).await?;
             Ok((partition, committed.map(|it| it.next)))

@@ -5,12 +5,14 @@ use std::time::Duration;
 
 use futures_util::future::LocalBoxFuture;
 use pyralog_groups::{Host, ResponseFuture};
-use pyralog_log::ids::Timestamp;
+use pyralog_log::ids::{LogId, Timestamp};
 use pyralog_runtime::{rng, time};
 use pyralog_wire::Request;
 use pyralog_wire::fields::Pieces;
+use pyralog_wire::name::COORDINATORS_LOG;
 
 use super::is_upgraded;
+use super::placement::spread_if_due;
 use super::term::CoordinatorTerm;
 use crate::access::Principal;
 use crate::service::local_requests::{submit_request_as, submit_request_for};
@@ -22,7 +24,7 @@ pub(crate) struct LocalHost {
     principal: Option<Rc<Principal>>,
     /// Whether requests run with the server's rights, so that `principal` matters only for the audit log.
     is_authorized: bool,
-    /// If this host belongs to a coordinator, that coordinator's term. The host may use the offsets log only during
+    /// If this host belongs to a coordinator, that coordinator's term. The host may use the home only during
     /// this term.
     term: Option<CoordinatorTerm>,
 }
@@ -42,7 +44,7 @@ impl LocalHost {
         Rc::new(Self { shard: Rc::clone(shard), principal, is_authorized: true, term: None })
     }
 
-    /// Returns a `LocalHost` whose requests to the offsets log fail once `term` has ended.
+    /// Returns a `LocalHost` whose requests to the coordinator's home fail once `term` has ended.
     pub(super) fn for_term(shard: &Rc<Shard>, term: CoordinatorTerm) -> Rc<dyn Host> {
         let shard = Rc::clone(shard);
         Rc::new(Self { shard, principal: None, is_authorized: true, term: Some(term) })
@@ -89,8 +91,16 @@ impl Host for LocalHost {
         is_upgraded(&self.shard) && !self.shard.catalog.borrow().accounts().has_no_users()
     }
 
+    fn coordinators_log(&self) -> LocalBoxFuture<'_, Option<(LogId, u32)>> {
+        Box::pin(async {
+            spread_if_due(&self.shard).await;
+            let catalog = self.shard.catalog.borrow();
+            catalog.by_name(COORDINATORS_LOG).map(|log| (log.id, log.config.partitions))
+        })
+    }
+
     fn log_client_error(&self, client: &str, problem: &str) {
-        if self.shard.coordinator.error_log_limiter.is_due(client, time::now()) {
+        if self.shard.kafka.error_log_limiter.is_due(client, time::now()) {
             tracing::info!(client, "rejected a request from a Kafka client: {problem}");
         }
     }

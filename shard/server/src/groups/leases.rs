@@ -76,13 +76,14 @@ impl ActiveCoordinator {
                         start the server with a data directory";
             return Err(ErrorReply::new(ErrorCode::DurabilityUnavailable, text));
         }
-        let _turn = shard.coordinator.loading_leases.take().await;
+        let _turn = self.coordinator.loading_leases.take().await;
         self.check_loaded()?;
-        if let Some(known) = shard.coordinator.leases.borrow().clone() {
+        if let Some(known) = self.coordinator.leases.borrow().clone() {
             return Ok(known);
         }
-        let (journal, stored) =
-            LeaseJournal::open(self.host(), self.term.positions.log).await.map_err(unavailable)?;
+        let (journal, stored) = LeaseJournal::open(self.host(), self.term.home.placement.offsets)
+            .await
+            .map_err(unavailable)?;
         self.check_loaded()?;
         let coordinator = Rc::new(LeaseCoordinator {
             leases: RefCell::new(Leases::restore(stored, now())),
@@ -92,7 +93,7 @@ impl ActiveCoordinator {
             changed: RefCell::default(),
             is_closed: Cell::new(false),
         });
-        shard.coordinator.leases.replace(Some(Rc::clone(&coordinator)));
+        self.coordinator.leases.replace(Some(Rc::clone(&coordinator)));
         spawn(Rc::clone(&coordinator).expire_claims(Rc::clone(shard))).detach(); // Ends when the instance is closed.
         Ok(coordinator)
     }
@@ -122,7 +123,7 @@ impl LeaseCoordinator {
         }
         let changes = self.leases.borrow_mut().take_changes();
         if let Err(error) = self.journal.append(&changes).await {
-            self.close(&shard.coordinator);
+            self.close(&shard.coordinators.at(self.term.home.partition));
             return Err(unavailable(error));
         }
         shard.metrics.add(Counter::LeaseGrants, changes.grants);
@@ -153,9 +154,7 @@ impl LeaseCoordinator {
     async fn expire_claims(self: Rc<Self>, shard: Rc<Shard>) {
         // A claim that is added during a sleep of this length cannot expire before the sleep ends.
         let sleep_max = Duration::from_millis(LEASE_TTL_MS_MIN.into());
-        while CoordinatorTerm::current(&shard, self.term.positions) == self.term
-            && shard.phase() < Phase::Quiesced
-        {
+        while self.term.is_current(&shard) && shard.phase() < Phase::Quiesced {
             let (stopping, latest) = (shard.phase_changed(), now() + sleep_max);
             let next = self.leases.borrow_mut().expire(lease_time(&shard));
             if self.store(&shard).await.is_err() {
@@ -164,7 +163,7 @@ impl LeaseCoordinator {
             let sleep = next.map_or(latest, |next| next.min(latest)).saturating_sub(now());
             run_until_interrupted(stopping, time::sleep(sleep)).await;
         }
-        self.close(&shard.coordinator);
+        self.close(&shard.coordinators.at(self.term.home.partition));
     }
 }
 

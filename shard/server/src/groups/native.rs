@@ -1,6 +1,5 @@
 //! The native requests for the transaction coordinator.
 
-use pyralog_groups::CoordinatorError;
 use pyralog_groups::limits::{
     TRANSACTION_MAX, TRANSACTION_OFFSETS_MAX, TRANSACTION_PARTITIONS_MAX,
 };
@@ -8,9 +7,10 @@ use pyralog_groups::producer_id::Owner;
 use pyralog_groups::transactions::{
     Connection, PendingOffset, ProducerEpoch, TransactionPartition,
 };
+use pyralog_groups::{CoordinatorError, ask};
 use pyralog_log::ids::{LogId, PartitionId};
 use pyralog_wire::message::{
-    OffsetSnapshot, PartitionOffset, Transact, TransactionEpoch, TransactionStep,
+    CountMembers, OffsetSnapshot, PartitionOffset, Transact, TransactionEpoch, TransactionStep,
 };
 use pyralog_wire::{ErrorCode, ErrorReply};
 
@@ -23,7 +23,7 @@ impl ActiveCoordinator {
     /// Executes one step of a transaction.
     pub(super) async fn transact(&self, request: Transact) -> Result<TransactionEpoch, ErrorReply> {
         self.check_upgraded()?;
-        self.check_additions(&request)?;
+        self.check_additions(&request).await?;
         let Transact { id, step, group, .. } = &request;
         let producer = ProducerEpoch { id: request.producer, epoch: request.epoch };
         let partitions: Vec<_> =
@@ -112,20 +112,28 @@ impl ActiveCoordinator {
     }
 
     /// Checks the partitions and offsets that a request adds to a transaction.
-    fn check_additions(&self, request: &Transact) -> Result<(), ErrorReply> {
+    async fn check_additions(&self, request: &Transact) -> Result<(), ErrorReply> {
         for it in &request.partitions {
             self.check_partition(it.log, it.partition)?;
             check_log(&self.shard, it.log)?;
         }
         request.offsets.iter().try_for_each(|it| self.check_partition(it.log, it.partition))?;
         let group = &request.group;
-        if !request.offsets.is_empty() && self.with_groups(|groups, _| groups.has_members(group))? {
+        if !request.offsets.is_empty() && self.has_members(group).await? {
             let text = format!(
                 "the group `{group}` has active members, which would overwrite these offsets: stop them first"
             );
             return Err(ErrorReply::new(ErrorCode::GroupRefused, text));
         }
         Ok(())
+    }
+
+    async fn has_members(&self, group: &str) -> Result<bool, ErrorReply> {
+        if self.term.home.serves(group) {
+            return self.with_groups(|groups, _| groups.has_members(group));
+        }
+        let counted = ask!(self.host(), CountMembers, CountMembers { group: group.to_owned() });
+        Ok(counted.map_err(|_error| busy("the group's coordinator is not ready"))?.0.members > 0)
     }
 
     fn check_partition(&self, log: LogId, partition: PartitionId) -> Result<(), ErrorReply> {

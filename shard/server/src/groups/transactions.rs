@@ -3,7 +3,9 @@
 use std::rc::Rc;
 use std::time::Duration;
 
+use pyralog_groups::membership::MemberRef;
 use pyralog_groups::transactions::Transactions;
+use pyralog_groups::{CoordinatorError, PartitionKey};
 use pyralog_kafka::coordinator::is_offset_fetch;
 use pyralog_log::batch::{Outcome, marker};
 use pyralog_log::ids::Timestamp;
@@ -12,7 +14,8 @@ use pyralog_runtime::{spawn, time};
 use pyralog_wire::message::{Acks, Append};
 use pyralog_wire::{ErrorCode, ErrorReply};
 
-use super::{ActiveCoordinator, feature_level, malformed, now};
+use super::term::deposed;
+use super::{ActiveCoordinator, Coordinator, feature_level, malformed, now};
 use crate::connection::run_until_interrupted;
 use crate::limits::LEADER_WAIT;
 use crate::partitions::OwnedPartition;
@@ -37,19 +40,31 @@ impl ActiveCoordinator {
         work: impl AsyncFnOnce(&Transactions) -> T,
     ) -> Result<T, ErrorReply> {
         self.check_loaded()?;
-        let (shard, coordinator) = (&self.shard, &self.shard.coordinator);
+        if self.term.home.is_retired() {
+            return Err(deposed());
+        }
+        let (shard, coordinator) = (&self.shard, &self.coordinator);
         let known = coordinator.transactions.take().filter(|it| !it.is_over());
         let transactions =
-            known.unwrap_or_else(|| Rc::new(Transactions::new(self.host(), self.term.positions)));
+            known.unwrap_or_else(|| Rc::new(Transactions::new(self.host(), self.term.home)));
         coordinator.transactions.replace(Some(Rc::clone(&transactions)));
         let outcome = work(&transactions).await;
         if !coordinator.has_watched_transactions.replace(true) {
-            spawn(watch(Rc::clone(shard))).detach(); // Ends when no transaction is left or the core is quiesced.
+            spawn(watch(Rc::clone(shard), Rc::clone(coordinator))).detach(); // Ends when no transaction is left or the core is quiesced.
         }
         // Confirm that this node is still the coordinator. The outcome may come from the cache alone, which is stale if
         // another coordinator has taken over.
         self.check_loaded()?;
         self.term.confirm(shard).await.map(|()| outcome)
+    }
+
+    /// Returns the callback that checks the offset commits of this coordinator's groups.
+    pub(super) fn may_commit(
+        &self,
+    ) -> impl Fn(&MemberRef, &[PartitionKey]) -> Result<(), CoordinatorError> {
+        |member, partitions| {
+            self.coordinator.groups.borrow_mut().may_commit(member, partitions, now())
+        }
     }
 
     /// Handles a Kafka request from a transactional producer or from an admin tool.
@@ -62,10 +77,7 @@ impl ActiveCoordinator {
             tracing::warn!("a Kafka client requested transactions, but {text}");
             return Err(ErrorReply::new(ErrorCode::InvalidRequest, text));
         }
-        let (broker, groups) = (server_broker(&self.shard), &self.shard.coordinator.groups);
-        let may_commit = |member: &_, partitions: &[_]| {
-            groups.borrow_mut().may_commit(member, partitions, now())
-        };
+        let (broker, may_commit) = (server_broker(&self.shard), self.may_commit());
         let answer = self.with_transactions(async |it| {
             broker.handle_transaction_request(it, frame.into(), &may_commit).await
         });
@@ -75,8 +87,7 @@ impl ActiveCoordinator {
 
 /// Ends transactions that have timed out, and keeps running while any transaction is open. This is a separate task
 /// because slow partitions can stall it, and that must not delay consumer group members.
-async fn watch(shard: Rc<Shard>) {
-    let coordinator = &shard.coordinator;
+async fn watch(shard: Rc<Shard>, coordinator: Rc<Coordinator>) {
     while shard.phase() < Phase::Quiesced {
         let stopping = shard.phase_changed();
         let known = coordinator.transactions.borrow().clone();

@@ -119,7 +119,7 @@ async fn finish_connections(shard: &Shard) {
         }
     };
     let open = || {
-        let (kafka, redis) = (shard.coordinator.connections.get(), shard.spaces.connections.get());
+        let (kafka, redis) = (shard.kafka.connections.get(), shard.spaces.connections.get());
         shard.connections.borrow().len() + kafka + redis
     };
     let emptied = || async {

@@ -7,6 +7,7 @@ mod brokers;
 pub(crate) mod conversion;
 pub(crate) mod error_log_limiter;
 
+use std::cell::Cell;
 use std::collections::VecDeque;
 use std::io::IoSlice;
 use std::mem;
@@ -26,13 +27,14 @@ use pyralog_kafka::{
 use pyralog_links::outbox::SEND_CHUNKS;
 use pyralog_log::ids::{LogId, Offset, PartitionId};
 use pyralog_replication::ids::PartitionKey;
-use pyralog_runtime::channel::{Receiver, Sender, bounded};
+use pyralog_runtime::channel::{Event, Receiver, Sender, bounded};
 use pyralog_runtime::net::{ReadHalf, Stream, WriteHalf};
 use pyralog_runtime::{IoError, IoErrorKind, time};
 use pyralog_wire::rights::{Permission, Rights, Scope};
 use pyralog_wire::{ErrorReply, LogOptions, LogStorage, Request};
 
 use self::brokers::BrokerView;
+use self::error_log_limiter::ClientErrorLogLimiter;
 use crate::access::quota::{self, Cost};
 use crate::access::{self, Principal};
 use crate::catalog::changes::propose::{self, PROPERTIES_FEATURE_LEVEL};
@@ -42,6 +44,16 @@ use crate::groups::host::LocalHost;
 use crate::limits::APPEND_WAIT;
 use crate::metrics::Counter;
 use crate::shard::{Phase, Shard};
+
+/// The state that the Kafka connections of one core share.
+#[derive(Debug, Default)]
+pub(crate) struct KafkaClients {
+    pub(crate) error_log_limiter: ClientErrorLogLimiter,
+    /// The number of open connections.
+    pub(crate) connections: Cell<usize>,
+    /// Fires when the node loses contact with the majority of its cluster.
+    pub(crate) isolated: Event,
+}
 
 /// The size in bytes of one socket read for small requests.
 const RECEIVE_BYTES: usize = 16 << 10;
@@ -168,7 +180,7 @@ struct KafkaConnectionGuard(Rc<Shard>);
 
 impl KafkaConnectionGuard {
     fn new(shard: &Rc<Shard>) -> Self {
-        let open = &shard.coordinator.connections;
+        let open = &shard.kafka.connections;
         open.set(open.get() + 1);
         shard.metrics.add(Counter::Connections, 1);
         Self(Rc::clone(shard))
@@ -177,7 +189,7 @@ impl KafkaConnectionGuard {
 
 impl Drop for KafkaConnectionGuard {
     fn drop(&mut self) {
-        let open = &self.0.coordinator.connections;
+        let open = &self.0.kafka.connections;
         open.set(open.get() - 1);
         self.0.notify_capacity_released();
     }
@@ -213,7 +225,7 @@ pub(crate) async fn serve(shard: Rc<Shard>, stream: Stream) {
     let late = Box::pin(until_unauthenticated(&shard, &visitor));
     // Close the connection if the node loses contact with the majority of its cluster. Requests in flight would
     // otherwise wait for a quorum until the client times out.
-    let isolated = shard.coordinator.isolated.listen().map(|()| Ok(ReceiveEndReason::Disconnected));
+    let isolated = shard.kafka.isolated.listen().map(|()| Ok(ReceiveEndReason::Disconnected));
     let late = select(late, isolated).map(|first| first.factor_first().0);
     let reading = select(reading, late).map(|first| first.factor_first().0);
     let sending = Box::pin(send(write, receiver));
@@ -222,7 +234,7 @@ pub(crate) async fn serve(shard: Rc<Shard>, stream: Stream) {
         Either::Left((Ok(ReceiveEndReason::Disconnected), _)) | Either::Right(_) => {}
         Either::Left((Err(problem), _)) => {
             shard.metrics.add(Counter::ConnectionsFailed, 1);
-            if shard.coordinator.error_log_limiter.is_due(&peer, time::now()) {
+            if shard.kafka.error_log_limiter.is_due(&peer, time::now()) {
                 tracing::info!(peer, "closed a Kafka connection: {problem}");
             }
         }

@@ -17,7 +17,7 @@ use crate::ownership::{self, CATALOG_SHARD};
 pub(crate) enum RequestTarget<'r> {
     /// A partition. Its owning core executes the request.
     Partition(LogId, PartitionId),
-    /// The coordinator of groups, transactions and leases. The core that leads the offsets log executes the request.
+    /// A coordinator of groups, transactions or leases. The core that leads its home executes the request.
     Coordinator,
     /// The named counter. Its owning core executes the request.
     Counter(&'r str),

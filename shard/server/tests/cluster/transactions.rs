@@ -5,8 +5,11 @@ mod workload;
 
 use pyralog_client::blocking::Client;
 use pyralog_client::{ClientConfig, LogConfig, Offset, PartitionId, Record, TransactionConfig};
+use pyralog_groups::Placement;
+use pyralog_groups::limits::COORDINATORS;
+use pyralog_log::ids::LogId;
 use pyralog_shard::Server;
-use pyralog_wire::name::POSITIONS_LOG;
+use pyralog_wire::name::COORDINATORS_LOG;
 
 use crate::{client, three, until};
 
@@ -15,10 +18,13 @@ fn connect(servers: &[Server]) -> Client {
     Client::connect(addresses, ClientConfig::default()).unwrap()
 }
 
-/// Stops the node that is the coordinator, after making it the leader of partition 0 of `a` as well.
+/// Stops the node that coordinates the transactional id `t`, after making it the leader of partition 0 of `a` as well.
 fn stop_coordinator(servers: &mut Vec<Server>) {
     let admin = client(&servers[0]);
-    let leader = until(|| admin.list_replicas(POSITIONS_LOG).ok()?.partitions[0].leader);
+    let placement =
+        Placement { offsets: LogId::new(0), spread: Some((LogId::new(0), COORDINATORS)) };
+    let home = placement.home_of("t").partition.get() as usize;
+    let leader = until(|| admin.list_replicas(COORDINATORS_LOG).ok()?.partitions[home].leader);
     until(|| admin.move_leader("a", PartitionId::ZERO, Some(leader)).ok());
     let leads = |server: &Server| client(server).describe_cluster().unwrap().node == leader;
     servers.remove(servers.iter().position(leads).unwrap()).shutdown().unwrap();

@@ -23,6 +23,7 @@ use pyralog_log::proof::Stated;
 use pyralog_runtime::sim::elapsed;
 use pyralog_runtime::time;
 use pyralog_wire::message::{Append, Fetch, FetchFrom, Fetched, LogDescription, ReadLevel, Reply};
+use pyralog_wire::positions::PositionKey;
 use pyralog_wire::{ErrorCode, ErrorReply, Request, Response, Retry};
 
 use super::translation::{
@@ -69,6 +70,8 @@ pub(super) struct JournaledRequest {
     number: u64,
     /// The attempt number, for an append.
     attempt: u32,
+    /// Whether the request appends records of the workload.
+    has_records: bool,
 }
 
 impl Journal {
@@ -117,6 +120,8 @@ impl Journal {
     pub(super) fn record_request(&self, question: SubmittedRequest<'_>) -> JournaledRequest {
         let (begun, request) = (self.mark(), question.request.clone());
         let (mut number, mut attempt) = (0, 0);
+        let has_records =
+            matches!(request, Request::Append(_)) && !commits_offsets(question.payload);
         if let Some(ask) = catalog_request(&request) {
             number = self.next_request();
             self.push(Kind::CatalogRequested { request: number, ask });
@@ -126,10 +131,12 @@ impl Journal {
         } else if let Request::TruncateLog(truncate) = &request {
             let (place, before) = (place(truncate.log, truncate.partition), truncate.before.get());
             self.push(Kind::TruncateRequested { request: self.next_request(), place, before });
-        } else if let Request::Append(append) = &request {
+        } else if let Request::Append(append) = &request
+            && has_records
+        {
             (number, attempt) = self.record_append_attempt(append, question.payload);
         }
-        JournaledRequest { begun, request, number, attempt }
+        JournaledRequest { begun, request, number, attempt, has_records }
     }
 
     fn next_request(&self) -> u64 {
@@ -188,6 +195,9 @@ impl Journal {
         asked: &JournaledRequest,
         ending: Result<&ReceivedReply, Fate>,
     ) {
+        if matches!(asked.request, Request::Append(_)) && !asked.has_records {
+            return;
+        }
         let ended = match ending {
             Ok(ReceivedReply { reply: Reply::Done(response), payload }) => {
                 let payload = payload.clone().unwrap_or_default();
@@ -465,6 +475,13 @@ const fn offset_of(from: FetchFrom) -> Option<Offset> {
         FetchFrom::Offset(offset) => Some(offset),
         FetchFrom::Earliest | FetchFrom::Latest | FetchFrom::Time(_) => None,
     }
+}
+
+/// Returns whether an append changes the offsets of a consumer group, in which case its records have no ids.
+fn commits_offsets(payload: &[u8]) -> bool {
+    let (mut decoder, batch) = (Decoder::new(), Items::new(payload).batches().flatten().next());
+    let rows = batch.as_ref().and_then(|batch| decoder.rows(batch).ok());
+    rows.is_some_and(|rows| rows.iter().any(|row| row.key.and_then(PositionKey::decode).is_some()))
 }
 
 /// Returns the record ids in an append's batches, and the first producer session among them.

@@ -17,7 +17,7 @@ use crate::moves::Loaded;
 /// The feature level of release 0a4393d, which has one Raft group per copyset.
 const RELEASED_LEVEL: u32 = 5;
 
-fn seeds() -> impl Iterator<Item = u64> {
+pub(crate) fn seeds() -> impl Iterator<Item = u64> {
     1..=std::env::var("PYRALOG_SEEDS").map_or(2, |text| text.parse().unwrap())
 }
 

@@ -3,6 +3,7 @@
 
 mod cluster;
 mod conditional;
+mod coordinators;
 mod fencing;
 mod groups;
 mod leases;

@@ -14,7 +14,7 @@ use pyralog_runtime::time;
 use pyralog_sim::client::SimClient;
 use pyralog_sim::history::RecordId;
 use pyralog_sim::record;
-use pyralog_wire::name::POSITIONS_LOG;
+use pyralog_wire::name::COORDINATORS_LOG;
 
 use crate::cluster::Cluster;
 
@@ -71,7 +71,7 @@ async fn take_snapshots(client: SimClient, observed: &Observed) {
     }
 }
 
-fn read(cluster: &Cluster, log: &'static str) -> Vec<(Offset, RecordId)> {
+pub(crate) fn read(cluster: &Cluster, log: &'static str) -> Vec<(Offset, RecordId)> {
     let read = cluster.run_client(0, async move |client| {
         let config = ConsumerConfig { stop: Stop::AtEnd, ..ConsumerConfig::default() };
         let (mut consumer, mut found) = (client.consumer(log, config).await?, Vec::new());
@@ -129,10 +129,11 @@ fn transactions_and_snapshots_stay_whole_while_coordinators_and_leaders_fail() {
         let has_advanced = || observed.committed.borrow().len() >= target;
         assert!(cluster.sim.run_until(Duration::from_mins(1), has_advanced));
     };
-    for (log, crashes) in [(POSITIONS_LOG, true), (POSITIONS_LOG, false), ("a", true), ("b", false)]
+    for (log, partition, crashes) in
+        [(COORDINATORS_LOG, 0, true), (COORDINATORS_LOG, 1, false), ("a", 0, true), ("b", 0, false)]
     {
         advance(&cluster);
-        let leader = cluster.partitions(0, log)[0].leader;
+        let leader = cluster.partitions(0, log)[partition].leader;
         let at = cluster.ids.iter().position(|id| Some(*id) == leader).unwrap();
         let others = [(at + 1) % 3, (at + 2) % 3].map(|other| cluster.machines[other]);
         let host = cluster.machines[at];

@@ -4,12 +4,11 @@ use bytes::Bytes;
 use pyralog_formats::batch::Outcome;
 use pyralog_formats::ids::{PartitionId, SessionId};
 use pyralog_groups::limits::METADATA_BYTES_MAX;
-use pyralog_groups::membership::MemberRef;
 use pyralog_groups::transactions::{
-    Connection, PendingOffset, ProducerEpoch, Stage, Transaction, TransactionPartition,
+    Connection, MayCommit, PendingOffset, ProducerEpoch, Stage, Transaction, TransactionPartition,
     Transactions,
 };
-use pyralog_groups::{CoordinatorError, PartitionKey, producer_id};
+use pyralog_groups::{CoordinatorError, producer_id};
 
 use super::by_topic;
 use super::groups::{member, stored_offset};
@@ -33,9 +32,6 @@ use crate::messages::{InitProducerIdRequest, InitProducerIdResponse};
 
 /// The coordinator epoch in a `WriteTxnMarkers` request that only checks whether the transaction is hanging.
 const CHECK_ONLY: i32 = i32::MIN;
-
-/// A callback for [`Groups::may_commit`](pyralog_groups::membership::Groups::may_commit).
-pub type MayCommit<'a> = &'a dyn Fn(&MemberRef, &[PartitionKey]) -> Result<(), CoordinatorError>;
 
 /// A transaction request whose header has been parsed.
 struct TransactionRequest<'a> {
@@ -99,7 +95,7 @@ impl Broker {
         })
     }
 
-    /// Returns whether the coordinator confirms that no producer will end a session's open transaction in a partition.
+    /// Returns whether every coordinator confirms that no producer will end a session's open transaction in a partition.
     /// The request also makes a coordinator load its state if it has not yet done so. A coordinator of release 0.2
     /// aborts the transaction itself.
     pub async fn is_transaction_hanging(
@@ -142,17 +138,22 @@ impl TransactionRequest<'_> {
     /// Responds to an `OffsetFetch` that another broker has forwarded. The response has two parts: one byte that
     /// indicates whether transactional offsets are pending, and the error code for a stale or unknown member.
     async fn check_offsets(&self, request: &OffsetFetchRequest) -> Vec<u8> {
-        let is_named = |name: &str| {
-            request.group_id == name || request.groups.iter().any(|it| it.group_id == name)
-        };
-        let is_pending = self.transactions.has_pending_offsets(is_named).await;
-        let errors = request.groups.iter().filter(|it| it.member_epoch >= 0).filter_map(|it| {
-            let member = member(it.group_id.clone(), it.member_id.clone()?, None, it.member_epoch);
-            (self.may_commit)(&member, &[]).err().map(error::code)
-        });
-        let code = errors
-            .filter(|it| matches!(*it, error::STALE_MEMBER_EPOCH | error::UNKNOWN_MEMBER_ID))
-            .max();
+        let names = request.groups.iter().map(|it| &it.group_id).chain([&request.group_id]);
+        let mut is_pending = request.require_stable
+            && self.transactions.has_pending_offsets(names.cloned().collect()).await;
+        let mut code = None;
+        for it in request.groups.iter().filter(|it| it.member_epoch >= 0) {
+            let Some(id) = it.member_id.clone() else { continue };
+            let member = member(it.group_id.clone(), id, None, it.member_epoch);
+            match self.transactions.check_member(&member, &[], self.may_commit).await {
+                Err(
+                    error @ (CoordinatorError::StaleMemberEpoch | CoordinatorError::UnknownMember),
+                ) => {
+                    code = code.max(Some(error::code(error)));
+                }
+                outcome => is_pending |= outcome == Err(CoordinatorError::Loading),
+            }
+        }
         [&[u8::from(is_pending)][..], &code.unwrap_or(error::NONE).to_be_bytes()].concat()
     }
 
@@ -252,9 +253,10 @@ impl TransactionRequest<'_> {
             request.generation_id,
         );
         let added = async {
+            let _announced = self.transactions.announce(&request.transactional_id, &offsets);
             if member.epoch >= 0 || !member.id.is_empty() {
                 let partitions: Vec<_> = offsets.iter().map(|it| it.partition.0).collect();
-                (self.may_commit)(&member, &partitions)?;
+                self.transactions.check_member(&member, &partitions, self.may_commit).await?;
             }
             let producer = ProducerEpoch { id: request.producer_id, epoch: request.producer_epoch };
             self.transactions.add_offsets(&request.transactional_id, producer, offsets, from).await

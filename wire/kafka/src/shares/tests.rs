@@ -13,8 +13,8 @@ use pyralog_groups::membership::{Context, Groups, SESSION_TIMEOUT, Topics};
 use pyralog_groups::shares::Shares;
 use pyralog_groups::{Host, ResponseFuture};
 use pyralog_wire::message::{
-    Appended, AskCoordinator, CoordinatorAnswered, FetchFrom, Fetched, KeyFetched, LogDescription,
-    LogPage, LogRoute, OffsetFound, Routes,
+    Appended, CoordinatorAnswered, FetchFrom, Fetched, KeyFetched, LogDescription, LogPage,
+    LogRoute, OffsetFound, Routes,
 };
 use pyralog_wire::{ErrorCode, ErrorReply, LogConfig, Request, Response};
 
@@ -169,7 +169,7 @@ impl Server {
     fn coordinate(&self, frame: Vec<u8>) -> Result<Vec<u8>, ErrorReply> {
         let (now, refused) = (self.now.get(), |_| ErrorReply::from(ErrorCode::InvalidRequest));
         if Destination::of(&frame) == Destination::Shares {
-            let log = AskCoordinator { log: POSITIONS, partition: PartitionId::ZERO };
+            let log = pyralog_groups::Home::single(POSITIONS);
             let known = self.shares.take().filter(|shares| !shares.is_over());
             let shares =
                 known.unwrap_or_else(|| Rc::new(Shares::new(self.me.upgrade().unwrap(), log)));

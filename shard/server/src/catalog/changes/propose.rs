@@ -4,6 +4,7 @@
 //! constraints (memory, disk, object store) are checked only here, because a command must be applied once it is
 //! persisted.
 
+use pyralog_groups::limits::COORDINATORS;
 use pyralog_log::durability::Durability;
 use pyralog_log::limits::MEMORY_BYTES_MIN;
 use pyralog_wire::limits::MEMORY_BYTES_DEFAULT;
@@ -19,6 +20,7 @@ use crate::catalog::{Command, LogEntry, is_new_name};
 use crate::cluster::Directory;
 use crate::config::DataConfig;
 use crate::data_dir::membership::FEATURE_LEVEL;
+use crate::groups::placement::SPREAD_FEATURE_LEVEL;
 use crate::partitions::disk_space;
 use crate::request::errors::{refusal, unknown_log};
 use crate::service::busy;
@@ -146,6 +148,10 @@ async fn create_command(
             let half = memory_left(shard) / 2 / u64::from(config.partitions.max(1));
             config.memory_bytes_max = MEMORY_BYTES_DEFAULT.min(half.max(MEMORY_BYTES_MIN));
         }
+    }
+    if name == name::COORDINATORS_LOG {
+        require_level(shard, SPREAD_FEATURE_LEVEL, "this log", ErrorCode::InvalidName)?;
+        config.partitions = COORDINATORS;
     }
     require_memory(shard, &config, None)?;
     require_store(shard, &config)?;

@@ -358,7 +358,7 @@ fn a_member_of_a_group_cannot_fence_a_coordinator() {
         bob.append(log, 0, &builder.finish(Some(session)).unwrap())
     };
     commit(SessionId::new(1)).unwrap();
-    for session in pyralog_groups::COORDINATOR_SESSIONS {
-        assert_refused(commit(session), ErrorCode::Denied);
+    for session in [b"PYLSECOO", b"PYSHRCOO", b"PYTXNCOO", b"PYCOOR\x01\x0b"] {
+        assert_refused(commit(SessionId::new(u64::from_le_bytes(*session))), ErrorCode::Denied);
     }
 }

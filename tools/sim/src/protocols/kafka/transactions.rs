@@ -25,8 +25,10 @@ use crate::protocols::Clients;
 use crate::protocols::history::{Outcome, Transaction};
 use crate::scenario::below;
 
-/// The transactional id. It is also the name of the consumer group whose offset the transactions commit.
+/// The transactional id.
 const NAME: &str = "transformer";
+/// The consumer group whose offset the transactions commit. It has another coordinator than the transactional id.
+const GROUP: &str = "transformed";
 const COORDINATOR: Route = Route::TransactionCoordinator(NAME);
 
 /// One epoch of the transactional producer.
@@ -70,7 +72,7 @@ pub(in crate::protocols) async fn settle(clients: &Rc<Clients>, rng: Rng) {
 async fn next_input(client: &mut KafkaClient) -> Result<i64, ResponseError> {
     let source = &client.clients.partitions()[0];
     loop {
-        if let Some(offset) = client.fetch_offset(NAME, source).await {
+        if let Some(offset) = client.fetch_offset(GROUP, source).await {
             return offset.map(Option::unwrap_or_default);
         }
     }
@@ -160,7 +162,7 @@ impl Instance<'_> {
             .with_transactional_id(TransactionalId(text(NAME)))
             .with_producer_id(self.epoch.id.into())
             .with_producer_epoch(self.epoch.epoch)
-            .with_group_id(GroupId(text(NAME)));
+            .with_group_id(GroupId(text(GROUP)));
         self.client.retry(&COORDINATOR, &request, |response| response.error_code).await?;
         let partition = TxnOffsetCommitRequestPartition::default()
             .with_partition_index(of.index)
@@ -174,7 +176,7 @@ impl Instance<'_> {
             .with_producer_epoch(request.producer_epoch)
             .with_group_id(request.group_id)
             .with_topics(vec![topic]);
-        let route = Route::GroupCoordinator(NAME);
+        let route = Route::GroupCoordinator(GROUP);
         self.client
             .retry(&route, &request, |it| it.topics[0].partitions[0].error_code)
             .await

@@ -8,7 +8,7 @@ use futures_util::future::{LocalBoxFuture, ready};
 use pyralog_formats::batch::{Batch, Decoder, Items, Owner, seal};
 use pyralog_formats::ids::{LogId, Offset, Timestamp};
 use pyralog_groups::{Host, ResponseFuture};
-use pyralog_wire::message::{Append, Appended, AskCoordinator, Fetched, LogRoute, Routes};
+use pyralog_wire::message::{Append, Appended, Fetched, LogRoute, Routes};
 use pyralog_wire::positions::PositionKey;
 use pyralog_wire::{ErrorCode, ErrorReply, LogConfig, Request, Response};
 
@@ -131,7 +131,7 @@ impl Host for Server {
 /// Creates a coordinator that starts from the state that its predecessors left on `disk`.
 fn coordinator(disk: &Rc<Disk>) -> Coordinator {
     let host: Rc<dyn Host> = Rc::new(Server(Rc::clone(disk)));
-    let log = AskCoordinator { log: POSITIONS, partition: PartitionId::ZERO };
+    let log = pyralog_groups::Home::single(POSITIONS);
     Coordinator(Transactions::new(Rc::clone(&host), log), crate::fuzz::connect(host, None))
 }
 
@@ -221,7 +221,7 @@ fn positions_count_when_the_transaction_is_committed_and_not_before() {
         assert_eq!(transactions.write(producer), error::NONE);
         assert_eq!(transactions.read_up_to(9, producer), error::NONE);
         let is_pending =
-            || transactions.0.has_pending_offsets(|it| it == "movers").now_or_never().unwrap();
+            || transactions.0.has_pending_offsets(vec!["movers".into()]).now_or_never().unwrap();
         assert!(is_pending());
         assert_eq!(committed_positions(&disk), 0);
         assert_eq!(transactions.end_with(committed, producer), error::NONE);
