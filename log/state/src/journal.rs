@@ -51,6 +51,17 @@ enum JournalPhase {
     Over,
 }
 
+/// Ends a writer whose load has failed or was cancelled, so that no caller waits for that load forever.
+struct LoadGuard<'a>(&'a Cell<JournalPhase>);
+
+impl Drop for LoadGuard<'_> {
+    fn drop(&mut self) {
+        if self.0.get() == JournalPhase::Loading {
+            self.0.set(JournalPhase::Over);
+        }
+    }
+}
+
 impl<T: Transport<Error = ErrorReply>> Journal<T> {
     /// Creates the journal without reading the log.
     pub fn new(transport: T, session: SessionId, epoch_key: Vec<u8>) -> Self {
@@ -111,9 +122,10 @@ impl<T: Transport<Error = ErrorReply>> Journal<T> {
             JournalPhase::Over => return Err(JournalError::Replaced),
             JournalPhase::New => self.phase.set(JournalPhase::Loading),
         }
-        let loaded = load.await;
-        self.phase.set(if loaded.is_ok() { JournalPhase::Ready } else { JournalPhase::Over });
-        loaded
+        let _guard = LoadGuard(&self.phase);
+        load.await?;
+        self.phase.set(JournalPhase::Ready);
+        Ok(())
     }
 
     async fn load(&self, visit: impl Fn(&RecordView<'_>)) -> Result<(), JournalError> {

@@ -8,7 +8,7 @@
 
 use std::rc::{Rc, Weak};
 
-use futures_util::future::try_join_all;
+use futures_util::future::join_all;
 use pyralog_wire::ErrorReply;
 use pyralog_wire::fields::Field;
 use pyralog_wire::message::AskCoordinator;
@@ -112,6 +112,7 @@ impl Transactions {
             let no_groups = |_: &_, _: &[_]| Err(CoordinatorError::Internal);
             decode(self.answer_peer(request, &no_groups).await.into())
         };
-        try_join_all(self.home.placement.homes().map(ask)).await
+        // Do not stop at the first error. That would drop this coordinator's own part, which may be loading its state.
+        join_all(self.home.placement.homes().map(ask)).await.into_iter().collect()
     }
 }
