@@ -23,6 +23,7 @@ mod lists;
 mod literals;
 mod local_times;
 mod long_literals;
+mod nans;
 mod numbers;
 mod operands;
 mod order;
@@ -158,6 +159,7 @@ pub(crate) fn all() -> Vec<Arc<dyn AnalyzerRule + Send + Sync>> {
         Arc::new(Rule("asof_join", asof::rewrite)),
         Arc::new(Rule("check_overflow", overflow::rewrite)),
         Arc::new(Rule("keep_digits", precision::rewrite)),
+        Arc::new(Rule("equate_nans", nans::rewrite)),
         Arc::new(Rule("order_floats", floats::rewrite)),
         Arc::new(Rule("correct_frames", sliding::rewrite)),
         Arc::new(Rule("hide_circular_equality", equivalence::rewrite)),

@@ -313,7 +313,8 @@ fn convert_call(
 ) -> Result<Option<ResultConversion>> {
     let is_distinct = matches!(call, Expr::AggregateFunction(it) if it.params.distinct);
     let Some((name, [value], _)) = call_parts(call) else { return Ok(None) };
-    let Some(data_type) = keyed_type(value, schema) else { return Ok(None) };
+    let nested = || nested_type(value, schema).filter(|_| matches!(name, "min" | "max"));
+    let Some(data_type) = keyed_type(value, schema).or_else(nested) else { return Ok(None) };
     match name {
         "min" | "max" => {
             *value = pack(value.clone(), 0);
@@ -423,7 +424,7 @@ fn keys(values: &ArrayRef) -> ArrayRef {
 }
 
 /// Converts all arrays of scalar values, also within lists, structs and maps.
-fn map_scalars(
+pub(super) fn map_scalars(
     values: &ArrayRef,
     convert: &mut dyn FnMut(&ArrayRef) -> Result<ArrayRef>,
 ) -> Result<ArrayRef> {

@@ -108,7 +108,7 @@ fn normalize_ties(sorts: &mut [Sort], schema: &DFSchema) {
     }
 }
 
-fn reads_file(plan: &LogicalPlan) -> Result<bool> {
+pub(super) fn reads_file(plan: &LogicalPlan) -> Result<bool> {
     plan.exists(|node| {
         let LogicalPlan::TableScan(scan) = node else { return Ok(false) };
         Ok(source_as_provider(&scan.source).is_ok_and(|it| it.is::<ListingTable>()))
