@@ -98,6 +98,10 @@ fn failed(error: ArrowError) -> Failure {
 }
 
 impl Sink for Spool {
+    fn is_storage(&self) -> bool {
+        true
+    }
+
     fn begin(&mut self, schema: &SchemaRef) -> Result<(), Failure> {
         let file = self.disk.create_tmp_file("rows to insert").map_err(|error| explain(&error))?;
         let writer = file.open_writer().map_err(|error| explain(&error))?;

@@ -155,7 +155,10 @@ impl Session {
     ) -> Result<Arc<dyn TableProvider>, Stopped> {
         let (query, zone) = match Box::pin(self.plan_with_zone(&definition.query, reader)).await? {
             Some(query) => (query, "implied".to_owned()),
-            None => (Box::pin(self.plan(definition.query.clone(), None)).await?, self.time_zone()),
+            None => (
+                Box::pin(self.plan(self.context().state(), definition.query.clone(), None)).await?,
+                self.time_zone(),
+            ),
         };
         if definition.fields.is_some() {
             return Ok(Arc::new(ViewTable::new(query, None)));

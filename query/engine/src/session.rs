@@ -69,6 +69,11 @@ pub trait Sink {
     /// Receives the plan of the next result.
     fn planned(&mut self, _plan: &LogicalPlan) {}
 
+    /// Returns whether other sessions will read the rows, so that an instant needs an offset even if no time zone is set.
+    fn is_storage(&self) -> bool {
+        false
+    }
+
     /// Starts a result with these columns.
     ///
     /// # Errors
@@ -431,7 +436,8 @@ impl Session {
         });
         let format = ExportFormat::prepare(&mut statement)?;
         let rewrite = self.context.state_ref().read().config().get_extension();
-        let plan = Box::pin(self.plan(statement, rewrite.as_deref())).await?;
+        let state = self.state_for(sink)?;
+        let plan = Box::pin(self.plan(state, statement, rewrite.as_deref())).await?;
         let plan = rules::output_durations(plan)?;
         if !inspect(&plan)? {
             return Ok(0);

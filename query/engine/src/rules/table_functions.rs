@@ -10,8 +10,22 @@ use datafusion::logical_expr::planner::{
 use datafusion::logical_expr::{LogicalPlan, LogicalPlanBuilder};
 use datafusion::sql::sqlparser::ast::{Ident, TableAlias, TableFactor};
 
-/// The alias with which a call is handed to the default planner.
-const UNNAMED: &str = "$call";
+const UNNAMED: MarkerAlias = MarkerAlias("$call");
+
+/// The alias with which a relation planner passes a table to the other planners, so that it does not plan that table again.
+pub(super) struct MarkerAlias(pub(super) &'static str);
+
+impl MarkerAlias {
+    pub(super) fn is_in(&self, alias: Option<&TableAlias>) -> bool {
+        alias.is_some_and(|it| it.name.value == self.0)
+    }
+
+    /// Puts the marker in the place of an alias, and returns that alias.
+    pub(super) fn replace(&self, alias: &mut Option<TableAlias>) -> Option<TableAlias> {
+        let name = Ident::with_quote('"', self.0);
+        alias.replace(TableAlias { explicit: true, name, columns: Vec::new(), at: None })
+    }
+}
 
 #[derive(Debug)]
 pub(crate) struct NameTableFunctions;
@@ -25,10 +39,9 @@ impl RelationPlanner for NameTableFunctions {
         let alias = match &mut table {
             TableFactor::Table { args: Some(_), alias, .. }
             | TableFactor::Function { alias, .. }
-                if alias.as_ref().is_none_or(|it| it.name.value != UNNAMED) =>
+                if !UNNAMED.is_in(alias.as_ref()) =>
             {
-                let name = Ident::with_quote('"', UNNAMED);
-                alias.replace(TableAlias { explicit: true, name, columns: Vec::new(), at: None })
+                UNNAMED.replace(alias)
             }
             _ => return Ok(RelationPlanning::Original(Box::new(table))),
         };

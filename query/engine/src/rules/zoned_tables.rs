@@ -9,11 +9,12 @@ use datafusion::common::Result;
 use datafusion::logical_expr::planner::{
     PlannedRelation, RelationPlanner, RelationPlannerContext, RelationPlanning,
 };
-use datafusion::logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder, cast};
-use datafusion::sql::sqlparser::ast::{Ident, TableAlias, TableFactor};
+use datafusion::logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder, WriteOp, cast};
+use datafusion::sql::sqlparser::ast::TableFactor;
 
-/// The alias with which a table is handed to the default planner.
-const UNCONVERTED: &str = "$unconverted";
+use super::table_functions::MarkerAlias;
+
+const UNCONVERTED: MarkerAlias = MarkerAlias("$unconverted");
 
 /// Casts the instants of tables to the zone with this name.
 #[derive(Debug)]
@@ -29,6 +30,31 @@ impl ZonedTables {
             copy.input = Arc::new(self.convert((*copy.input).clone())?);
         }
         Ok(plan)
+    }
+
+    /// Makes an `INSERT` read local times in this zone instead of that of the table. Other plans are returned as they are.
+    pub(crate) fn convert_inserted(&self, mut plan: LogicalPlan) -> LogicalPlan {
+        if let LogicalPlan::Dml(change) = &mut plan
+            && matches!(change.op, WriteOp::Insert(_))
+            && let LogicalPlan::Projection(columns) = Arc::make_mut(&mut change.input)
+        {
+            // The planner casts to the types of the table in both of these nodes.
+            columns.expr.iter_mut().for_each(|it| self.read_before_cast(it));
+            if let LogicalPlan::Values(rows) = Arc::make_mut(&mut columns.input) {
+                rows.values.iter_mut().flatten().for_each(|it| self.read_before_cast(it));
+            }
+        }
+        plan
+    }
+
+    fn read_before_cast(&self, value: &mut Expr) {
+        match value {
+            Expr::Alias(alias) => self.read_before_cast(&mut alias.expr),
+            Expr::Cast(outer) if let Some(to) = self.other_type(&outer.field) => {
+                *outer.expr = cast(std::mem::take(&mut *outer.expr), to);
+            }
+            _ => {}
+        }
     }
 
     fn convert(&self, scan: LogicalPlan) -> Result<LogicalPlan> {
@@ -54,13 +80,12 @@ impl RelationPlanner for ZonedTables {
     ) -> Result<RelationPlanning> {
         let alias = match &mut table {
             TableFactor::Table { name, args: None, alias, .. }
-                if alias.as_ref().is_none_or(|it| it.name.value != UNCONVERTED)
+                if !UNCONVERTED.is_in(alias.as_ref())
                     && let Ok(name) = context.object_name_to_table_reference(name.clone())
                     && let Ok(source) = context.context_provider().get_table_source(name)
                     && source.schema().fields().iter().any(|it| self.other_type(it).is_some()) =>
             {
-                let name = Ident::with_quote('"', UNCONVERTED);
-                alias.replace(TableAlias { explicit: true, name, columns: Vec::new(), at: None })
+                UNCONVERTED.replace(alias)
             }
             _ => return Ok(RelationPlanning::Original(Box::new(table))),
         };

@@ -23,15 +23,17 @@ impl Session {
     /// Plans a statement.
     pub(crate) async fn plan(
         &self,
+        state: SessionState,
         mut statement: Statement,
         rewrite: Option<&StatementRewrite>,
     ) -> Result<LogicalPlan> {
         Box::pin(self.convert_changed_tables(&statement)).await?;
         let pitfalls = Pitfalls::of(&mut statement, &self.parameters);
-        let mut plan = Box::pin(self.plan_in(self.context.state(), statement, rewrite)).await?;
+        let mut plan = Box::pin(self.plan_in(state, statement, rewrite)).await?;
         if let Some(zone) = self.explicit_time_zone() {
             plan = rules::ZonedTables(zone).convert_copied(plan)?;
         }
+        let plan = rules::ZonedTables(self.time_zone()).convert_inserted(plan);
         pitfalls.check(&plan, |it| self.warn(it))?;
         push_down_slices(plan)
     }

@@ -15,7 +15,7 @@ use datafusion::sql::sqlparser::ast::{
     Expr as SqlExpr, Set, Statement as SqlStatement, VisitorMut,
 };
 
-use super::Session;
+use super::{Session, Sink};
 use crate::failure::{Failure, explain};
 use crate::rules::in_zone;
 use crate::statement::try_visit;
@@ -47,6 +47,15 @@ impl Session {
     /// Returns the time zone, if one has been set.
     pub(super) fn explicit_time_zone(&self) -> Option<String> {
         self.context.state_ref().read().config_options().execution.time_zone.clone()
+    }
+
+    /// Returns the state in which the rows for a sink are planned.
+    pub(super) fn state_for(&self, sink: &impl Sink) -> Result<SessionState> {
+        let mut state = self.context.state();
+        if sink.is_storage() && self.explicit_time_zone().is_none() {
+            apply(&mut state, "UTC")?;
+        }
+        Ok(state)
     }
 
     /// Converts the temporary tables of an `INSERT`, `UPDATE` or `DELETE` to the session's zone. Unlike a query, these statements
@@ -110,7 +119,10 @@ pub(super) fn implied_for(
     statement: &mut Statement,
 ) -> Result<Option<SessionState>> {
     // A later statement may convert the columns of a table.
-    let is_table = matches!(statement, Statement::Statement(it) if matches!(**it, SqlStatement::CreateTable(_)));
+    let is_table = match &*statement {
+        Statement::Statement(it) => matches!(**it, SqlStatement::CreateTable(_)),
+        other => matches!(other, Statement::CreateExternalTable(_)),
+    };
     if state.config_options().execution.time_zone.as_deref().is_some_and(|it| it != "UTC")
         || !(is_table || has_conversion(statement))
     {

@@ -2,7 +2,10 @@
 
 use std::fs;
 use std::path::Path;
+use std::sync::Arc;
 
+use datafusion::arrow::array::{ArrayRef, Float64Array, RecordBatch};
+use datafusion::parquet::arrow::ArrowWriter;
 use pyralog_query::output::Format;
 
 use crate::files::Local;
@@ -115,6 +118,40 @@ fn instants_stay_instants_without_a_session_zone() {
         "CREATE EXTERNAL TABLE e STORED AS PARQUET LOCATION '@/a.parquet'; SET TIME ZONE 'Asia/Tokyo'; COPY e TO '@/b.csv'",
     );
     assert_eq!(fs::read_to_string(local.path("b.csv")).unwrap(), "t\n2026-01-02T08:30:00+09:00\n");
+}
+
+#[test]
+fn external_tables_read_inserted_local_times_in_the_session_zone() {
+    let noon = "'2026-03-01 12:00:00'";
+    for (format, setting) in [("PARQUET", ""), ("CSV", "SET TIME ZONE 'Europe/Berlin';")] {
+        let mut local = Local::new();
+        fs::create_dir(local.path("d")).unwrap();
+        let found = local.csv(&format!(
+            "{setting} CREATE EXTERNAL TABLE e (t TIMESTAMPTZ) STORED AS {format} LOCATION '@/d/';
+            SET TIME ZONE 'Asia/Tokyo';
+            INSERT INTO e (t) VALUES ({noon});
+            INSERT INTO e (t) VALUES (TIMESTAMP {noon}), (TIMESTAMPTZ {noon}), ('2026-03-01T03:00:00Z');
+            INSERT INTO e SELECT {noon};
+            SET TIME ZONE 'UTC';
+            SELECT t, count(*) AS n FROM e GROUP BY t"
+        ));
+        assert_eq!(found, "t,n\n2026-03-01T03:00:00Z,5\n", "{format}");
+    }
+}
+
+#[test]
+fn nans_of_a_parquet_file_are_equal_whatever_their_bits() {
+    let mut local = Local::new();
+    let values = [-f64::NAN, f64::NAN, f64::from_bits(f64::NAN.to_bits() + 1), 1.0];
+    let column: ArrayRef = Arc::new(Float64Array::from(values.to_vec()));
+    let rows = RecordBatch::try_from_iter([("x", column)]).unwrap();
+    let file = fs::File::create(local.path("a.parquet")).unwrap();
+    let mut writer = ArrowWriter::try_new(file, rows.schema(), None).unwrap();
+    writer.write(&rows).unwrap();
+    writer.close().unwrap();
+    let groups = "SELECT x, count(*) AS n FROM '@/a.parquet' WHERE x > 0 GROUP BY x ORDER BY x";
+    assert_eq!(local.csv(groups), "x,n\n1.0,1\nNaN,3\n");
+    assert_eq!(local.csv("SELECT min(x) AS a, max(x) AS b FROM '@/a.parquet'"), "a,b\n1.0,NaN\n");
 }
 
 #[test]

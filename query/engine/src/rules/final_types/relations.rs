@@ -1,5 +1,6 @@
 //! Gives the columns of a `UNION` and of `VALUES` their final types. Each is enclosed in a derived table, which is planned here.
 
+use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use datafusion::arrow::datatypes::{DataType, Field};
@@ -14,12 +15,14 @@ use datafusion::logical_expr::{
 use datafusion::sql::parser::{CopyToSource, CopyToStatement, Statement};
 use datafusion::sql::sqlparser::ast::{
     self, PipeOperator, Query, SetExpr, SetOperator, TableAlias, TableFactor, TableWithJoins,
+    VisitorMut,
 };
 
 use super::{FINAL, check_dates, common_type, implicit, implicit_cast, needs_cast, unify_times};
 use crate::rules::literals::Stage;
 use crate::rules::operands::{Conversion, Operand, align_results};
 use crate::rules::selects::{each_values, query_of, quoted, select_from};
+use crate::statement::visit;
 
 /// Plans the derived tables of [`mark_unions`].
 #[derive(Debug)]
@@ -88,8 +91,24 @@ fn unify_numbers(values: &mut [Expr], schema: &DFSchema) -> Result<()> {
 
 /// Encloses each `VALUES` of a query that has several rows.
 pub(super) fn mark_values(query: &mut Query) {
+    enclose_values(query, |rows| rows > 1);
+}
+
+/// Encloses each `VALUES` that has one row.
+struct MarkSingleRows;
+
+impl VisitorMut for MarkSingleRows {
+    type Break = ();
+
+    fn post_visit_query(&mut self, query: &mut Query) -> ControlFlow<()> {
+        enclose_values(query, |rows| rows == 1);
+        ControlFlow::Continue(())
+    }
+}
+
+fn enclose_values(query: &mut Query, is_wanted: fn(usize) -> bool) {
     each_values(&mut query.body, &mut |body| {
-        if matches!(body, SetExpr::Values(it) if it.rows.len() > 1 && !it.value_keyword) {
+        if matches!(body, SetExpr::Values(it) if is_wanted(it.rows.len()) && !it.value_keyword) {
             *body = *enclosed(query_of(Box::new(body.clone())));
         }
     });
@@ -103,7 +122,10 @@ pub(super) fn unmark_result(statement: &mut Statement) {
     {
         unmark_union(&mut query.body);
     }
-    // The planner casts these rows to the types of the table.
+    // The planner casts each `VALUES` of an `INSERT` that is not enclosed to the types of the table, even that of a subquery.
+    if matches!(statement, Statement::Statement(it) if matches!(**it, ast::Statement::Insert(_))) {
+        visit(statement, &mut MarkSingleRows);
+    }
     if let Statement::Statement(it) = statement
         && let ast::Statement::Insert(ast::Insert { source: Some(query), .. }) = &mut **it
         && let Some(rows @ SetExpr::Values(_)) = marked(&query.body)
