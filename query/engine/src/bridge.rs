@@ -3,9 +3,11 @@
 
 use std::io;
 use std::panic::AssertUnwindSafe;
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
 use pyralog_client::{Client, ClientConfig, ClientError, Security};
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::signal::unix::{SignalKind, signal};
@@ -58,9 +60,37 @@ impl<T> SharedCell<T> {
     }
 }
 
-/// Runs `work` in the background, until it finishes or the process ends.
-pub(crate) fn detach(work: impl Future<Output: Send + 'static> + Send + 'static) {
-    tokio::spawn(work);
+/// Background work that outlives the statement that has requested it. Queries do not depend on it, so it may be dropped.
+pub struct Build {
+    /// The kind of file that it builds, such as `log_index`.
+    pub name: &'static str,
+    /// The work itself.
+    pub work: BoxFuture<'static, ()>,
+}
+
+static BUILD_SUPERVISOR: OnceLock<Box<dyn Fn(Build) + Send + Sync>> = OnceLock::new();
+
+/// Passes all later builds of this process to `supervisor`. Only the first call has an effect.
+pub fn supervise_builds(supervisor: impl Fn(Build) + Send + Sync + 'static) {
+    BUILD_SUPERVISOR.get_or_init(|| Box::new(supervisor));
+}
+
+/// Starts a [`Build`]. Without a supervisor, it runs until it finishes or the process ends.
+pub fn detach(name: &'static str, work: impl Future + Send + 'static) {
+    let work = Box::pin(work.map(drop));
+    match BUILD_SUPERVISOR.get() {
+        Some(supervisor) => supervisor(Build { name, work }),
+        None => drop(tokio::spawn(work)),
+    }
+}
+
+/// Like [`detach`], for work that blocks. It does not delay the end of the process.
+pub fn detach_blocking(name: &'static str, work: impl FnOnce() + Send + 'static) {
+    if BUILD_SUPERVISOR.get().is_some() {
+        detach(name, async { run_blocking(work) });
+    } else {
+        drop(std::thread::Builder::new().spawn(work));
+    }
 }
 
 /// Runs `work` on this thread, after another thread has taken over this thread's other tasks.
@@ -125,6 +155,8 @@ impl Bridge {
                 }
             }
         };
+        let query = AssertUnwindSafe(query).catch_unwind();
+        let query = query.map(|done| done.unwrap_or_else(|_| Err(internal_error())));
         self.runtime.block_on(bounded(longest, interrupted, query))
     }
 
@@ -139,10 +171,10 @@ impl Bridge {
     }
 }
 
-/// Runs a query until it finishes, `longest` has elapsed, or `stopped` resolves. A panic fails only the query.
+/// Runs a query until it finishes, `longest` has elapsed, or `stopped` resolves.
 ///
 /// # Errors
-/// Fails if the query fails, panics or times out, or with the failure that `stopped` returns.
+/// Fails if the query fails or times out, or with the failure that `stopped` returns.
 pub async fn bounded(
     longest: Option<Duration>,
     stopped: impl Future<Output = Failure>,
@@ -158,11 +190,15 @@ pub async fn bounded(
         biased;
         failure = stopped => Err(failure),
         () = limit => Err(timed_out(longest.unwrap_or_default())),
-        done = AssertUnwindSafe(query).catch_unwind() => done.unwrap_or_else(|_| {
-            Err(Failure::new(Status::Failure, PANIC_MESSAGE)
-                .hint("this is a bug; include the panic message above when you report it"))
-        }),
+        done = query => done,
     }
+}
+
+/// Returns the failure of a query that has panicked.
+#[must_use]
+pub fn internal_error() -> Failure {
+    Failure::new(Status::Failure, PANIC_MESSAGE)
+        .hint("this is a bug; include the panic message above when you report it")
 }
 
 /// Returns the failure of a query that has exceeded its time limit.

@@ -189,12 +189,10 @@ impl Session {
                 // Errors are ignored, because queries read the log if there are no copies.
                 if copies.root.is_encrypted() {
                     // Only this process has the key.
-                    detach(write_copies(
-                        log.clone(),
-                        copies.clone(),
-                        self.single_stream_state(),
-                        1,
-                    ));
+                    detach(
+                        "log_copy",
+                        write_copies(log.clone(), copies.clone(), self.single_stream_state(), 1),
+                    );
                 } else {
                     copy_in_background(self.settings(), &log.name).ok();
                 }

@@ -1,6 +1,7 @@
 // The console's router and its global keyboard shortcuts.
 
 import { showAccounts } from "./accounts.js";
+import { showActors } from "./actors.js";
 import { get } from "./api.js";
 import { showCluster } from "./cluster.js";
 import { showDatabases } from "./databases.js";
@@ -13,7 +14,7 @@ import { showSql } from "./sql.js";
 
 /** @type {Map<string, (page: HTMLElement, signal: AbortSignal) => void>} */
 const PAGES = new Map([["logs", showLogs], ["sql", showSql], ["schemas", showSchemas], ["accounts", showAccounts],
-  ["databases", showDatabases], ["cluster", showCluster], ["server", showServer]]);
+  ["databases", showDatabases], ["cluster", showCluster], ["server", showServer], ["actors", showActors]]);
 
 const page = /** @type {HTMLElement} */ (document.getElementById("page"));
 const links = [...document.querySelectorAll("a")].filter((link) => link.closest("nav"));

@@ -118,6 +118,22 @@ pub const VARIABLE_BYTES_MAX: usize = 1024;
 /// The interval at which the server refreshes materialized views and indexes, and removes the columnar copies of deleted records.
 pub const REFRESH_PAUSE: Duration = Duration::from_secs(20);
 
+/// The delay before a failed actor restarts. A client that waits for a listener barely notices it.
+pub(crate) const RESTART_DELAY_MIN: Duration = Duration::from_millis(100);
+
+/// The longest delay of an actor that keeps failing. It exceeds [`REFRESH_PAUSE`], so failures in successive rounds increase the delay.
+pub(crate) const RESTART_DELAY_MAX: Duration = Duration::from_mins(1);
+
+/// The period in which a supervisor counts restarts.
+pub(crate) const RESTART_PERIOD: Duration = Duration::from_secs(10);
+
+/// Restarts per period above which a supervisor escalates. The backoff lets one actor fail seven times in a period, so two that keep
+/// failing are only retried, and three restart their supervisor.
+pub(crate) const RESTARTS_MAX: usize = 16;
+
+/// Builds that wait for their supervisor, which starts each at once unless it is restarting. Each index has at most one.
+pub(crate) const BUILDS_WAITING_MAX: usize = 256;
+
 /// The time for which the system catalog caches the columns of a table. Tools send several catalog queries in a row.
 pub const COLUMNS_KEPT: Duration = Duration::from_secs(10);
 

@@ -7,14 +7,17 @@
 //! | `GET /logs`, `GET /logs/{log}` | the size and growth rate of logs, see [`overview`] |
 //! | `GET /groups` | the committed offsets of consumer groups |
 //! | `GET /status`, `DELETE /queries/{id}` | the load of the servers, and query cancellation |
+//! | `GET /actors`, `DELETE /actors/{id}` | the supervision tree, see [`actors`] |
 //! | `GET /whoami` | the account of the caller, and its grants |
 //! | `GET /`, `GET /console/{file}` | the console, see [`page`] |
 //!
 //! Clients can also send queries in the [`PostgreSQL` protocol](postgres). Each request runs as its [`user`].
+//! Connections, queries and background work are actors in a supervision [`tree`].
 //!
 //! Each query has a thread, so that planning and formatting never delay other requests. Its result passes through a channel with a
 //! capacity of one part. A slow client therefore slows its query down, and a client that disconnects cancels it.
 
+mod actors;
 mod http;
 pub(crate) mod logins;
 mod overview;
@@ -26,9 +29,9 @@ mod rpc;
 mod session;
 mod sparql;
 mod system;
+mod tree;
 mod user;
 
-use std::future::pending;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -45,22 +48,16 @@ use hyper::service::{Service as _, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use pyralog_auth::tls::Certificates;
-use pyralog_client::{ErrorCode, Permission, Scope, Security, VIEWS_LOG};
+use pyralog_client::{ErrorCode, Security};
 use pyralog_http::{ApiError, HttpConfig};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
-use tokio::task::spawn_blocking;
-use tokio::time::sleep;
 
-use crate::limits::{
-    ACCEPT_PAUSE, CONNECTIONS_MAX, REFRESH_PAUSE, REQUEST_HEAD_BYTES_MAX, SILENCE_MAX,
-};
+use crate::limits::{CONNECTIONS_MAX, REQUEST_HEAD_BYTES_MAX, SILENCE_MAX};
 use crate::server::logins::Logins;
-use pyralog_engine::bridge;
 use pyralog_engine::cache::QueryCache;
 use pyralog_engine::failure::{Failure, Status};
-use pyralog_engine::session::Session;
 use pyralog_engine::settings::Settings;
 use pyralog_tables::Databases;
 use queue::Queue;
@@ -194,11 +191,11 @@ pub struct Listening {
     pub postgres: Option<SocketAddr>,
 }
 
-/// Opens the listeners, reports their addresses to `listening`, and serves requests until the future is dropped.
+/// Opens the listeners, reports their addresses to `listening`, and serves requests until the runtime shuts down.
 /// Connections, point statements and commits run on the current runtime.
 ///
 /// # Errors
-/// Fails if an address cannot be bound, or if it is reachable from other hosts without TLS.
+/// Fails if an address cannot be bound, if it is reachable from other hosts without TLS, or if the root supervisor escalates.
 pub async fn serve(
     settings: Settings,
     server: ServerSettings,
@@ -220,9 +217,6 @@ pub async fn serve(
     let settings = Settings { files: false, ..settings };
     let logins = Logins::new(settings.clone(), server.trust)?;
     let databases = Databases::new(settings.clone(), Arc::clone(&logins) as _, Handle::current());
-    runtimes.analytical.spawn(Arc::clone(&databases).maintain(|name, failure| {
-        eprintln!("warning: cannot maintain the database {name}: {failure}");
-    }));
     let shared = Arc::new(Shared {
         databases,
         cache: QueryCache::default(),
@@ -236,18 +230,17 @@ pub async fn serve(
         queue: Queue::new(server.queries),
         sockets: Arc::new(Semaphore::new(CONNECTIONS_MAX)),
     });
-    let refreshed = Arc::clone(&shared);
-    shared.runtimes.analytical.spawn(async {
-        spawn_blocking(move || Handle::current().block_on(refresh(&refreshed)));
-    });
-    if let Some((listener, _)) = postgres {
+    let mut children = vec![tree::maintenance(&shared)];
+    if let Some((socket, _)) = postgres {
         let shared = Arc::clone(&shared);
-        tokio::spawn(accept(listener, move |stream| postgres::serve(stream, Arc::clone(&shared))));
+        let serve = move |stream| postgres::serve(stream, Arc::clone(&shared));
+        children.push(tree::listener("postgres", socket, serve));
     }
     let routes = routes(shared);
-    accept(listener, move |stream| serve_http(stream, server.certificates.clone(), routes.clone()))
-        .await;
-    Ok(())
+    let serve = move |stream| serve_http(stream, server.certificates.clone(), routes.clone());
+    children.push(tree::listener("http", listener, serve));
+    let exit = tree::start(children).monitor().await;
+    Err(Failure::new(Status::Failure, format!("the query server has ended: {exit}")))
 }
 
 /// Serves the HTTP requests of a connection.
@@ -263,39 +256,6 @@ async fn serve_http(stream: TcpStream, certificates: Certificates, routes: Route
     connection.max_buf_size(REQUEST_HEAD_BYTES_MAX);
     // An error affects only this connection.
     connection.serve_connection(TokioIo::new(stream), service).with_upgrades().await.ok();
-}
-
-/// Periodically refreshes materialized views and the indexes of logs, and removes the columnar copies of deleted records.
-async fn refresh(shared: &Shared) {
-    let mut has_warned = false;
-    loop {
-        shared.logins.close_idle();
-        let own = shared.logins.own().await.and_then(|(own, rights)| {
-            rights.require(Permission::Read, Scope::Log, VIEWS_LOG)?;
-            Ok(own.client.clone())
-        });
-        match own {
-            Ok(client) => {
-                let refreshed = async {
-                    let mut session =
-                        Session::with_client(client, shared.settings.clone(), &shared.cache)?;
-                    session.clean_copies().await?;
-                    session.refresh_all().await?;
-                    Box::pin(session.refresh_indexes()).await
-                };
-                // The next query on the log or view reports the error.
-                bridge::bounded(None, pending(), refreshed).await.ok();
-                has_warned = false;
-            }
-            Err(failure) if failure.is_refusal() && !has_warned => {
-                let text = failure.message();
-                eprintln!("warning: this program's own account cannot look up views: {text}");
-                has_warned = true;
-            }
-            Err(_) => {} // Queries report that the log server is unavailable.
-        }
-        sleep(REFRESH_PAUSE).await;
-    }
 }
 
 fn routes(shared: Arc<Shared>) -> Router {
@@ -316,35 +276,14 @@ fn routes(shared: Arc<Shared>) -> Router {
         .route("/groups", get(overview::groups))
         .route("/status", get(overview::status))
         .route("/queries/{id}", delete(overview::stop))
+        .route("/actors", get(actors::list))
+        .route("/actors/{id}", delete(actors::kill))
         .route("/whoami", get(overview::whoami))
         .route("/", get(page::index))
         .route("/console/{file}", get(page::file))
         .fallback(page::unknown)
         .layer(map_response(user::challenge))
         .with_state(shared)
-}
-
-/// Serves up to [`CONNECTIONS_MAX`] connections concurrently. Further connections wait in the kernel's backlog.
-async fn accept<F>(listener: TcpListener, serve: impl Fn(TcpStream) -> F)
-where
-    F: Future<Output = ()> + Send + 'static,
-{
-    let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
-    loop {
-        let permit = Arc::clone(&permits).acquire_owned().await;
-        let Ok((stream, _)) = listener.accept().await else {
-            sleep(ACCEPT_PAUSE).await; // Out of descriptors, for example.
-            continue;
-        };
-        // Without this option, a response of several messages waits 40 ms for a delayed acknowledgement. A socket on which the
-        // call fails is already closed.
-        stream.set_nodelay(true).ok();
-        let done = serve(stream);
-        tokio::spawn(async move {
-            done.await;
-            drop(permit);
-        });
-    }
 }
 
 #[cfg(test)]

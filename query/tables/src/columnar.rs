@@ -182,7 +182,7 @@ impl Columnar {
         let (Ok(turn), scan) = (Arc::clone(&self.writing).try_lock_owned(), scan.clone()) else {
             return;
         };
-        tokio::spawn(async move {
+        pyralog_engine::bridge::detach("table_copy", async move {
             scan.database.columnar.write(&scan).await.ok(); // Scans read the LSM tree instead.
             drop(turn);
         });

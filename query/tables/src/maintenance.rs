@@ -65,26 +65,25 @@ impl Databases {
                 warn(&database.name, &failure);
             }
         };
-        let relays = async {
-            loop {
-                timeout(RELAY_PAUSE, self.events.notified()).await.ok(); // The timeout covers the commits of other processes.
-                for database in self.open.read(Clone::clone).values() {
-                    database.relay().await.ok(); // The sweep reports a lasting failure.
-                }
+        loop {
+            self.open_all().await.ok(); // Statements report why a database cannot be opened.
+            for database in self.open.read(Clone::clone).values() {
+                Box::pin(self.clean(database, DroppedTables::Expired))
+                    .await
+                    .unwrap_or_else(|failure| report(database, failure));
             }
-        };
-        let sweeps = async {
-            loop {
-                self.open_all().await.ok(); // Statements report why a database cannot be opened.
-                for database in self.open.read(Clone::clone).values() {
-                    Box::pin(self.clean(database, DroppedTables::Expired))
-                        .await
-                        .unwrap_or_else(|failure| report(database, failure));
-                }
-                sleep(SWEEP_PAUSE).await;
+            sleep(SWEEP_PAUSE).await;
+        }
+    }
+
+    /// Relays the change events of the open databases until the future is dropped. Several processes may do so at once.
+    pub async fn relay_feeds(self: Arc<Self>) {
+        loop {
+            timeout(RELAY_PAUSE, self.events.notified()).await.ok(); // The timeout covers the commits of other processes.
+            for database in self.open.read(Clone::clone).values() {
+                database.relay().await.ok(); // `maintain` reports a lasting failure.
             }
-        };
-        tokio::join!(relays, sweeps);
+        }
     }
 
     /// Relays the change events of the open databases and closes them. A process calls this before it exits.

@@ -200,7 +200,10 @@ impl Entry {
         if !self.has_failed.load(Relaxed)
             && let Ok(turn) = Arc::clone(&self.turn).try_lock_owned()
         {
-            drop(self.start(snapshot, turn));
+            let entry = Arc::clone(self);
+            pyralog_engine::bridge::detach_blocking("table_index", move || {
+                drop(entry.take_turn(snapshot, turn))
+            });
         }
     }
 
@@ -211,15 +214,17 @@ impl Entry {
         turn: OwnedMutexGuard<()>,
     ) -> oneshot::Receiver<Result<()>> {
         let (entry, (sender, receiver)) = (Arc::clone(self), oneshot::channel());
-        std::thread::spawn(move || {
-            entry.has_failed.store(true, Relaxed); // It stays set after a panic.
-            let result = entry.update(snapshot);
-            entry.has_failed.store(result.is_err(), Relaxed);
-            entry.demand.store(0, Relaxed);
-            drop(turn);
-            sender.send(result).ok(); // An update in the background has no receiver.
-        });
+        // The statement may have been cancelled.
+        std::thread::spawn(move || drop(sender.send(entry.take_turn(snapshot, turn))));
         receiver
+    }
+
+    fn take_turn(&self, snapshot: Arc<Snapshot>, _turn: OwnedMutexGuard<()>) -> Result<()> {
+        self.has_failed.store(true, Relaxed); // It stays set after a panic.
+        let result = self.update(snapshot);
+        self.has_failed.store(result.is_err(), Relaxed);
+        self.demand.store(0, Relaxed);
+        result
     }
 
     fn update(&self, snapshot: Arc<Snapshot>) -> Result<()> {

@@ -7,7 +7,7 @@ use crate::tree::{File, cargo_metadata, root, sources};
 
 /// The workspace packages that each package may depend on (the second table of the design document). Development
 /// dependencies are unrestricted, because a test may use anything.
-const ARROWS: [(&str, &[&str]); 31] = [
+const ARROWS: [(&str, &[&str]); 32] = [
     ("pyralog-runtime", &[]),
     ("pyralog-formats", &[]),
     ("pyralog-seq", &["pyralog-runtime", "pyralog-formats"]),
@@ -45,6 +45,7 @@ const ARROWS: [(&str, &[&str]); 31] = [
             "pyralog-zarr",
         ],
     ),
+    ("pyralog-actors", &[]),
     ("pyralog-graph", &[]),
     ("pyralog-documents", &[]),
     ("pyralog-rdf", &[]),
@@ -70,6 +71,7 @@ const ARROWS: [(&str, &[&str]); 31] = [
     (
         "pyralog-query",
         &[
+            "pyralog-actors",
             "pyralog-engine",
             "pyralog-rdf",
             "pyralog-tables",
@@ -151,6 +153,7 @@ const GUARDED: [(&str, &str, &[&str]); 7] = [
         "tokio",
         &[
             "pyralog",
+            "pyralog-actors",
             "pyralog-auth",
             "pyralog-client",
             "pyralog-engine",

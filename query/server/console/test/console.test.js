@@ -256,6 +256,13 @@ test("Follow shows new records, and shortcuts open pages", async () => {
   }
 });
 
+test("the Actors page shows the tree, and a killed actor restarts", async () => {
+  await open("actors");
+  await page.getByRole("row", { name: /views/ }).getByRole("button", { name: "Kill" }).click();
+  await page.getByRole("cell", { name: "server/maintenance/views: killed" }).first().waitFor();
+  await page.getByRole("row", { name: /views \d+ running .* 1 0 Kill/ }).waitFor();
+});
+
 test("consumer groups show their lag", async () => {
   run("log", "create", "jobs");
   produce("jobs", ["1", "2", "3"]);

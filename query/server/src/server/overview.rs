@@ -22,7 +22,7 @@ fn client_failure(error: ClientError) -> Failure {
     explain(&external(error))
 }
 
-fn document(value: &Value) -> Response {
+pub(super) fn document(value: &Value) -> Response {
     answer(StatusCode::OK, "application/json", json_line(value))
 }
 

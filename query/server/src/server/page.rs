@@ -30,6 +30,7 @@ const FILES: &[(&str, &str, &str)] = files! {
     "console.css": "text/css; charset=utf-8",
     "icon.svg": "image/svg+xml",
     "accounts.js": SCRIPT,
+    "actors.js": SCRIPT,
     "api.js": SCRIPT,
     "catalog.js": SCRIPT,
     "chart.js": SCRIPT,

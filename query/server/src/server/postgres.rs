@@ -16,6 +16,7 @@ use std::sync::Arc;
 
 use axum::body::Bytes;
 use futures_util::FutureExt as _;
+use pyralog_actors::Actor;
 use pyralog_client::ErrorCode;
 use pyralog_http::tls::Stream;
 use pyralog_tables::TransactionStatus;
@@ -78,6 +79,7 @@ pub(super) async fn serve(stream: TcpStream, shared: Arc<Shared>) {
     let session = ConnectionSession::for_postgres();
     let greeted = timeout(SILENCE_MAX, Box::pin(startup::greet(stream, &shared, &session))).await;
     let Ok(Ok(Some((stream, user)))) = greeted else { return };
+    Actor::current().set_owner(&user.rights.account);
     let mut connection = Connection {
         stream: BufReader::new(BufWriter::new(stream)),
         user,

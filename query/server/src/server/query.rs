@@ -1,4 +1,4 @@
-//! Runs one statement for any of the protocols, on a thread of its own, and streams the encoded result.
+//! Runs one statement for any of the protocols, in an actor with a thread of its own, and streams the encoded result.
 
 use std::io::{self, Write};
 use std::sync::Arc;
@@ -8,23 +8,24 @@ use datafusion::arrow::datatypes::Schema;
 use datafusion::common::ScalarValue;
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::Statement as Sql;
+use pyralog_actors::{Actor, Exit};
 use pyralog_tables::{Command, ShortMode, Statement as TableStatement, is_not_short};
 use serde_json::value::RawValue;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
-use tokio::task::{block_in_place, spawn_blocking};
+use tokio::task::block_in_place;
 use tokio::time::{sleep, timeout};
 
-use super::Runtimes;
 use super::queue::{Class, Permit, Slot};
 use super::session::{ConnectionSession, Variables, parse_command, view_command};
 use super::system::{System, session_with_catalog};
 use super::user::User;
+use super::{Runtimes, actors};
 use crate::arguments::{placeholders, prepare_json};
 use crate::limits::{HELD_BYTES, SHORT_TIME_MAX, SILENCE_MAX};
 use crate::output::postgres::{Forms, oid, parameter_type, row_description};
 use crate::output::{Format, Printer};
-use pyralog_engine::bridge::bounded;
+use pyralog_engine::bridge::{bounded, internal_error};
 use pyralog_engine::failure::{Failure, Status};
 use pyralog_engine::session::{SchemaProbe, Session, Sink as _, parse};
 
@@ -67,17 +68,35 @@ pub(super) struct RunningQuery {
     /// A part that has been received, but not returned.
     first: Option<Part>,
     parts: mpsc::Receiver<Part>,
+    /// The actor of the query, until its exit has been handled.
+    actor: Option<Actor>,
+    is_write: bool,
     _slot: Slot,
 }
 
 impl RunningQuery {
     /// Returns the next part of the output, or `None` at its end. A call that is dropped loses no part.
     pub(super) async fn next(&mut self) -> Option<Part> {
-        match self.first.take() {
-            None => self.parts.recv().await,
-            first => first,
+        if let Some(first) = self.first.take() {
+            return Some(first);
         }
+        if let Some(part) = self.parts.recv().await {
+            return Some(part);
+        }
+        // The channel also closes if the actor fails, and the result is then incomplete.
+        let exit = self.actor.as_ref()?.monitor().await;
+        self.actor = None;
+        let failure = match exit {
+            Exit::Normal => return None,
+            Exit::Failed(_) => internal_error(),
+            _ => Failure::new(Status::Interrupted, "the query was stopped"),
+        };
+        Some(Err(if self.is_write { maybe_committed(failure) } else { failure }))
     }
+}
+
+fn maybe_committed(failure: Failure) -> Failure {
+    failure.with_sqlstate("08007").hint("the statement may have been committed")
 }
 
 impl Query {
@@ -126,11 +145,12 @@ impl Query {
             Some(statement) => (self.class(user, &statement).await, statement.is_write()),
         };
         if class != Class::Short {
-            return self.start_as(class, user, output).await;
+            return Ok(RunningQuery { is_write, ..self.start_as(class, user, output).await? });
         }
         let mut running = self.clone().start_as(class, user, output.clone()).await?;
+        running.is_write = is_write;
         let is_short = tokio::select! {
-            first = running.parts.recv() => {
+            first = running.next() => {
                 running.first = first;
                 match &running.first {
                     Some(Err(failure)) => !is_not_short(failure),
@@ -146,7 +166,7 @@ impl Query {
             return Ok(running);
         }
         drop(running);
-        self.start_as(Class::Analytical, user, output).await
+        Ok(RunningQuery { is_write, ..self.start_as(Class::Analytical, user, output).await? })
     }
 
     fn for_tables(&self) -> Option<TableStatement> {
@@ -181,14 +201,14 @@ impl Query {
         let (sender, parts) = mpsc::channel(1);
         let (user, pipe) = (user.clone(), Pipe { parts: sender, room: shared.bytes });
         let Runtimes { analytical, short } = &shared.runtimes;
-        // A new thread inherits the priority of the one that starts it.
-        (if class == Class::Analytical { analytical } else { short }).spawn(async {
-            spawn_blocking(move || self.run(&user, output, permit, pipe));
-        });
-        Ok(RunningQuery { first: None, parts, _slot: slot })
+        let runtime = if class == Class::Analytical { analytical } else { short };
+        let run = move || async move { self.run(&user, output, permit, pipe).await };
+        let actor = Actor::current().spawn_thread("query", runtime, run);
+        actor.set_owner(account);
+        Ok(RunningQuery { first: None, parts, actor: Some(actor), is_write: false, _slot: slot })
     }
 
-    fn run(self, user: &User, output: Output, permit: Permit, mut pipe: Pipe) {
+    async fn run(self, user: &User, output: Output, permit: Permit, mut pipe: Pipe) {
         let is_short = permit.class == Class::Short;
         let statement_timeout = self.session.variables.read(Variables::statement_timeout);
         let stopped = async {
@@ -224,17 +244,15 @@ impl Query {
             }
             Box::pin(self.execute(user, output, mode, &mut pipe)).await
         };
-        if let Err(mut failure) =
-            Handle::current().block_on(bounded(user.shared.settings.time, stopped, query))
+        if let Err(mut failure) = Box::pin(bounded(user.shared.settings.time, stopped, query)).await
         {
             let is_stopped =
                 failure.status() == Status::Interrupted || failure.sqlstate() == Some("57014");
-            if is_write && is_stopped && !Handle::current().block_on(tables.is_in_transaction()) {
-                failure =
-                    failure.with_sqlstate("08007").hint("the statement may have been committed");
+            if is_write && is_stopped && !tables.is_in_transaction().await {
+                failure = maybe_committed(failure);
             }
             // The send fails only if the client has stopped reading.
-            pipe.parts.blocking_send(Err(failure)).ok();
+            pipe.parts.send(Err(failure)).await.ok();
         }
     }
 
@@ -257,6 +275,9 @@ impl Query {
         session.report_warnings_to(self.session.warnings.clone());
         if let Some(statement) = &self.statement {
             self.session.apply_to(&mut session, statement).await?;
+            if mode.is_none() {
+                actors::register_table(&session, statement, &user.rights)?;
+            }
         }
         pyralog_tables::install(&session)?;
         let tables = self.session.tables(&user.shared);
@@ -431,5 +452,32 @@ pub(super) fn check_read_only(statement: &Statement) -> Result<(), Failure> {
         )
         .hint("`pyralog sql` runs all statements")
         .with_sqlstate("25006")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use pyralog_actors::{Strategy, Supervisor};
+
+    use super::super::queue::Queue;
+    use super::*;
+
+    #[tokio::test]
+    async fn a_panic_after_the_first_rows_fails_the_result() {
+        let (slot, _permit) = Queue::new(1).enter(Class::Short, "", "", None).await.unwrap();
+        let (root, (sender, parts)) = (Supervisor::new(Strategy::OneForOne, []), mpsc::channel(1));
+        let actor =
+            root.start("root", |_| ()).spawn_thread("query", &Handle::current(), async move || {
+                sender.send(Ok(Bytes::from("rows"))).await.unwrap();
+                assert!(sender.is_closed());
+            });
+        let mut running =
+            RunningQuery { first: None, parts, actor: Some(actor), is_write: false, _slot: slot };
+        assert_eq!(running.next().await.unwrap().unwrap(), "rows");
+        assert_eq!(
+            running.next().await.unwrap().unwrap_err().message(),
+            internal_error().message()
+        );
+        assert!(running.next().await.is_none());
     }
 }

@@ -49,11 +49,15 @@ struct Entry {
 }
 
 impl Entry {
-    /// Returns whether an account may see and cancel the query. The same user, its tokens and query admins may.
     fn is_shown(&self, rights: &Rights) -> bool {
-        self.account.split('+').next() == rights.account.split('+').next()
-            || rights.allow(Permission::Admin, Scope::Query, "")
+        may_manage(rights, Some(&self.account))
     }
+}
+
+/// Returns whether an account may see and cancel the work of `owner`. The same user, its tokens and query admins may.
+pub(super) fn may_manage(rights: &Rights, owner: Option<&str>) -> bool {
+    owner.is_some_and(|it| it.split('+').next() == rights.account.split('+').next())
+        || rights.allow(Permission::Admin, Scope::Query, "")
 }
 
 pub(super) struct Queue {

@@ -1,7 +1,7 @@
 //! JSON-RPC 2.0 over a WebSocket, `GET /rpc`: queries, records and streams on one connection.
 //!
-//! One task reads the requests and writes the messages that the tasks of those requests produce. A stream has a credit, which is the
-//! number of messages that may be sent before the client acknowledges them. Closing the connection cancels all of its tasks.
+//! One actor reads the requests, and writes the messages that its children send to its mailbox. A stream has a credit, which is the
+//! number of messages that may be sent before the client acknowledges them. Closing the connection cancels all children.
 
 mod records;
 
@@ -14,7 +14,9 @@ use axum::extract::ws::{Message, WebSocket, WebSocketUpgrade};
 use axum::http::StatusCode;
 use axum::response::Response;
 use futures_util::future::BoxFuture;
+use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _, stream};
+use pyralog_actors::{Actor, ActorRef, Exit, Mailbox, mailbox};
 use pyralog_http::ApiError;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -22,7 +24,6 @@ use serde_json::value::RawValue;
 use serde_json::{Value, json};
 use tokio::select;
 use tokio::sync::{Semaphore, mpsc, watch};
-use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{sleep, timeout};
 
 use super::overview;
@@ -64,7 +65,7 @@ impl Connection {
 
 /// The sending side of a query stream or a subscription.
 struct StreamSender {
-    outgoing: mpsc::Sender<Message>,
+    outgoing: ActorRef<Message>,
     /// Passes the outcome of the request that has opened the stream to the task that responds to it.
     outcome: mpsc::Sender<Outcome>,
     /// Closes once the response has been sent. No message of the stream may precede it.
@@ -116,17 +117,21 @@ impl StreamSender {
         fault: Option<Fault>,
         warnings: BTreeSet<String>,
     ) -> Result<(), Fault> {
-        let mut params = json!({ "streamId": self.number });
-        if let Some(fault) = fault {
-            params["error"] = fault.json();
-        }
-        if !warnings.is_empty() {
-            params["warnings"] = json!(warnings);
-        }
-        let end = json!({ "jsonrpc": "2.0", "method": "stream.end", "params": params });
-        send(&self.outgoing, end.to_string()).await;
+        send(&self.outgoing, stream_end(self.number, fault, &warnings)).await;
         Ok(())
     }
+}
+
+/// Returns the notification `stream.end`.
+fn stream_end(number: u64, fault: Option<Fault>, warnings: &BTreeSet<String>) -> String {
+    let mut params = json!({ "streamId": number });
+    if let Some(fault) = fault {
+        params["error"] = fault.json();
+    }
+    if !warnings.is_empty() {
+        params["warnings"] = json!(warnings);
+    }
+    json!({ "jsonrpc": "2.0", "method": "stream.end", "params": params }).to_string()
 }
 
 /// A JSON-RPC error object.
@@ -139,6 +144,14 @@ struct Fault {
 impl Fault {
     fn new(code: i32, message: impl Into<String>) -> Self {
         Self { code, message: message.into(), data: Value::Null }
+    }
+
+    /// Returns the error of a request whose actor has failed.
+    fn of_exit(exit: &Exit) -> Self {
+        match exit {
+            Exit::Killed => Self::new(-32000, "the request was killed"),
+            _ => Self::new(-32603, "the request failed with an internal error"),
+        }
     }
 
     fn json(&self) -> Value {
@@ -185,39 +198,45 @@ pub(super) async fn connect(
     let permit = Arc::clone(&user.shared.sockets).try_acquire_owned();
     let permit = permit.map_err(|_| ApiError::busy("there are too many WebSocket connections"))?;
     let upgrade = upgrade.protocols(["jsonrpc"]).max_message_size(WEBSOCKET_BYTES_MAX);
-    Ok(upgrade.on_upgrade(async |socket| {
-        let (outgoing, queued) = mpsc::channel(1);
-        let dispatcher = Dispatcher {
-            connection: Connection {
-                user,
-                producers: Arc::default(),
-                session: ConnectionSession::default(),
-            },
-            outgoing,
-            requests: JoinSet::new(),
-            stream_tasks: JoinSet::new(),
-            streams: BTreeMap::new(),
-            streams_opened: 0,
-        };
-        dispatcher.serve(socket, queued).await;
-        drop(permit);
+    // The actor of the HTTP connection ends with the upgrade.
+    let listener = Actor::current().parent().expect("a connection has a listener").clone();
+    Ok(upgrade.on_upgrade(async move |socket| {
+        listener.spawn("websocket", async move {
+            Actor::current().set_owner(&user.rights.account);
+            let (outgoing, queued) = mailbox(1);
+            let dispatcher = Dispatcher {
+                connection: Connection {
+                    user,
+                    producers: Arc::default(),
+                    session: ConnectionSession::default(),
+                },
+                outgoing,
+                requests: FuturesUnordered::new(),
+                stream_exits: FuturesUnordered::new(),
+                streams: BTreeMap::new(),
+                streams_opened: 0,
+            };
+            dispatcher.serve(socket, queued).await;
+            drop(permit);
+        });
     }))
 }
 
-/// Reads the messages of one connection and owns the tasks that execute them.
+/// Reads the messages of one connection and monitors the actors that execute them.
 struct Dispatcher {
     connection: Connection,
-    outgoing: mpsc::Sender<Message>,
-    /// One task for each request or batch that is in progress.
-    requests: JoinSet<()>,
-    stream_tasks: JoinSet<()>,
-    /// The credit and the task of each stream, by stream id.
-    streams: BTreeMap<u64, (Arc<Semaphore>, AbortHandle)>,
+    outgoing: ActorRef<Message>,
+    /// One monitor for each request or batch that is in progress. It responds if the actor fails.
+    requests: FuturesUnordered<BoxFuture<'static, ()>>,
+    /// One monitor for each stream, which returns the stream id. It ends the stream if the actor fails.
+    stream_exits: FuturesUnordered<BoxFuture<'static, u64>>,
+    /// The credit and the actor of each stream, by stream id.
+    streams: BTreeMap<u64, (Arc<Semaphore>, Actor)>,
     streams_opened: u64,
 }
 
 impl Dispatcher {
-    async fn serve(mut self, mut socket: WebSocket, mut queued: mpsc::Receiver<Message>) {
+    async fn serve(mut self, mut socket: WebSocket, queued: Mailbox<Message>) {
         let mut is_ping_pending = false;
         loop {
             // A notification cannot be rejected, because it has no response. Too many of them cause backpressure instead.
@@ -232,8 +251,9 @@ impl Dispatcher {
                         Some(Ok(Message::Close(_)) | Err(_)) | None => return,
                     }.map(|response| Message::Text(response.into()))
                 }
-                message = queued.recv() => message,
-                _ = self.requests.join_next(), if !may_read => None,
+                message = queued.receive() => message,
+                Some(()) = self.requests.next() => None,
+                Some(number) = self.stream_exits.next() => self.streams.remove(&number).and(None),
                 () = sleep(SILENCE_MAX), if may_read => {
                     if std::mem::replace(&mut is_ping_pending, true) {
                         return;
@@ -251,9 +271,10 @@ impl Dispatcher {
 
     /// Starts the request or batch in a message. Returns the response if it is available immediately.
     fn dispatch(&mut self, text: &str) -> Option<String> {
-        while self.requests.try_join_next().is_some() {}
-        while self.stream_tasks.try_join_next().is_some() {}
-        self.streams.retain(|_, (_, task)| !task.is_finished());
+        while let Some(Some(())) = self.requests.next().now_or_never() {}
+        while let Some(Some(number)) = self.stream_exits.next().now_or_never() {
+            self.streams.remove(&number);
+        }
         let message: &RawValue = match serde_json::from_str(text) {
             Ok(message) => message,
             Err(error) => return Some(rejection(-32700, &error.to_string())),
@@ -264,7 +285,7 @@ impl Dispatcher {
             return Some(rejection(-32600, "a batch must contain at least one request"));
         }
         let (responded, stream_gate) = watch::channel(());
-        let (mut responses, mut pending) = (Vec::new(), Vec::new());
+        let (mut responses, mut pending, mut pending_ids) = (Vec::new(), Vec::new(), Vec::new());
         for object in objects {
             let (id, request) = parse_request(object);
             let started = request.and_then(|request| {
@@ -275,10 +296,10 @@ impl Dispatcher {
                 self.start(request, id.is_some(), &stream_gate)
             });
             match started {
-                Ok(Some(outcome)) => pending.push(async move {
-                    let outcome = outcome.await;
-                    id.map(|id| response(&id, outcome))
-                }),
+                Ok(Some(outcome)) => {
+                    pending_ids.extend(id.clone());
+                    pending.push(outcome.map(|outcome| id.map(|id| response(&id, outcome))));
+                }
                 done => {
                     responses.extend(id.map(|id| response(&id, done.map(|_| "true".to_owned()))));
                 }
@@ -291,15 +312,28 @@ impl Dispatcher {
         if pending.is_empty() {
             return join(responses);
         }
-        let outgoing = self.outgoing.clone();
-        self.requests.spawn(async move {
+        let (outgoing, mut known) = (self.outgoing.clone(), responses.clone());
+        let actor = Actor::current().spawn("request", async move {
             let finished = stream::iter(pending).buffered(REQUESTS_MAX).filter_map(ready);
             responses.extend(finished.collect::<Vec<_>>().await);
             if let Some(text) = join(responses) {
                 send(&outgoing, text).await;
             }
-            drop(responded);
         });
+        let outgoing = self.outgoing.clone();
+        self.requests.push(Box::pin(async move {
+            let exit = actor.monitor().await;
+            known.extend(
+                pending_ids
+                    .iter()
+                    .filter(|_| exit.is_failure())
+                    .map(|id| response(id, Err(Fault::of_exit(&exit)))),
+            );
+            if let Some(text) = join(known).filter(|_| exit.is_failure()) {
+                send(&outgoing, text).await;
+            }
+            drop(responded);
+        }));
         None
     }
 
@@ -326,25 +360,45 @@ impl Dispatcher {
                         format!("a connection can have {STREAMS_MAX} streams and subscriptions");
                     return Err(Fault::new(-32019, text));
                 }
-                self.streams_opened += 1;
-                let (number, credit) = (self.streams_opened, Arc::new(Semaphore::new(0)));
-                let (outcome, mut receiver) = mpsc::channel(1);
-                let (outgoing, responded) = (self.outgoing.clone(), responded.clone());
-                let sender = StreamSender {
-                    outgoing,
-                    outcome,
-                    responded,
-                    number,
-                    credit: Arc::clone(&credit),
-                };
-                let task = self.stream_tasks.spawn(sender.run(connection, request));
-                self.streams.insert(number, (credit, task));
-                let cancelled = || Err(Fault::new(-32000, "the stream was cancelled"));
-                Ok(Some(async move { receiver.recv().await.unwrap_or_else(cancelled) }.boxed()))
+                Ok(Some(self.open_stream(request, responded)))
             }
             // The inner box delays the allocation of the large future until a request of a batch runs.
             _ => Ok(Some(async move { Box::pin(execute(&connection, request)).await }.boxed())),
         }
+    }
+
+    /// Starts the actor of a stream, and returns the future outcome of its request.
+    fn open_stream(
+        &mut self,
+        request: Request,
+        responded: &watch::Receiver<()>,
+    ) -> BoxFuture<'static, Outcome> {
+        self.streams_opened += 1;
+        let (number, credit) = (self.streams_opened, Arc::new(Semaphore::new(0)));
+        let (outcome, mut receiver) = mpsc::channel(1);
+        let (outgoing, mut responded) = (self.outgoing.clone(), responded.clone());
+        let sender = StreamSender {
+            outgoing: outgoing.clone(),
+            outcome,
+            responded: responded.clone(),
+            number,
+            credit: Arc::clone(&credit),
+        };
+        let name = if request.method == "query.stream" { "stream" } else { "subscription" };
+        let actor = Actor::current().spawn(name, sender.run(self.connection.clone(), request));
+        let exit = actor.monitor();
+        self.streams.insert(number, (credit, actor));
+        self.stream_exits.push(Box::pin(async move {
+            let exit = exit.await;
+            if exit.is_failure() {
+                responded.changed().await.ok(); // The error is the signal.
+                let end = stream_end(number, Some(Fault::of_exit(&exit)), &BTreeSet::new());
+                send(&outgoing, end).await;
+            }
+            number
+        }));
+        let cancelled = || Err(Fault::new(-32000, "the stream was cancelled"));
+        async move { receiver.recv().await.unwrap_or_else(cancelled) }.boxed()
     }
 
     /// Gives a stream more credit, or cancels it.
@@ -358,13 +412,13 @@ impl Dispatcher {
             credit: usize,
         }
         let Params { stream_id, credit } = parameters(&request.params)?;
-        let Some((available, task)) = self.streams.get(&stream_id) else {
+        let Some((available, actor)) = self.streams.get(&stream_id) else {
             return Err(Fault::new(-32010, format!("stream {stream_id} does not exist")));
         };
         if request.method == "stream.ack" {
             add_credit(available, credit);
         } else {
-            task.abort();
+            actor.cancel();
             self.streams.remove(&stream_id);
         }
         Ok(())
@@ -423,7 +477,7 @@ fn rejection(code: i32, message: &str) -> String {
 }
 
 /// Sends a text message, unless the connection has closed.
-async fn send(outgoing: &mpsc::Sender<Message>, text: String) {
+async fn send(outgoing: &ActorRef<Message>, text: String) {
     outgoing.send(Message::Text(text.into())).await.ok();
 }
 

@@ -48,17 +48,17 @@ const PROTOCOLS: [(Protocol, &str, &str); 4] = [
 
 /// A log server with the logs `orders` and `secret`, and a query server that runs as `root`. All programs share one cache.
 pub(crate) struct World {
-    program: Program,
+    pub(crate) program: Program,
     postgres: String,
     served: Served,
     folder: TempDir,
 }
 
-fn basic(who: Who) -> Option<String> {
+pub(crate) fn basic(who: Who) -> Option<String> {
     who.map(|(name, password)| format!("Basic {}", STANDARD.encode(format!("{name}:{password}"))))
 }
 
-fn header(who: Who) -> String {
+pub(crate) fn header(who: Who) -> String {
     basic(who).map(|value| format!("Authorization: {value}\r\n")).unwrap_or_default()
 }
 

@@ -11,7 +11,7 @@ use crate::server::Served;
 pub(crate) struct Rpc(WebSocket<std::net::TcpStream>);
 
 impl Rpc {
-    fn connect(program: &Program) -> Self {
+    pub(crate) fn connect(program: &Program) -> Self {
         Self::connect_as(program, None).unwrap()
     }
 
@@ -41,7 +41,7 @@ impl Rpc {
         parts.find_map(|part| response.pointer(part)).unwrap().clone()
     }
 
-    fn send(&mut self, message: &str) {
+    pub(crate) fn send(&mut self, message: &str) {
         self.0.send(Message::text(message)).unwrap();
     }
 

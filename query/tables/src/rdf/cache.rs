@@ -91,8 +91,10 @@ impl OpenDatabase {
         });
         if is_due {
             let (database, table) = (Arc::clone(self), Arc::clone(table));
-            // The thread inherits the low priority of analytical queries. Without it, queries keep reading the table.
-            std::thread::Builder::new().spawn(move || database.build_quad_image(table)).ok();
+            // Without the image, queries keep reading the table.
+            pyralog_engine::bridge::detach_blocking("rdf_image", move || {
+                database.build_quad_image(table)
+            });
         }
     }
 

@@ -215,7 +215,9 @@ impl Session {
                 (index.files.room() > 0).then_some((index, lock))
             });
             if self.is_served() {
-                idle.for_each(|(index, lock)| detach(index.build(log.clone(), lock, 1)));
+                idle.for_each(|(index, lock)| {
+                    detach("log_index", index.build(log.clone(), lock, 1))
+                });
             } else if !log.is_encrypted && idle.count() > 0 {
                 copy_in_background(self.settings(), &log.name).ok(); // The next query tries again.
             }
