@@ -97,7 +97,10 @@ impl<'a> Scenario<'a> {
 
 async fn work(name: &str, inbox: Mailbox<String>) -> Exit {
     match inbox.receive().await.as_deref() {
-        None => record("stop", name).into(),
+        None => {
+            record("stop", name);
+            Exit::Shutdown
+        }
         Some("normal") => Exit::Normal,
         Some("shutdown") => Exit::Shutdown,
         Some("error") => Exit::Failed("error".into()),

@@ -52,7 +52,7 @@ pub struct ActorStatus {
     pub actor: Actor,
     /// The text of [`Actor::set_owner`], which children inherit.
     pub owner: Option<Arc<str>>,
-    /// Whether the actor has been asked to end, or is waiting for its children to end.
+    /// Whether the actor has received a signal to end, or is waiting for its children to end.
     pub is_stopping: bool,
     /// The time since this incarnation started.
     pub age: Duration,
@@ -121,6 +121,7 @@ impl Actor {
     }
 
     /// Starts a temporary child as a task of the current runtime. It is cancelled when this actor ends.
+    #[expect(clippy::return_self_not_must_use, reason = "the child runs without its handle")]
     pub fn spawn(
         &self,
         name: &'static str,
@@ -130,6 +131,7 @@ impl Actor {
     }
 
     /// Like [`Actor::spawn`], but runs the child on a blocking thread of `runtime`. Its future may block, and need not be `Send`.
+    #[expect(clippy::return_self_not_must_use, reason = "the child runs without its handle")]
     pub fn spawn_thread<F: Future<Output: Into<Exit>>>(
         &self,
         name: &'static str,
@@ -203,7 +205,7 @@ impl Actor {
         let (sender, receiver) = oneshot::channel();
         self.0.state.with(|state| {
             if let Some(exit) = state.exit() {
-                sender.send(exit).expect("the receiver exists");
+                sender.send(exit).ok(); // The receiver exists.
                 return;
             }
             // Pruning only before the vector grows keeps the cost of a call constant on average.
@@ -242,7 +244,7 @@ impl Actor {
         self.abort(Exit::Killed);
     }
 
-    /// Asks the actor to [stop](stop_requested), kills it after the grace period, and returns its exit. Without a grace period, the
+    /// Sends a [stop request](stop_requested), kills the actor after the grace period, and returns its exit. Without a grace period, the
     /// actor is cancelled.
     pub async fn shut_down(&self, grace: Duration) -> Exit {
         if grace.is_zero() {
@@ -449,7 +451,7 @@ impl Drop for Incarnation {
     }
 }
 
-/// Resolves when the current actor has been asked to stop. Outside an actor, it never resolves.
+/// Resolves when the current actor has received a stop request. Outside an actor, it never resolves.
 pub fn stop_requested() -> impl Future<Output = ()> {
     poll_fn(|context| {
         let check = |state: &mut State| {

@@ -2,6 +2,7 @@
 //!
 //! An [`Actor`] is a future with a name and a parent. A panic ends only that actor and its descendants. A [`Supervisor`] restarts
 //! its children by the rules of Erlang/OTP. Any actor can also [spawn](Actor::spawn) temporary children, which are never restarted.
+//! A [`Flock`] connects the actors of several processes.
 //!
 //! ```
 //! use std::time::Duration;
@@ -28,13 +29,18 @@
 //! ```
 #![forbid(unsafe_code)]
 
+pub mod limits;
+pub mod session;
+
 mod actor;
 mod exit;
+mod flock;
 mod lock;
 mod mailbox;
 mod supervisor;
 
 pub use actor::{Actor, ActorStatus, Event, Monitor, stop_requested};
 pub use exit::Exit;
+pub use flock::{Flock, Frame};
 pub use mailbox::{ActorRef, AskError, Mailbox, Reply, SendError, mailbox};
 pub use supervisor::{Backoff, ChildSpec, Intensity, Ready, Restart, Strategy, Supervisor};

@@ -112,6 +112,10 @@ impl<M> ActorRef<M> {
         timeout(limit, exchange).await.unwrap_or(Err(AskError::Timeout))
     }
 
+    pub(crate) fn is_closed(&self) -> bool {
+        self.0.room.is_closed()
+    }
+
     fn push(&self, slot: SemaphorePermit<'_>, message: M) -> Result<(), SendError<M>> {
         slot.forget();
         self.0.content.with(|content| {
@@ -127,7 +131,7 @@ impl<M> ActorRef<M> {
 }
 
 impl<M> Mailbox<M> {
-    /// Returns the next message, or `None` once the current actor has been asked to stop. Dropping the future loses no message.
+    /// Returns the next message, or `None` once the current actor has received a stop request. Dropping the future loses no message.
     pub async fn receive(&self) -> Option<M> {
         // Without this call, an actor whose mailbox is never empty would occupy its thread, and could not be killed.
         tokio::task::consume_budget().await;

@@ -1,7 +1,5 @@
 //! Tests of mailboxes, signals, links and monitors. `query/actors/judge` tests the strategies of supervisors.
 
-#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
-
 use std::future::pending;
 use std::time::Duration;
 

@@ -115,6 +115,9 @@ pub(crate) struct ServerArgs {
     /// Maximum number of concurrent queries with --serve [default: setting query.max_queries]
     #[arg(long, value_name = "QUERIES", requires = "serve")]
     max_queries: Option<String>,
+    /// Join the query servers with the same flock name, to list and kill each other's actors
+    #[arg(long, value_name = "NAME", requires = "serve", value_parser = flock_name)]
+    flock: Option<String>,
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
@@ -219,6 +222,7 @@ impl ServerArgs {
             .transpose()?;
         Ok(ServerSettings {
             listen: self.listen,
+            flock: self.flock.clone(),
             postgres: self.postgres,
             postgres_scram: self.postgres_scram,
             insecure: self.insecure,
@@ -251,6 +255,15 @@ impl ServerArgs {
             }
             watched => watched.map_err(|error| Failure::usage(error.to_string())),
         }
+    }
+}
+
+fn flock_name(name: &str) -> Result<String, &'static str> {
+    let is_allowed = |it: u8| it.is_ascii_alphanumeric() || b"._-".contains(&it);
+    if (1..=64).contains(&name.len()) && name.bytes().all(is_allowed) {
+        Ok(name.to_owned())
+    } else {
+        Err("expected 1 to 64 letters, digits, dots, hyphens or underscores")
     }
 }
 

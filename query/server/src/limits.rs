@@ -134,6 +134,15 @@ pub(crate) const RESTARTS_MAX: usize = 16;
 /// Builds that wait for their supervisor, which starts each at once unless it is restarting. Each index has at most one.
 pub(crate) const BUILDS_WAITING_MAX: usize = 256;
 
+/// The time that a query server has to list its actors, or to kill one. That takes four or five appends to the log of the flock.
+pub(crate) const INSPECTION_TIME_MAX: Duration = Duration::from_secs(5);
+
+/// Frames of a flock that wait to be appended, or to be handled. A few suffice, because a full mailbox causes backpressure.
+pub(crate) const FLOCK_FRAMES_MAX: usize = 16;
+
+/// The retention of the log of a flock, in milliseconds. Members read only new frames, so an hour is kept just for diagnosis.
+pub(crate) const FLOCK_RETENTION_MS: u64 = 3_600_000;
+
 /// The time for which the system catalog caches the columns of a table. Tools send several catalog queries in a row.
 pub const COLUMNS_KEPT: Duration = Duration::from_secs(10);
 

@@ -18,6 +18,7 @@
 //! capacity of one part. A slow client therefore slows its query down, and a client that disconnects cancels it.
 
 mod actors;
+mod flock;
 mod http;
 pub(crate) mod logins;
 mod overview;
@@ -47,6 +48,7 @@ use hyper::server::conn::http1;
 use hyper::service::{Service as _, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
+use pyralog_actors::{ChildSpec, Flock, mailbox};
 use pyralog_auth::tls::Certificates;
 use pyralog_client::{ErrorCode, Security};
 use pyralog_http::{ApiError, HttpConfig};
@@ -87,6 +89,8 @@ pub struct ServerSettings {
     pub queries: usize,
     /// The maximum size of a result in bytes; `None` for no limit.
     pub bytes: Option<u64>,
+    /// The name of the flock of query servers to join, if any.
+    pub flock: Option<String>,
 }
 
 impl ServerSettings {
@@ -137,6 +141,8 @@ struct Shared {
     /// The inferred schemas and other cached metadata.
     cache: QueryCache,
     databases: Arc<Databases>,
+    /// The inspectors of all query servers in the flock, or only that of this one.
+    flock: Flock<actors::Inspector>,
     queue: Queue,
     runtimes: Runtimes,
     /// Limits the number of WebSocket connections.
@@ -217,7 +223,9 @@ pub async fn serve(
     let settings = Settings { files: false, ..settings };
     let logins = Logins::new(settings.clone(), server.trust)?;
     let databases = Databases::new(settings.clone(), Arc::clone(&logins) as _, Handle::current());
+    let (inspector, inspections) = mailbox(CONNECTIONS_MAX);
     let shared = Arc::new(Shared {
+        flock: Flock::new(flock::member_name(console.port())?, inspector),
         databases,
         cache: QueryCache::default(),
         logins,
@@ -230,7 +238,11 @@ pub async fn serve(
         queue: Queue::new(server.queries),
         sockets: Arc::new(Semaphore::new(CONNECTIONS_MAX)),
     });
-    let mut children = vec![tree::maintenance(&shared)];
+    let mut children = vec![
+        tree::maintenance(&shared),
+        ChildSpec::task("inspector", move || actors::inspector(inspections.clone())),
+    ];
+    children.extend(server.flock.map(|name| flock::member(&shared, &name)));
     if let Some((socket, _)) = postgres {
         let shared = Arc::clone(&shared);
         let serve = move |stream| postgres::serve(stream, Arc::clone(&shared));
@@ -302,6 +314,7 @@ mod tests {
             names: Vec::new(),
             queries: 1,
             bytes: None,
+            flock: None,
         };
         for (address, is_open) in
             [("0.0.0.0:0", true), ("10.0.0.7:7490", true), ("[::]:7490", true), ("[::1]:0", false)]

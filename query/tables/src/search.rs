@@ -202,7 +202,7 @@ impl Entry {
         {
             let entry = Arc::clone(self);
             pyralog_engine::bridge::detach_blocking("table_index", move || {
-                drop(entry.take_turn(snapshot, turn))
+                drop(entry.take_turn(snapshot, turn));
             });
         }
     }

@@ -275,9 +275,7 @@ impl Query {
         session.report_warnings_to(self.session.warnings.clone());
         if let Some(statement) = &self.statement {
             self.session.apply_to(&mut session, statement).await?;
-            if mode.is_none() {
-                actors::register_table(&session, statement, &user.rights)?;
-            }
+            actors::register_table(&session, statement, user, mode).await?;
         }
         pyralog_tables::install(&session)?;
         let tables = self.session.tables(&user.shared);

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use pyralog_client::{Permission, Rights, Scope};
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot, watch};
 use tokio::time::Instant;
@@ -48,16 +49,27 @@ struct Entry {
     stop: oneshot::Sender<Failure>,
 }
 
-impl Entry {
-    fn is_shown(&self, rights: &Rights) -> bool {
-        may_manage(rights, Some(&self.account))
-    }
+/// The account that wants to see or cancel work.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Caller {
+    account: String,
+    /// Whether the account has `admin:query`.
+    is_admin: bool,
 }
 
-/// Returns whether an account may see and cancel the work of `owner`. The same user, its tokens and query admins may.
-pub(super) fn may_manage(rights: &Rights, owner: Option<&str>) -> bool {
-    owner.is_some_and(|it| it.split('+').next() == rights.account.split('+').next())
-        || rights.allow(Permission::Admin, Scope::Query, "")
+impl Caller {
+    pub(super) fn of(rights: &Rights) -> Self {
+        Self {
+            account: rights.account.clone(),
+            is_admin: rights.allow(Permission::Admin, Scope::Query, ""),
+        }
+    }
+
+    /// Returns whether the account may see and cancel the work of `owner`. The same user, its tokens and query admins may.
+    pub(super) fn may_manage(&self, owner: Option<&str>) -> bool {
+        self.is_admin
+            || owner.is_some_and(|it| it.split('+').next() == self.account.split('+').next())
+    }
 }
 
 pub(super) struct Queue {
@@ -156,7 +168,11 @@ impl Queue {
 
     /// Cancels a query. Returns `false` if the account can see no query with this number.
     pub(super) fn stop_for(&self, rights: &Rights, number: u64) -> bool {
-        let is_shown = self.entries.borrow().get(&number).is_some_and(|it| it.is_shown(rights));
+        let is_shown = self
+            .entries
+            .borrow()
+            .get(&number)
+            .is_some_and(|it| Caller::of(rights).may_manage(Some(&it.account)));
         is_shown && self.stop(number)
     }
 
@@ -178,8 +194,8 @@ impl Queue {
 
     /// Returns the queries that an account may see, oldest first.
     pub(super) fn list(&self, rights: &Rights) -> Value {
-        let entries = self.entries.borrow();
-        let shown = entries.iter().filter(|(_, entry)| entry.is_shown(rights));
+        let (entries, caller) = (self.entries.borrow(), Caller::of(rights));
+        let shown = entries.iter().filter(|(_, entry)| caller.may_manage(Some(&entry.account)));
         let queries = shown.map(|(number, entry)| {
             json!({
                 "id": number,

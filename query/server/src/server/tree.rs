@@ -5,6 +5,8 @@
 //!   maintenance
 //!     builds          one child for each index or columnar copy that a statement has requested
 //!     views, indexes, copies, databases, feeds, logins
+//!   inspector         one child for each request that lists or kills actors
+//!   flock             a proxy for each other query server, and a relay for each session with one
 //!   postgres
 //!     connection
 //!       query

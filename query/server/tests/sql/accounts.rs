@@ -87,6 +87,11 @@ impl World {
         world
     }
 
+    /// Starts a further query server, which runs as `who`.
+    pub(crate) fn start_another(&self, who: Who, arguments: &[&str]) -> Program {
+        Program::start_with(&self.served, arguments, &variables(self.folder.path(), who))
+    }
+
     pub(crate) fn client(&self, who: Who) -> Client {
         let (name, password) = who.unwrap();
         let security = Security::default().with_password(name, password);

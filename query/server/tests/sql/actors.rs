@@ -3,6 +3,8 @@
 use std::io::Read as _;
 use std::time::Duration;
 
+use pyralog_shard::DataConfig;
+use rustix::process::Signal;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 use tokio_postgres::NoTls;
@@ -152,4 +154,68 @@ fn users_see_and_kill_only_their_own_actors() {
     assert_eq!(status("views", Value::Null), 404);
     assert_eq!(status("websocket", json!("root")), 404);
     assert_eq!(status("websocket", json!("ann")), 200);
+}
+
+#[test]
+fn the_members_of_a_flock_list_and_kill_each_others_actors() {
+    let served = Served::start();
+    let [a, b, outsider] =
+        ["one", "one", "two"].map(|it| Program::start(&served, &["--flock", it]));
+    let roots = |all: Vec<Value>| all.iter().filter(|it| it["name"] == "server").count();
+    for member in [&a, &b] {
+        wait_for(member, |all| (roots(all) == 2).then_some(()));
+    }
+    assert_eq!(roots(actors(&outsider, "")), 1);
+    let (name, mut rpc) = (b.ask("GET /actors", "", "").json()["server"].take(), Rpc::connect(&b));
+    assert_eq!(rpc.sql("SELECT count(DISTINCT server) FROM _pyralog.actors"), json!([[2]]));
+    rpc.ask("subscribe.metrics", &json!({ "credit": 0 }));
+    let remote = find(&a, "http/websocket/subscription");
+    assert_eq!(remote["server"], name);
+    let request = format!("DELETE /actors/{}?server={}", remote["id"], name.as_str().unwrap());
+    assert_eq!(outsider.ask(&request, "", "").status, 404);
+    assert_eq!(a.ask(&request, "", "").status, 200);
+    assert_eq!(rpc.next()["params"]["error"]["message"], "the request was killed");
+
+    // A member that does not respond is reported, then removed, and returns with its next heartbeat.
+    b.signal(Signal::STOP);
+    wait_for(&a, |all| {
+        all.into_iter().find(|it| it["server"] == name && it["state"] == "unreachable")
+    });
+    wait_for(&a, |all| all.iter().all(|it| it["server"] != name).then_some(()));
+    b.signal(Signal::CONT);
+    wait_for(&a, |all| (roots(all) == 2).then_some(()));
+}
+
+#[test]
+fn a_flock_forms_again_after_its_log_is_deleted() {
+    let folder = tempfile::tempdir().unwrap();
+    let served = Served::start_with(DataConfig::Dir(folder.path().to_owned()));
+    let [a, _b] = [(); 2].map(|()| Program::start(&served, &["--flock", "one"]));
+    let count = |all: &[Value], restarts| {
+        all.iter()
+            .filter(|it| it["name"] == "flock" && it["restarts"].as_u64() >= Some(restarts))
+            .count()
+    };
+    wait_for(&a, |all| (count(&all, 0) == 2).then_some(()));
+    assert_eq!(
+        served.client.describe_log("_flock.one").unwrap().config.retention.age_ms,
+        3_600_000
+    );
+    served.delete("_flock.one");
+    wait_for(&a, |all| (count(&all, 1) == 2).then_some(()));
+}
+
+#[test]
+fn a_server_without_grants_on_the_log_cannot_join_a_flock() {
+    let world = World::new();
+    world.grant(&["read:query", "read:log:*"]);
+    let [member, outsider] = [ROOT, ANN].map(|who| world.start_another(who, &["--flock", "one"]));
+    let start = Instant::now();
+    let is_refused =
+        |it: &Value| it["last_failure"].as_str().is_some_and(|it| it.contains("_flock.one"));
+    while !actors(&outsider, &header(ROOT)).iter().any(is_refused) {
+        assert!(start.elapsed() < Duration::from_mins(1), "{:?}", actors(&outsider, &header(ROOT)));
+    }
+    let all = actors(&member, &header(ROOT));
+    assert!(all.iter().all(|it| it["server"] == all[0]["server"]), "{all:?}");
 }

@@ -93,7 +93,7 @@ impl OpenDatabase {
             let (database, table) = (Arc::clone(self), Arc::clone(table));
             // Without the image, queries keep reading the table.
             pyralog_engine::bridge::detach_blocking("rdf_image", move || {
-                database.build_quad_image(table)
+                database.build_quad_image(table);
             });
         }
     }

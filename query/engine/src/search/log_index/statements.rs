@@ -216,7 +216,7 @@ impl Session {
             });
             if self.is_served() {
                 idle.for_each(|(index, lock)| {
-                    detach("log_index", index.build(log.clone(), lock, 1))
+                    detach("log_index", index.build(log.clone(), lock, 1));
                 });
             } else if !log.is_encrypted && idle.count() > 0 {
                 copy_in_background(self.settings(), &log.name).ok(); // The next query tries again.
