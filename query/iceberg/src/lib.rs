@@ -1,0 +1,60 @@
+//! The Apache Iceberg table format, version 2, for a writer that owns its tables. This package does no I/O.
+//!
+//! ```text
+//! metadata/vN.metadata.json --> snapshot --> manifest list --> manifests --> data/*.parquet
+//! ```
+//!
+//! The tables are unpartitioned and have no delete files. The decoders accept only what the encoders write.
+//!
+//! `docs/clients/iceberg.md` is the manual, and `docs/internals/decisions/0048-iceberg.md` gives the reasons for the design.
+#![forbid(unsafe_code)]
+
+pub mod layout;
+pub mod limits;
+
+mod avro;
+mod manifest;
+mod merge;
+mod metadata;
+mod schema;
+
+use std::fmt;
+
+pub use manifest::{DataFile, Entry, EntryStatus, Extent, Manifest, ManifestFile, Metrics};
+pub use merge::{plan_merges, plan_rewrites};
+pub use metadata::{Operation, Position, Snapshot, TableMetadata};
+pub use schema::{Evolution, Field, Schema, Type};
+
+/// The reason why a file cannot be decoded.
+#[derive(Debug)]
+#[non_exhaustive]
+pub enum FormatError {
+    /// An Avro file is truncated, or has an unexpected value.
+    Avro,
+    /// A JSON document is malformed, or has an unexpected value.
+    Json(serde_json::Error),
+    /// The metadata was not written by this package under this version number.
+    ForeignWriter,
+}
+
+impl fmt::Display for FormatError {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Avro => formatter.write_str("the Avro file is corrupt"),
+            Self::Json(error) => write!(formatter, "the metadata is corrupt: {error}"),
+            Self::ForeignWriter => formatter.write_str("another program has written this file"),
+        }
+    }
+}
+
+impl std::error::Error for FormatError {
+    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
+        if let Self::Json(error) = self { Some(error) } else { None }
+    }
+}
+
+impl From<serde_json::Error> for FormatError {
+    fn from(error: serde_json::Error) -> Self {
+        Self::Json(error)
+    }
+}
