@@ -76,6 +76,8 @@ pub(crate) struct QuerySettings {
     pub(crate) queries: u64,
     /// The directories and URL prefixes under which files can be referenced.
     pub(crate) file_roots: Vec<String>,
+    /// The directories and URL prefixes under which the query server maintains Iceberg tables.
+    pub(crate) iceberg_roots: Vec<String>,
 }
 
 impl Settings {
@@ -109,6 +111,7 @@ impl Settings {
                 bytes: layers.size("query.max_bytes"),
                 queries: layers.integer("query.max_queries"),
                 file_roots: layers.list("query.file_roots").to_vec(),
+                iceberg_roots: layers.list("query.iceberg_roots").to_vec(),
             },
         }
     }

@@ -46,6 +46,7 @@ pub(crate) fn run(session: &Session, global: &GlobalArgs, args: SqlArgs) -> Resu
         .env("PYRALOG__QUERY__MAX_BYTES", size_exact(settings.query.bytes))
         .env("PYRALOG__QUERY__MAX_QUERIES", settings.query.queries.to_string())
         .env("PYRALOG__QUERY__FILE_ROOTS", settings.query.file_roots.join(","))
+        .env("PYRALOG__QUERY__ICEBERG_ROOTS", settings.query.iceberg_roots.join(","))
         .envs(
             settings.server.advertised.as_ref().map(|name| ("PYRALOG__SERVER__ADVERTISED", name)),
         );

@@ -15,6 +15,9 @@ mod engine;
 #[path = "../../query/graph/src/limits.rs"]
 mod graph;
 #[expect(dead_code, unreachable_pub, reason = "the page shows only some limits")]
+#[path = "../../query/iceberg/src/limits.rs"]
+mod iceberg;
+#[expect(dead_code, unreachable_pub, reason = "the page shows only some limits")]
 #[path = "../../query/rdf/src/limits.rs"]
 mod rdf;
 #[expect(dead_code, unreachable_pub, reason = "the page shows only some limits")]
@@ -165,7 +168,7 @@ const SECTIONS: [Section; 9] = [
 ];
 
 /// The description, value and unit of the limits of databases.
-const DATABASES: [(&str, u64, &str); 56] = [
+const DATABASES: [(&str, u64, &str); 61] = [
     ("Row", tables::ROW_BYTES_MAX as u64, "bytes"),
     ("Primary key or index entry", tables::KEY_BYTES_MAX as u64, "bytes"),
     ("Name of a table, column or constraint", tables::NAME_BYTES_MAX as u64, "bytes"),
@@ -226,6 +229,15 @@ const DATABASES: [(&str, u64, &str); 56] = [
     ("Codecs of a Zarr array", zarr::CODECS_MAX as u64, ""),
     ("Files of a Zarr store that `COPY` writes", zarr::WRITTEN_FILES_MAX as u64, ""),
     ("Referenced content of a batch of rows", engine::FILE_CONTENT_BYTES_MAX as u64, "bytes"),
+    ("Iceberg tables of a cluster", iceberg::TABLES_MAX as u64, ""),
+    ("Name of an Iceberg table", iceberg::NAME_BYTES_MAX as u64, "bytes"),
+    ("Location of an Iceberg table", iceberg::LOCATION_BYTES_MAX as u64, "bytes"),
+    ("Data files of an Iceberg table", iceberg::DATA_FILES_MAX as u64, ""),
+    (
+        "Iceberg metadata file, above which snapshots expire early",
+        iceberg::METADATA_BYTES_MAX as u64,
+        "bytes",
+    ),
 ];
 
 /// The name, value, unit and reason of a limit.

@@ -5,6 +5,7 @@
 //! | the name of a view or table, in lower case | the statement that defines it |
 //! | `schema/1/` and the identity of a log | its [`LogSchema`], as JSON |
 //! | `indexes/1/` and the identity of a log | its [`IndexDefinition`]s, as JSON |
+//! | `iceberg/1/` and the name of an Iceberg table | its [`IcebergDefinition`], as JSON |
 //!
 //! The `1` is the version of the value's format. Every reader ignores the entries that it cannot decode.
 
@@ -14,6 +15,7 @@ use pyralog_client::{Client, ClientError, ErrorCode, LogConfig, StateLog, VIEWS_
 use pyralog_state::{Follower, State, StateRecord};
 use serde::de::DeserializeOwned;
 
+use crate::iceberg::IcebergDefinition;
 use crate::inference::LogSchema;
 use crate::limits::CATALOG_ATTEMPTS_MAX;
 use crate::materialized::definitions::Definition;
@@ -21,6 +23,7 @@ use crate::search::log_index::IndexDefinition;
 
 const SCHEMA_PREFIX: &str = "schema/1/";
 const INDEXES_PREFIX: &str = "indexes/1/";
+const ICEBERG_PREFIX: &str = "iceberg/1/";
 
 /// A change to the catalog.
 pub(crate) enum Change<'a> {
@@ -30,6 +33,8 @@ pub(crate) enum Change<'a> {
     Schema(String, Option<LogSchema>),
     /// Replaces the indexes of the log with this identity.
     Indexes(String, Vec<IndexDefinition>),
+    /// Sets or removes the Iceberg table with this name.
+    Iceberg(String, Option<IcebergDefinition>),
 }
 
 impl Change<'_> {
@@ -43,6 +48,10 @@ impl Change<'_> {
             Self::Indexes(log, all) => {
                 let encode = || serde_json::to_vec(&all).expect("a definition has no map keys");
                 (format!("{INDEXES_PREFIX}{log}"), (!all.is_empty()).then(encode))
+            }
+            Self::Iceberg(name, table) => {
+                let encode = |it| serde_json::to_vec(&it).expect("a definition has no map keys");
+                (format!("{ICEBERG_PREFIX}{name}"), table.map(encode))
             }
         };
         StateRecord { key: key.into(), value, header: None }
@@ -141,6 +150,14 @@ impl Catalog {
         log: &str,
     ) -> Result<Vec<IndexDefinition>, ClientError> {
         read_entry(client, &format!("{INDEXES_PREFIX}{log}")).await
+    }
+
+    /// Returns the Iceberg tables by name.
+    pub(crate) fn iceberg_tables(&self) -> BTreeMap<String, IcebergDefinition> {
+        let entries = self.0.iter().filter_map(|(key, json)| {
+            Some((key.strip_prefix(ICEBERG_PREFIX)?.to_owned(), serde_json::from_slice(json).ok()?))
+        });
+        entries.collect()
     }
 
     /// Returns the identities of the logs that have a schema.

@@ -4,7 +4,7 @@
 
 mod cells;
 mod dialect;
-mod location;
+pub(crate) mod location;
 mod notation;
 mod options;
 mod reference;

@@ -32,6 +32,7 @@ mod found;
 mod function;
 mod gather;
 mod guards;
+pub mod iceberg;
 mod inference;
 mod insert;
 mod interval;

@@ -25,6 +25,8 @@ pub struct Settings {
     pub files: bool,
     /// The directories and URL prefixes under which files can be referenced, even if `files` is false.
     pub file_roots: Arc<[String]>,
+    /// The directories and URL prefixes under which a query server reads and writes Iceberg tables.
+    pub iceberg_roots: Arc<[String]>,
     /// The number of parallel streams of a query.
     pub threads: usize,
     /// The cache directory for columnar copies and view states, or `None` to store neither.

@@ -204,6 +204,7 @@ impl Args {
             cache: folder("XDG_CACHE_HOME", ".cache"),
             files: true,
             file_roots: file_roots()?.into(),
+            iceberg_roots: iceberg_roots()?.into(),
             threads: self.threads.unwrap_or_else(|| {
                 std::thread::available_parallelism().map_or(1, std::num::NonZero::get)
             }),
@@ -271,6 +272,13 @@ fn file_roots() -> Result<Vec<String>, Failure> {
     let list = setting(None, "query.file_roots").unwrap_or_default().1;
     let roots = list.split(',').map(str::trim).filter(|it| !it.is_empty());
     roots.map(|it| pyralog_engine::check_file_root(it).map(|()| it.to_owned())).collect()
+}
+
+fn iceberg_roots() -> Result<Vec<String>, Failure> {
+    let list = setting(None, "query.iceberg_roots").unwrap_or_default().1;
+    let roots = list.split(',').map(str::trim).filter(|it| !it.is_empty());
+    let roots = roots.map(pyralog_engine::iceberg::location_url);
+    roots.collect::<Result<_, _>>().map_err(|it| it.within("query.iceberg_roots"))
 }
 
 /// Returns the TLS settings and credentials from the environment variables set by `pyralog sql`.

@@ -9,6 +9,7 @@
 //! | `GET /status`, `DELETE /queries/{id}` | the load of the servers, and query cancellation |
 //! | `GET /actors`, `DELETE /actors/{id}` | the supervision tree, see [`actors`] |
 //! | `GET /whoami` | the account of the caller, and its grants |
+//! | `GET /iceberg/v1/…` | the Iceberg REST catalog, see [`iceberg`] |
 //! | `GET /`, `GET /console/{file}` | the console, see [`page`] |
 //!
 //! Clients can also send queries in the [`PostgreSQL` protocol](postgres). Each request runs as its [`user`].
@@ -20,6 +21,7 @@
 mod actors;
 mod flock;
 mod http;
+mod iceberg;
 pub(crate) mod logins;
 mod overview;
 mod page;
@@ -293,6 +295,7 @@ fn routes(shared: Arc<Shared>) -> Router {
         .route("/whoami", get(overview::whoami))
         .route("/", get(page::index))
         .route("/console/{file}", get(page::file))
+        .nest("/iceberg/v1", iceberg::routes())
         .fallback(page::unknown)
         .layer(map_response(user::challenge))
         .with_state(shared)

@@ -4,6 +4,7 @@ mod attempts;
 mod compound;
 mod control;
 mod graph;
+mod iceberg;
 mod log_index;
 mod online;
 mod point_cypher;
@@ -158,6 +159,7 @@ impl Connection {
                 return self.schema_command(session, command, &rights).await;
             }
             Command::Graph(command) => return self.graph_command(session, command, &rights).await,
+            Command::Iceberg(command) => return self.iceberg_command(session, command).await,
             Command::CreateVectorExtension => return Ok(Outcome::done("CREATE EXTENSION")),
             Command::ShowDatabases => {
                 let names = self

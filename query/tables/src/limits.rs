@@ -286,6 +286,30 @@ pub const RDF_IMAGE_BYTES_PER_READ: usize = 32;
 /// Entries that take as long to read as the start of a range.
 pub const RANGE_START_ENTRIES: usize = 16;
 
+/// The default time between the commits of an Iceberg table. With the time for a commit, the lag stays below 10 s.
+pub const ICEBERG_COMMIT_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The default time for which a reader can use a replaced snapshot of an Iceberg table: 720 snapshots at the default interval.
+pub const ICEBERG_SNAPSHOT_RETENTION: Duration = Duration::from_hours(1);
+
+/// The shortest commit interval of an Iceberg table. A commit takes six requests to an object store.
+pub const ICEBERG_INTERVAL_MIN: Duration = Duration::from_millis(100);
+
+/// The longest commit interval and snapshot retention of an Iceberg table.
+pub const ICEBERG_DURATION_MAX: Duration = Duration::from_hours(365 * 24);
+
+/// The time between the reads of the catalog with which a query server finds new and dropped Iceberg tables.
+pub const ICEBERG_CATALOG_PAUSE: Duration = Duration::from_secs(2);
+
+/// The time between the cleanups of an Iceberg table, which list all of its files. It is also the longest backoff after a failure.
+pub const ICEBERG_CLEANUP_PAUSE: Duration = Duration::from_mins(1);
+
+/// The Iceberg tables that a query server updates concurrently. Each may hold two data files in memory.
+pub const ICEBERG_EXPORTS_MAX: usize = 4;
+
+/// The attempts of `REFRESH ICEBERG TABLE`. Each failed attempt means that another process has committed.
+pub const ICEBERG_ATTEMPTS_MAX: usize = 16;
+
 const _: () = assert!(SHORT_ROWS_MAX < COLUMNAR_ROWS_MIN);
 const _: () =
     assert!(STAGING_BYTES + ((ROW_BYTES_MAX + 2 * KEY_BYTES_MAX) as u64) < APPEND_BYTES_MAX);

@@ -24,6 +24,7 @@ use crate::databases::DatabaseOptions;
 use crate::dialect::{name, quoted};
 use crate::error::{Result, unsupported};
 use crate::graph::{self, syntax::GraphCommand};
+use crate::iceberg::{self, syntax::IcebergCommand};
 use crate::sequence;
 
 /// A statement.
@@ -70,6 +71,8 @@ pub enum Command {
     Rdf(RdfCommand),
     /// A statement that creates or drops a graph.
     Graph(GraphCommand),
+    /// A statement for Iceberg tables.
+    Iceberg(IcebergCommand),
 }
 
 /// A form of `ALTER` that the engine's grammar lacks.
@@ -126,6 +129,9 @@ pub fn parse(sql: &str) -> Result<Vec<Statement>> {
         if let Some(command) = syntax::parse(parser)? {
             return Ok(Statement::Command(Box::new(Command::Schema(command))));
         }
+        if let Some(command) = iceberg::syntax::parse(&mut parser.parser)? {
+            return Ok(Statement::Command(Box::new(Command::Iceberg(command))));
+        }
         if let Some(command) = command(&mut parser.parser)? {
             return Ok(Statement::Command(Box::new(command)));
         }
@@ -155,6 +161,7 @@ impl Statement {
             (Self::Command(command), _) => match &**command {
                 Command::Schema(command) => command.is_write(),
                 Command::Rdf(command) => command.is_write(),
+                Command::Iceberg(command) => !matches!(command, IcebergCommand::Show),
                 command => !matches!(command, Command::ShowDatabases),
             },
             (_, Some(Sql::Drop { object_type, .. })) => {
@@ -214,6 +221,9 @@ impl Statement {
         match self {
             Self::Command(command) if let Command::Schema(command) = &**command => {
                 command.columns()
+            }
+            Self::Command(command) if let Command::Iceberg(IcebergCommand::Show) = &**command => {
+                Some(iceberg::status_columns())
             }
             _ => None,
         }

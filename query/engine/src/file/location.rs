@@ -30,7 +30,7 @@ const WILDCARDS: [char; 3] = ['*', '?', '['];
 
 /// The location of one file.
 #[derive(Clone, Debug)]
-pub(super) enum FileLocation {
+pub(crate) enum FileLocation {
     Local(PathBuf),
     Remote { store: Arc<dyn ObjectStore>, path: ObjectPath, url: String },
 }
@@ -43,7 +43,7 @@ struct Download {
 
 impl FileLocation {
     /// Returns the location of a path or URL, which is not a pattern and need not exist.
-    pub(super) fn named(name: &str, runtime: &RuntimeEnv) -> Result<Self> {
+    pub(crate) fn named(name: &str, runtime: &RuntimeEnv) -> Result<Self> {
         if !is_url(name) {
             return Ok(Self::Local(name.into()));
         }
@@ -53,7 +53,7 @@ impl FileLocation {
     }
 
     /// Returns the location of a relative path in this directory.
-    pub(super) fn join(&self, name: &str) -> Result<Self> {
+    pub(crate) fn join(&self, name: &str) -> Result<Self> {
         Ok(match self {
             Self::Local(path) => Self::Local(path.join(name)),
             Self::Remote { store, path, url } => Self::Remote {
@@ -132,7 +132,7 @@ impl FileLocation {
     }
 
     /// Reads a whole file of at most `bytes_max` bytes, with one request. Returns `None` if it does not exist.
-    pub(super) async fn read_if_exists(&self, bytes_max: usize) -> Result<Option<Vec<u8>>> {
+    pub(crate) async fn read_if_exists(&self, bytes_max: usize) -> Result<Option<Vec<u8>>> {
         let (size, object) = match self {
             Self::Local(_) => (self.size().await?, None),
             Self::Remote { store, path, .. } => match store.get(path).await {

@@ -54,6 +54,7 @@ fn evaluate(expr: &str, parameters: Vec<ScalarValue>) -> Result<String, Failure>
             rows: None,
             files: true,
             file_roots: [].into(),
+            iceberg_roots: [].into(),
             threads: 1,
             cache: None,
         })?;

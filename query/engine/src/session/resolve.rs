@@ -157,6 +157,11 @@ impl Session {
         if logs.iter().map(|log| log.snapshot.len()).sum::<usize>() < 2 {
             return Ok(());
         }
+        self.align_logs(logs).await
+    }
+
+    /// Aligns the snapshots of at least one log, like [`Self::align_snapshots`].
+    pub(crate) async fn align_logs(&mut self, logs: Vec<&mut Log>) -> Result<(), Failure> {
         let names: BTreeSet<_> = logs.iter().map(|log| log.name.as_str()).collect();
         let client = &logs[0].client;
         // Without the coordinator's log there has been no transaction, and the request would create that log.

@@ -4,7 +4,7 @@
 //! server
 //!   maintenance
 //!     builds          one child for each index or columnar copy that a statement has requested
-//!     views, indexes, copies, databases, feeds, logins
+//!     views, indexes, copies, databases, feeds, iceberg, logins
 //!   inspector         one child for each request that lists or kills actors
 //!   flock             a proxy for each other query server, and a relay for each session with one
 //!   postgres
@@ -33,8 +33,8 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio::time::sleep;
 
-use super::Shared;
 use super::logins::Logins;
+use super::{Shared, iceberg};
 use crate::limits::{
     ACCEPT_PAUSE, BUILDS_WAITING_MAX, CONNECTIONS_MAX, REFRESH_PAUSE, RESTART_DELAY_MAX,
     RESTART_DELAY_MIN, RESTART_PERIOD, RESTARTS_MAX,
@@ -76,7 +76,7 @@ pub(super) fn maintenance(shared: &Arc<Shared>) -> ChildSpec {
         ChildSpec::thread(name, move || refresh(Arc::clone(&shared), derived))
     };
     let (swept, relayed) = (Arc::clone(&shared.databases), Arc::clone(&shared.databases));
-    let logins = Arc::clone(&shared.logins);
+    let (logins, exported) = (Arc::clone(&shared.logins), Arc::clone(shared));
     let children = [
         ChildSpec::task("builds", move || run_builds(builds.clone())),
         refresher("views", Derived::Views),
@@ -88,6 +88,7 @@ pub(super) fn maintenance(shared: &Arc<Shared>) -> ChildSpec {
             })
         }),
         ChildSpec::task("feeds", move || Arc::clone(&relayed).relay_feeds()),
+        ChildSpec::thread("iceberg", move || iceberg::maintain(Arc::clone(&exported))),
         ChildSpec::task("logins", move || close_idle_logins(Arc::clone(&logins))),
     ];
     ChildSpec::supervisor("maintenance", supervisor(children)).on(&shared.runtimes.analytical)

@@ -66,7 +66,8 @@ fn variables(folder: &Path, who: Who) -> Vec<(&'static str, PathBuf)> {
     let login =
         who.map(|(name, password)| [("PYRALOG_USER", name), ("PYRALOG_PASSWORD", password)]);
     let login = login.into_iter().flatten().map(|(name, value)| (name, value.into()));
-    login.chain([("XDG_CACHE_HOME", folder.join("cache"))]).collect()
+    let folders = [("XDG_CACHE_HOME", "cache"), (crate::iceberg::ROOTS, "lake")];
+    login.chain(folders.map(|(name, path)| (name, folder.join(path)))).collect()
 }
 
 impl World {
@@ -142,7 +143,7 @@ impl World {
         Err(refusal(&output.status.code().unwrap(), &error))
     }
 
-    fn http(&self, who: Who, request: &str, body: &str) -> Outcome {
+    pub(crate) fn http(&self, who: Who, request: &str, body: &str) -> Outcome {
         let headers = header(who) + "Content-Type: application/sql\r\n";
         let answer = self.program.ask(request, &headers, body);
         assert_eq!(answer.status == 401, answer.head.contains("www-authenticate: basic"));

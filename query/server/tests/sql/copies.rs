@@ -123,7 +123,7 @@ fn the_derived_files_of_an_encrypted_log_are_encrypted_and_end_with_their_key() 
 }
 
 /// Appends one record for each key to the log `a`, and compacts the log up to at least the offset `clean`.
-fn append_and_compact(served: &Served, keys: impl Iterator<Item = u64>, clean: u64) {
+pub(crate) fn append_and_compact(served: &Served, keys: impl Iterator<Item = u64>, clean: u64) {
     let mut producer = served.client.producer("a", ProducerConfig::default()).unwrap();
     for n in keys {
         let (key, value) = (n.to_string(), format!("{{\"n\":{n},\"pad\":\"{n:040}\"}}"));

@@ -45,6 +45,7 @@ impl Local {
             rows: None,
             files: true,
             file_roots: [].into(),
+            iceberg_roots: [].into(),
             threads: 2,
             cache: None,
         };

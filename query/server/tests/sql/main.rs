@@ -15,6 +15,7 @@ mod files;
 mod grants;
 mod graphs;
 mod http;
+mod iceberg;
 mod inference;
 mod loads;
 mod manual;

@@ -109,6 +109,7 @@ impl Served {
             rows: None,
             files: true,
             file_roots: [].into(),
+            iceberg_roots: [].into(),
             threads: 2,
             cache,
         };

@@ -59,9 +59,11 @@ impl Connection {
         let is_short = match (statement, statement.standard()) {
             (Statement::Command(command), _) => match &**command {
                 Command::Rdf(command) => command.small_query().is_some(),
-                Command::Copy(_) | Command::Vacuum | Command::Schema(_) | Command::Graph(_) => {
-                    false
-                }
+                Command::Copy(_)
+                | Command::Vacuum
+                | Command::Schema(_)
+                | Command::Graph(_)
+                | Command::Iceberg(_) => false,
                 _ => true,
             },
             // `EXPLAIN` would show the failure of a scan as its result.

@@ -415,11 +415,7 @@ impl Connection {
                 cancel_key: Some(self.key),
             };
             let (part, query) = self
-                .first_part(
-                    &self.user.again().await?,
-                    query,
-                    output(Forms { codes, ..Forms::default() }),
-                )
+                .first_part(&self.user.again().await?, query, output(self.forms(codes, &[])))
                 .await?;
             return Ok((part, Some(query)));
         }

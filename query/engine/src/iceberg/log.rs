@@ -1,0 +1,361 @@
+//! Exports a log to an Iceberg table. A data file holds a range of offsets of one partition.
+//!
+//! An update makes up to three commits, so that incremental readers can tell new rows from rewritten ones: it removes the records
+//! that the log has lost, merges small files, and appends the new records. The append is last, because the frequent appends of one
+//! query server would otherwise always win against a slow rewrite by another.
+//!
+//! Each record is parsed once for the schema and once for its columns. Rewrites read the Parquet files instead of the log.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use datafusion::arrow::array::{AsArray as _, BooleanArray, RecordBatch};
+use datafusion::arrow::compute::filter_record_batch;
+use datafusion::arrow::datatypes::Int64Type;
+use datafusion::execution::SendableRecordBatchStream;
+use datafusion::parquet::arrow::arrow_reader::ParquetRecordBatchReaderBuilder;
+use futures_util::TryStreamExt as _;
+use pyralog_client::{Permission, StartFrom};
+use pyralog_iceberg::limits::LOG_FILE_BYTES;
+use pyralog_iceberg::{DataFile, Evolution, Extent, Field, Operation, Position, Type, plan_merges};
+
+use super::columns::{Origin, json_type, source_type};
+use super::table::IcebergTable;
+use super::writer::PendingCommit;
+use crate::bounds::ScanBounds;
+use crate::failure::{Failure, Status};
+use crate::log::{Log, PartitionRange, identity};
+use crate::scan::Scan;
+use crate::schema::{RecordSchema, Source, TableColumn};
+use crate::session::Session;
+
+/// A snapshot of a log that is the source of an Iceberg table.
+pub struct LogExport(Log);
+
+impl LogExport {
+    /// Opens a log. Returns `None` if it does not exist.
+    ///
+    /// # Errors
+    /// Fails if the account may not read the log, if its offsets can be reused, or with a connection, timeout or server error.
+    pub async fn open(session: &mut Session, name: &str) -> Result<Option<Self>, Failure> {
+        let Some(log) = session.open_log(name, Permission::Read).await? else {
+            return session.require(Permission::Read, name).await.map(|()| None);
+        };
+        if !log.has_stable_offsets {
+            let text = format!("`{}` cannot be exported, because its records may change", log.name);
+            return Err(Failure::usage(text)
+                .with_sqlstate("0A000")
+                .hint("the log must be on disk and synced"));
+        }
+        Ok(Some(Self(log)))
+    }
+
+    /// Returns the name of the log.
+    #[must_use]
+    pub fn name(&self) -> &str {
+        &self.0.name
+    }
+
+    /// Returns an id that no other log has had.
+    #[must_use]
+    pub fn id(&self) -> &str {
+        &self.0.identity
+    }
+
+    /// Returns whether the log is encrypted.
+    #[must_use]
+    pub fn is_encrypted(&self) -> bool {
+        self.0.is_encrypted
+    }
+
+    /// Returns the number of offsets after a position.
+    #[must_use]
+    pub fn lag(&self, position: &Position) -> u64 {
+        self.ranges_after(position).iter().map(PartitionRange::len).sum()
+    }
+
+    fn ranges_after(&self, position: &Position) -> Vec<PartitionRange> {
+        let ranges = (0..).zip(&self.0.snapshot).map(|(partition, offsets)| {
+            let start = offsets.start.max(entry(&position.offsets, partition));
+            PartitionRange::new(partition, start..offsets.end.max(start))
+        });
+        ranges.collect()
+    }
+
+    /// Brings a table up to date. The table must have been loaded before the log was opened.
+    ///
+    /// # Errors
+    /// Fails like [`IcebergTable::commit`], or if the log cannot be read. The table then has an earlier state of the log.
+    pub async fn update(
+        mut self,
+        session: &mut Session,
+        table: &mut IcebergTable,
+    ) -> Result<(), Failure> {
+        // These are read before the records, so that a concurrent compaction causes another check.
+        let partitions = self.0.client.describe_log(&self.0.name).await?.partitions;
+        let revisions: Vec<_> =
+            partitions.iter().map(|it| it.compaction.ran.get().cast_unsigned()).collect();
+        let exported = table.metadata().position();
+        let position = Position { revisions, ..exported.clone().unwrap_or_default() };
+        if let Some(exported) = &exported {
+            let ends: Vec<_> = self.0.snapshot.iter().map(|it| it.end).collect();
+            if (0..).zip(&exported.offsets).any(|(partition, end)| *end > entry(&ends, partition)) {
+                let text =
+                    format!("`{}` ends before the offsets that have been exported", self.0.name);
+                return Err(Failure::new(Status::Failure, text)
+                    .with_sqlstate("55000")
+                    .hint("after a restore, create the Iceberg table again at an empty location"));
+            }
+            self.remove_lost(table, exported, &position).await?;
+            merge(table, &position).await?;
+        }
+        if exported.is_none() || self.lag(&position) > 0 {
+            session.align_logs(vec![&mut self.0]).await?;
+        }
+        if exported.is_none() || self.lag(&position) > 0 {
+            self.append(session, table, position).await?;
+        }
+        Ok(())
+    }
+
+    /// Removes the rows that retention, truncation or compaction has removed from the log.
+    async fn remove_lost(
+        &self,
+        table: &mut IcebergTable,
+        exported: &Position,
+        position: &Position,
+    ) -> Result<(), Failure> {
+        let is_compacted = |it| entry(&exported.revisions, it) != entry(&position.revisions, it);
+        let mut pending = PendingCommit::new(table, LOG_FILE_BYTES);
+        let written = async {
+            for file in table.files() {
+                let Extent::Offsets(partition, offsets) = file.extent.clone() else { continue };
+                let low = self.0.snapshot.get(partition as usize).map_or(0, |it| it.start);
+                let retained = offsets.start.max(low)..offsets.end;
+                let kept = if !retained.is_empty() && is_compacted(partition) {
+                    self.existing_offsets(PartitionRange::new(partition, retained)).await?
+                } else if low > offsets.start {
+                    Some(retained).into_iter().filter(|it| !it.is_empty()).collect()
+                } else {
+                    continue;
+                };
+                let count: u64 = kept.iter().map(|it| it.end - it.start).sum();
+                if low > offsets.start || count < file.rows {
+                    copy_rows(table, &mut pending, file, &kept).await?;
+                    pending.close_file().await?;
+                }
+            }
+            Ok::<_, Failure>(())
+        };
+        let written = written.await;
+        let operation = match pending.removed.len() {
+            0 if !(0..).take(position.revisions.len()).any(is_compacted) => return written,
+            0 => Operation::Replace,
+            _ => Operation::Overwrite,
+        };
+        let written = self.confirm(written).await;
+        table.commit(pending, written, operation, position).await
+    }
+
+    /// Returns the offsets within a range that have records, as ascending ranges.
+    async fn existing_offsets(&self, range: PartitionRange) -> Result<Vec<Range<u64>>, Failure> {
+        let mut columns = RecordSchema::default().log_columns(&|_| false, "UTC");
+        columns.retain(|column| column.source == Source::Offset);
+        let (mut batches, mut ranges) =
+            (RetainedScan::new(&self.0, columns, range), Vec::<Range<u64>>::new());
+        while let Some(rows) = batches.next().await? {
+            for offset in offsets(&rows)?.iter().map(|it| it.cast_unsigned()) {
+                match ranges.last_mut() {
+                    Some(last) if last.end == offset => last.end += 1,
+                    _ => ranges.push(offset..offset + 1),
+                }
+            }
+        }
+        Ok(ranges)
+    }
+
+    async fn append(
+        &self,
+        session: &mut Session,
+        table: &mut IcebergTable,
+        mut position: Position,
+    ) -> Result<(), Failure> {
+        let schema = self.infer_schema(session).await?;
+        // A field with values of several shapes is JSON text, unless the table already has it as a struct or a list.
+        let known = &table.metadata().schema().fields;
+        let columns = schema.log_columns(&|name| known.iter().any(|it| is_nested(it, name)), "UTC");
+        let typed = columns.into_iter().filter_map(|column| {
+            let data_type = match &column.source {
+                Source::Value if !schema.has_other_values => return None,
+                Source::Field(_, kind) => json_type(kind)?,
+                _ => source_type(column.field.data_type()),
+            };
+            Some((Field::new(column.field.name(), data_type), column))
+        });
+        let (fields, columns): (Vec<_>, Vec<_>) = typed.unzip();
+        let mut pending =
+            PendingCommit::new(table, LOG_FILE_BYTES).with_fields(&fields, Evolution::KeepColumns);
+        let ranges = self.ranges_after(&position);
+        position.offsets = ranges.iter().map(|it| it.offsets.end.get()).collect();
+        let written = async {
+            for range in ranges.into_iter().filter(|it| it.len() > 0) {
+                let (partition, mut batches) =
+                    (range.partition.get(), RetainedScan::new(&self.0, columns.clone(), range));
+                while let Some(rows) = batches.next().await? {
+                    write_rows(&mut pending, Origin::Source, partition, &rows).await?;
+                }
+                pending.close_file().await?;
+            }
+            Ok::<_, Failure>(())
+        };
+        let written = self.confirm(written.await).await;
+        table.commit(pending, written, Operation::Append, &position).await
+    }
+
+    /// Returns a schema that holds all records of the snapshot that the log still has.
+    async fn infer_schema(&self, session: &mut Session) -> Result<RecordSchema, Failure> {
+        if let Ok(schema) = Box::pin(session.complete_schema(&self.0)).await {
+            return Ok(schema);
+        }
+        // Retention may have overtaken the snapshot. It rarely overtakes a read that starts at the current first offset.
+        let (mut schema, mut log) = (RecordSchema::default(), self.0.clone());
+        for (partition, offsets) in self.0.ranges().iter().map(PartitionRange::numbers) {
+            let start = first_offset(&log, partition).await?.min(offsets.end);
+            log.snapshot.fill(0..0);
+            log.snapshot[partition as usize] = start..offsets.end;
+            schema.widen(Box::pin(session.complete_schema(&log)).await?);
+        }
+        Ok(schema)
+    }
+
+    /// Fails if the log was replaced while it was read, because a scan finds it by name.
+    async fn confirm(&self, read: Result<(), Failure>) -> Result<(), Failure> {
+        let Log { client, name, identity: expected, .. } = &self.0;
+        read?;
+        if identity(client.server().cluster, client.describe_log(name).await?.id) == *expected {
+            return Ok(());
+        }
+        Err(Failure::new(Status::Failure, format!("`{name}` was deleted during its export")))
+    }
+}
+
+/// A scan that skips the records which retention removes while it runs. Otherwise, a long first export could fail every time.
+struct RetainedScan<'a> {
+    log: &'a Log,
+    columns: Vec<TableColumn>,
+    /// The offsets that have not been returned.
+    rest: PartitionRange,
+    batches: Option<SendableRecordBatchStream>,
+}
+
+impl<'a> RetainedScan<'a> {
+    /// Creates a scan. `columns` must include the offset.
+    fn new(log: &'a Log, columns: Vec<TableColumn>, rest: PartitionRange) -> Self {
+        Self { log, columns, rest, batches: None }
+    }
+
+    async fn next(&mut self) -> Result<Option<RecordBatch>, Failure> {
+        while !self.rest.offsets.is_empty() {
+            let batches = self.batches.get_or_insert_with(|| {
+                let task = Arc::new(self.log.task(vec![self.rest.clone()]));
+                Scan::read(&self.log.name, self.columns.clone(), ScanBounds::default(), task)
+            });
+            match batches.try_next().await {
+                Ok(None) => break,
+                Ok(Some(rows)) => {
+                    if let Some(last) = offsets(&rows)?.last() {
+                        self.rest.offsets.start = (last.cast_unsigned() + 1).into();
+                    }
+                    return Ok(Some(rows));
+                }
+                Err(error) => match first_offset(self.log, self.rest.partition.get()).await? {
+                    first if first <= self.rest.offsets.start.get() => return Err(error.into()),
+                    first => (self.rest.offsets.start, self.batches) = (first.into(), None),
+                },
+            }
+        }
+        Ok(None)
+    }
+}
+
+async fn first_offset(log: &Log, partition: u32) -> Result<u64, Failure> {
+    Ok(log.client.find_offset(&log.name, partition, StartFrom::Earliest).await?.low.get())
+}
+
+async fn merge(table: &mut IcebergTable, position: &Position) -> Result<(), Failure> {
+    let groups = plan_merges(table.files());
+    if groups.is_empty() {
+        return Ok(());
+    }
+    let mut pending = PendingCommit::new(table, LOG_FILE_BYTES);
+    let written = async {
+        for group in groups {
+            for file in group {
+                copy_rows(table, &mut pending, file, std::slice::from_ref(&(0..u64::MAX))).await?;
+            }
+            pending.close_file().await?;
+        }
+        Ok::<_, Failure>(())
+    };
+    let written = written.await;
+    table.commit(pending, written, Operation::Replace, position).await
+}
+
+/// Replaces a data file with its rows whose offsets are within the ascending ranges `kept`.
+async fn copy_rows(
+    table: &IcebergTable,
+    pending: &mut PendingCommit,
+    file: &DataFile,
+    kept: &[Range<u64>],
+) -> Result<(), Failure> {
+    pending.remove(file);
+    let (Extent::Offsets(partition, _), [_, ..]) = (&file.extent, kept) else { return Ok(()) };
+    let is_kept = |offset: u64| {
+        kept.get(kept.partition_point(|it| it.end <= offset)).is_some_and(|it| it.start <= offset)
+    };
+    let bytes = Bytes::from(table.data.read(&file.path).await?);
+    let corrupt = |error: &dyn std::error::Error| table.data.failure("read", &file.path, error);
+    let reader = ParquetRecordBatchReaderBuilder::try_new(bytes)
+        .and_then(ParquetRecordBatchReaderBuilder::build);
+    for rows in reader.map_err(|it| corrupt(&it))? {
+        let rows = rows.map_err(|it| corrupt(&it))?;
+        let mask: Vec<_> = offsets(&rows)?.iter().map(|it| is_kept(it.cast_unsigned())).collect();
+        let rows = filter_record_batch(&rows, &BooleanArray::from(mask))?;
+        write_rows(pending, Origin::DataFile, *partition, &rows).await?;
+    }
+    Ok(())
+}
+
+async fn write_rows(
+    pending: &mut PendingCommit,
+    origin: Origin,
+    partition: u32,
+    rows: &RecordBatch,
+) -> Result<(), Failure> {
+    let all = offsets(rows)?;
+    let Some((first, last)) = all.first().zip(all.last()) else { return Ok(()) };
+    let extent = Extent::Offsets(partition, first.cast_unsigned()..last.cast_unsigned() + 1);
+    pending.write_from(origin, rows, extent).await
+}
+
+fn offsets(rows: &RecordBatch) -> Result<&[i64], Failure> {
+    let column = rows.column_by_name("_offset").and_then(|it| it.as_primitive_opt::<Int64Type>());
+    let missing = || Failure::new(Status::Failure, "a data file has no column `_offset`");
+    Ok(column.ok_or_else(missing)?.values())
+}
+
+/// Returns the entry of a partition, or 0 for one that has been added since.
+fn entry(numbers: &[u64], partition: u32) -> u64 {
+    numbers.get(partition as usize).copied().unwrap_or(0)
+}
+
+/// Returns whether a column, or a field within it, is a struct or a list for a source field with this name.
+fn is_nested(column: &Field, name: &str) -> bool {
+    let mut inner = &column.data_type;
+    while let Type::List(_, element) = inner {
+        inner = element;
+    }
+    column.source() == name && matches!(column.data_type, Type::Struct(_) | Type::List(..))
+        || matches!(inner, Type::Struct(fields) if fields.iter().any(|it| is_nested(it, name)))
+}
