@@ -24,8 +24,8 @@ const TOTAL_KEYS: [&str; 3] = ["total-data-files", "total-records", "total-files
 pub struct Position {
     /// For each partition, the offset before which all records are exported.
     pub offsets: Vec<u64>,
-    /// For each partition, a number that changes when exported rows may have changed: the time of a log's last compaction, or the
-    /// hash of a table's definition.
+    /// For each partition, a number that changes when exported rows may have changed. It follows from the time of a log's last
+    /// compaction, or from a table's definition.
     pub revisions: Vec<u64>,
 }
 

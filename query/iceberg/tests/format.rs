@@ -1,4 +1,4 @@
-//! Tests of the format without files. The judge in `query/iceberg/judge` checks it with other implementations.
+//! Tests of the format without files. `query/iceberg/judge` checks it with other implementations.
 
 use std::collections::BTreeSet;
 use std::ops::Range;

@@ -1,6 +1,6 @@
 //! Exports a log to an Iceberg table. A data file holds a range of offsets of one partition.
 //!
-//! An update makes up to three commits, so that incremental readers can tell new rows from rewritten ones: it removes the records
+//! An update makes up to three commits, so that incremental readers can distinguish new rows from rewritten ones: it removes the records
 //! that the log has lost, merges small files, and appends the new records. The append is last, because the frequent appends of one
 //! query server would otherwise always win against a slow rewrite by another.
 //!
@@ -16,7 +16,7 @@ use datafusion::arrow::datatypes::Int64Type;
 use datafusion::execution::SendableRecordBatchStream;
 use datafusion::parquet::arrow::arrow_reader::ParquetRecordBatchReaderBuilder;
 use futures_util::TryStreamExt as _;
-use pyralog_client::{Permission, StartFrom};
+use pyralog_client::{Permission, StartFrom, Timestamp};
 use pyralog_iceberg::limits::LOG_FILE_BYTES;
 use pyralog_iceberg::{DataFile, Evolution, Extent, Field, Operation, Position, Type, plan_merges};
 
@@ -94,10 +94,15 @@ impl LogExport {
     ) -> Result<(), Failure> {
         // These are read before the records, so that a concurrent compaction causes another check.
         let partitions = self.0.client.describe_log(&self.0.name).await?.partitions;
-        let revisions: Vec<_> =
-            partitions.iter().map(|it| it.compaction.ran.get().cast_unsigned()).collect();
         let exported = table.metadata().position();
-        let position = Position { revisions, ..exported.clone().unwrap_or_default() };
+        let mut position = exported.clone().unwrap_or_default();
+        position.revisions.resize(self.0.snapshot.len(), 0);
+        // The description omits a partition whose leader has just failed.
+        for info in partitions {
+            if let Some(entry) = position.revisions.get_mut(info.partition.get() as usize) {
+                *entry = revision(info.compaction.ran, self.0.client.now());
+            }
+        }
         if let Some(exported) = &exported {
             let ends: Vec<_> = self.0.snapshot.iter().map(|it| it.end).collect();
             if (0..).zip(&exported.offsets).any(|(partition, end)| *end > entry(&ends, partition)) {
@@ -345,6 +350,16 @@ fn offsets(rows: &RecordBatch) -> Result<&[i64], Failure> {
     Ok(column.ok_or_else(missing)?.values())
 }
 
+/// Returns a number that changes when the rows of a partition must be compared with its records: after a compaction, and again after
+/// 1, 3, 7, 15 and more hours. The log server's tail cache returns compacted records until it evicts them, which no request reveals.
+fn revision(compacted: Timestamp, now: Timestamp) -> u64 {
+    let hours = now.get().saturating_sub(compacted.get()).max(0) / 3_600_000_000;
+    match compacted.get().cast_unsigned() {
+        0 => 0,
+        time => time + u64::from((hours + 1).ilog2()),
+    }
+}
+
 /// Returns the entry of a partition, or 0 for one that has been added since.
 fn entry(numbers: &[u64], partition: u32) -> u64 {
     numbers.get(partition as usize).copied().unwrap_or(0)
@@ -358,4 +373,21 @@ fn is_nested(column: &Field, name: &str) -> bool {
     }
     column.source() == name && matches!(column.data_type, Type::Struct(_) | Type::List(..))
         || matches!(inner, Type::Struct(fields) if fields.iter().any(|it| is_nested(it, name)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_compacted_partition_is_checked_again_and_ever_more_rarely() {
+        let after = |compacted, hours: i64| {
+            revision(Timestamp::new(compacted), Timestamp::new(compacted + hours * 3_600_000_000))
+        };
+        assert_eq!(
+            [-1, 0, 1, 2, 3, 6, 7].map(|hours| after(100, hours)),
+            [100, 100, 101, 101, 102, 102, 103]
+        );
+        assert_eq!(after(0, 1000), 0);
+    }
 }
