@@ -193,6 +193,15 @@ class Judge:
         assert len(self.snapshots(Path(location))) == 1
         self.compare_log("truncation and expiry", location)
 
+    def manifests(self) -> None:
+        """Check a table whose files fill a manifest that later snapshots keep."""
+        self.lake.run("log", "create", "wide", "--partitions", "140")
+        self.produce("wide", 1000)
+        self.lake.sql("CREATE ICEBERG TABLE wide FROM wide")
+        self.produce("wide", 10)
+        self.lake.sql("REFRESH ICEBERG TABLE wide")
+        self.compare_log("several manifests", str(self.lake.root / "wide"))
+
     def table(self) -> None:
         columns: list[tuple[str, str, object]] = [
             ("SMALLINT", "-2", -2),
@@ -269,7 +278,7 @@ class Judge:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("checks", nargs="*", default=["manual", "log", "table"], help="or s3, or speed")
+    parser.add_argument("checks", nargs="*", default=["manual", "log", "table"], help="or manifests, s3, speed")
     parser.add_argument("--program", type=Path, default=Path("target/debug/pyralog"))
     parser.add_argument("--records", type=int, default=100_000, help="the size of the log for speed")
     parser.add_argument("--seed", type=int, default=1)
