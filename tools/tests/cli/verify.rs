@@ -50,7 +50,9 @@ impl Ledger {
 
     /// Appends a batch with these lines.
     fn append(&self, lines: &str) {
-        self.served().run_with(&["produce", "ledger", "-q"], lines.as_bytes()).text();
+        self.served()
+            .run_with(&["produce", "ledger", "-q", "--linger", "10s"], lines.as_bytes())
+            .text();
     }
 
     fn key(&self) -> String {
