@@ -198,3 +198,40 @@ impl<T: Transport<Error = ErrorReply>> Journal<T> {
 fn epoch_in(record: &RecordView<'_>) -> Option<u32> {
     Some(u32::from_le_bytes(record.value?.try_into().ok()?))
 }
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+    use std::task::{Context, Waker};
+
+    use pyralog_formats::ids::{LogId, Timestamp};
+    use pyralog_wire::{Request, Response};
+
+    use super::*;
+
+    struct Unresponsive;
+
+    impl Transport for Unresponsive {
+        type Error = ErrorReply;
+
+        fn log(&self) -> LogId {
+            LogId::new(1)
+        }
+
+        async fn now(&self) -> Result<Timestamp, ErrorReply> {
+            Ok(Timestamp::ZERO)
+        }
+
+        async fn call(&self, _: Request, _: Vec<u8>) -> Result<(Response, Vec<u8>), ErrorReply> {
+            std::future::pending().await
+        }
+    }
+
+    #[test]
+    fn a_cancelled_load_ends_the_writer() {
+        let journal = Journal::new(Unresponsive, SessionId::new(1), Vec::new());
+        let context = &mut Context::from_waker(Waker::noop());
+        assert!(pin!(journal.ensure_loaded(|_| {})).poll(context).is_pending());
+        assert!(journal.is_over());
+    }
+}
