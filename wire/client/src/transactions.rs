@@ -15,8 +15,8 @@ use pyralog_formats::batch::{
 };
 use pyralog_formats::ids::{LogId, Offset, PartitionId, SessionId};
 use pyralog_wire::message::{
-    AppendInTransaction, LogPartition, PartitionOffset, SnapshotOffsets, Transact,
-    TransactionEpoch, TransactionStep,
+    AppendInTransaction, FindStableOffset, LogPartition, PartitionOffset, SnapshotOffsets,
+    Transact, TransactionEpoch, TransactionStep,
 };
 use pyralog_wire::{ErrorCode, ErrorReply, Request, Response, Retry};
 
@@ -133,7 +133,12 @@ impl Client {
     /// [`ClientError::UnknownLog`] if a log does not exist, or with a connection, timeout or server error.
     pub async fn snapshot_offsets(&self, logs: &[&str]) -> Result<Vec<LogSnapshot>, ClientError> {
         for name in logs {
-            self.route(name).await?;
+            let log = self.route(name).await?;
+            if logs.len() == 1
+                && let Some(snapshot) = self.snapshot_of_one_partition(&log).await?
+            {
+                return Ok(vec![snapshot]);
+            }
         }
         let names = logs.iter().map(|name| (*name).to_owned()).collect();
         let response = self.call_coordinator(SnapshotOffsets { names }.into(), &mut false).await?;
@@ -143,6 +148,22 @@ impl Client {
             LogSnapshot { log, ends: ends.map(|it| (it.partition, it.offset)).collect() }
         };
         Ok(snapshot.logs.iter().map(of_log).collect())
+    }
+
+    /// Returns the snapshot of a log without involving the coordinators, if the log has only one partition and no open
+    /// transaction hides part of a committed one.
+    async fn snapshot_of_one_partition(
+        &self,
+        log: &RoutedLog,
+    ) -> Result<Option<LogSnapshot>, ClientError> {
+        if log.route.config.partitions != 1 {
+            return Ok(None);
+        }
+        let (id, partition) = (log.route.id, PartitionId::ZERO);
+        let found = self.call_for_log(log, FindStableOffset { log: id, partition }).await?.response;
+        let found = answer!(FindStableOffset, found, "an end offset")?;
+        Ok((!found.hides_commit)
+            .then(|| LogSnapshot { log: id, ends: vec![(partition, found.high)] }))
     }
 
     /// Sends an idempotent request to the coordinator, and retries until the request timeout. Sets `is_in_doubt` if a

@@ -154,7 +154,7 @@ impl Session {
             _ => None,
         });
         let logs: Vec<&mut Log> = logs.collect();
-        if logs.iter().map(|log| log.snapshot.len()).sum::<usize>() < 2 {
+        if logs.iter().all(|log| log.snapshot.is_empty()) {
             return Ok(());
         }
         self.align_logs(logs).await
@@ -164,8 +164,10 @@ impl Session {
     pub(crate) async fn align_logs(&mut self, logs: Vec<&mut Log>) -> Result<(), Failure> {
         let names: BTreeSet<_> = logs.iter().map(|log| log.name.as_str()).collect();
         let client = &logs[0].client;
-        // Without the coordinator's log there has been no transaction, and the request would create that log.
-        if self.rights().await?.show(Scope::Log, POSITIONS_LOG)
+        // Without the coordinator's log there has been no transaction, and the request would create that log. A single
+        // partition usually needs no coordinator.
+        if logs.iter().map(|log| log.snapshot.len()).sum::<usize>() > 1
+            && self.rights().await?.show(Scope::Log, POSITIONS_LOG)
             && let Err(ClientError::UnknownLog { .. }) = client.metadata(POSITIONS_LOG).await
         {
             return Ok(());

@@ -341,6 +341,8 @@ fn a_snapshot_has_only_whole_committed_transactions() {
     first.commit().unwrap();
     lake.shop.command("REFRESH ICEBERG TABLE t").args(["--timeout", "2s"]).output().unwrap();
     assert_eq!(lake.numbers(), [0]);
+    let query = lake.shop.command("SELECT n FROM a").args(["--timeout", "2s"]).output().unwrap();
+    assert!(!query.status.success() && query.stdout.is_empty(), "a query saw half: {query:?}");
     second.abort().unwrap();
     lake.refresh();
     assert_eq!((lake.numbers(), &lake.status()["lag"]), (vec![0, 1, 2], &json!(0)));
