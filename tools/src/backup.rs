@@ -73,7 +73,7 @@ fn backup(session: &Session, args: &BackupArgs, dir: &Path) -> Result<(), Failur
     if source.is_isolated() && known.is_some() {
         return Err(would_replace_newer_backup(dir));
     }
-    let logs = source.logs(&args.log)?;
+    let logs = select_logs(&source, &args.log, output)?;
     let watermarks = logs.iter().flat_map(|log| log.watermarks.iter().flatten());
     let wanted = watermarks.map(|(low, high)| high.saturating_sub(*low)).sum();
     let progress = Progress::start(output, "backup", Some(wanted), args.quiet);
@@ -136,6 +136,22 @@ fn backup(session: &Session, args: &BackupArgs, dir: &Path) -> Result<(), Failur
     report(output, dir, &manifest, &done)?;
     require_all_records(&logs)?;
     require_complete(&omissions)
+}
+
+/// Returns the logs to copy, with ends that agree with the committed offsets of consumer groups.
+fn select_logs(
+    source: &BackupSource<'_>,
+    wanted: &[String],
+    output: Output,
+) -> Result<Vec<SourceLog>, Failure> {
+    let mut logs = source.logs(wanted)?;
+    if let Err(error) = source.include_transactions(&mut logs) {
+        output.note(&format!(
+            "warning: the backup may have the offsets of a committed transaction without all its \
+             records: {error}"
+        ));
+    }
+    Ok(logs)
 }
 
 /// Returns a time after which the server has issued no id, in milliseconds since 1970.

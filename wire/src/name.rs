@@ -117,6 +117,13 @@ pub fn is_internal(name: &str) -> bool {
     ) || is_of_stripes(name)
 }
 
+/// Returns whether a log stores the committed or pending offsets of consumer groups. Reading it needs the permission to
+/// read all groups.
+#[must_use]
+pub fn has_offsets(name: &str) -> bool {
+    matches!(name, POSITIONS_LOG | COORDINATORS_LOG)
+}
+
 /// Returns the name of the internal log that stores the batches of a log with [stripes](crate::ReplicationMode::Copysets).
 #[must_use]
 pub fn of_stripes(log: LogId) -> String {

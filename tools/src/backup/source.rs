@@ -14,10 +14,13 @@ use pyralog_client::{
 use pyralog_formats::hex::to_hex;
 use pyralog_shard::catalog::{self, Accounts, Command};
 use pyralog_text::exit::Failure;
+use pyralog_wire::Integrity;
 use pyralog_wire::message::{
     CatalogExport, CatalogSection, CounterConfig, ExportedLog, SpaceConfig,
 };
-use pyralog_wire::name::{AUDIT_LOG, POSITIONS_LOG, SCHEMAS_LOG, VIEWS_LOG, is_of_stripes};
+use pyralog_wire::name::{
+    AUDIT_LOG, POSITIONS_LOG, SCHEMAS_LOG, VIEWS_LOG, has_offsets, is_internal, is_of_stripes,
+};
 use pyralog_wire::rights::{Grant, Permission, Rights, Scope};
 
 use super::manifest::{CounterBackup, Replication};
@@ -62,7 +65,7 @@ pub(super) fn require_grants(client: &Client, args: &BackupArgs) -> Result<Right
     };
     let read = |scope, name: &str| Grant::new(Permission::Read, scope, name);
     let log = |name: &str| match name {
-        POSITIONS_LOG => read(Scope::Group, "*"),
+        name if has_offsets(name) => read(Scope::Group, "*"),
         name => read(Scope::Log, name),
     };
     let mut needed: Vec<_> = args.log.iter().map(|name| log(name)).collect();
@@ -123,7 +126,10 @@ impl<'c> BackupSource<'c> {
         };
         let mut logs = Vec::new();
         // The records in stripes are copied with the log that owns them.
-        for name in names.into_iter().filter(|name| !is_of_stripes(name)) {
+        let mut names: Vec<_> = names.into_iter().filter(|name| !is_of_stripes(name)).collect();
+        // The committed offsets must be older than all records, so that a restored group skips nothing.
+        names.sort_by_key(|name| !has_offsets(name));
+        for name in names {
             let exported = exported.and_then(|logs| {
                 logs.get(logs.binary_search_by_key(&&name, |log| &log.description.name).ok()?)
             });
@@ -140,7 +146,36 @@ impl<'c> BackupSource<'c> {
             }
             logs.extend(log); // `None`: deleted since it was listed.
         }
+        logs.sort_by(|one, other| one.description.name.cmp(&other.description.name));
         Ok(logs)
+    }
+
+    /// Extends the logs to include every transaction that was committed before [`Self::logs`] read the committed offsets.
+    /// An open transaction can hide such a transaction's records.
+    ///
+    /// # Errors
+    /// Fails if that transaction stays open until the request timeout, or if a coordinator is unavailable.
+    pub(super) fn include_transactions(&self, logs: &mut [SourceLog]) -> Result<(), ClientError> {
+        if self.is_isolated() || !logs.iter().any(|log| has_offsets(&log.description.name)) {
+            return Ok(());
+        }
+        for SourceLog { description: log, watermarks, space, .. } in logs {
+            let is_plain = log.config.integrity == Integrity::None && space.is_none();
+            let is_available = !watermarks.is_empty() && !watermarks.contains(&None);
+            if is_internal(&log.name) || !is_plain || !is_available {
+                continue;
+            }
+            let snapshots = match self.connected.client.snapshot_offsets(&[&log.name]) {
+                Err(ClientError::UnknownLog { .. }) => continue,
+                Err(error) if error.code() == Some(ErrorCode::UnknownKind) => break,
+                found => found?,
+            };
+            let ends = snapshots.iter().filter(|it| it.log == log.id).flat_map(|it| &it.ends);
+            for ((_, high), (_, end)) in watermarks.iter_mut().flatten().zip(ends) {
+                *high = end.get().max(*high);
+            }
+        }
+        Ok(())
     }
 
     /// Builds a `SourceLog` from the description that the log's leaders returned.

@@ -158,6 +158,30 @@ fn a_group_with_active_members_is_not_taken_over_or_reset() {
 }
 
 #[test]
+fn a_backup_warns_while_an_open_transaction_hides_a_committed_one() {
+    let (served, directory) = (served(1), tempfile::tempdir().unwrap());
+    let [mut open, mut committed] = ["open", "committed"].map(|id| {
+        let config = pyralog_client::TransactionConfig::default();
+        let mut producer = connect(&served).transactional_producer(id, config).unwrap();
+        producer.begin().unwrap();
+        producer.send("x", pyralog_client::Record::new(id.as_bytes())).unwrap();
+        producer.flush().unwrap();
+        producer
+    });
+    committed.commit().unwrap();
+    let warns = |timeout| {
+        let done =
+            served.run(&["backup", directory.path().to_str().unwrap(), "--timeout", timeout]);
+        let warns = done.stderr.contains("without all its records");
+        done.text();
+        warns
+    };
+    assert!(warns("3s"));
+    open.abort().unwrap();
+    assert!(!warns("30s"));
+}
+
+#[test]
 fn native_transactions_are_listed_and_aborted() {
     let served = served(1);
     let mut producer = connect(&served)

@@ -14,7 +14,7 @@ use pyralog_wire::message::{
     FindStableOffset, GetCheckpoint, LeaseAction, ListReplicas, MeasureLogs, Metadata,
     ProveConsistency, ProveRecord, ReadTree, Scrub, SetReplicas, TruncateLog,
 };
-use pyralog_wire::name::{AUDIT_LOG, POSITIONS_LOG, user_of};
+use pyralog_wire::name::{AUDIT_LOG, COORDINATORS_LOG, POSITIONS_LOG, has_offsets, user_of};
 use pyralog_wire::positions::PositionKey;
 use pyralog_wire::rights::Permission::{Admin, Manage, Read, Write};
 use pyralog_wire::rights::{Rights, Scope};
@@ -39,9 +39,9 @@ pub(super) fn check(
         Request::Append(Append { log, .. })
         | Request::AppendIf(AppendIf { log, .. })
         | Request::AppendFenced(AppendFenced { log, .. })
-            if is_audit_log(shard, *log) =>
+            if let Some(what) = written_by_server(shard, *log) =>
         {
-            Err(ErrorReply::new(ErrorCode::Denied, "only the server writes to the audit log"))
+            Err(ErrorReply::new(ErrorCode::Denied, format!("only the server writes to {what}")))
         }
         Request::Append(Append { log, .. })
         | Request::AppendIf(AppendIf { log, .. })
@@ -94,7 +94,7 @@ pub(super) fn recheck_read_permission(shard: &Shard, rights: &Rights, log: LogId
         return Ok(());
     }
     match &*shard.catalog.borrow().get(log).ok_or_else(|| unknown_id(log))?.name {
-        POSITIONS_LOG => Ok(()),
+        name if has_offsets(name) => Ok(()),
         name => rights.require(Read, Scope::Log, name),
     }
 }
@@ -105,8 +105,13 @@ pub(super) fn lease_resource(lease: &str) -> String {
     format!("lease.{lease}")
 }
 
-fn is_audit_log(shard: &Shard, log: LogId) -> bool {
-    shard.catalog.borrow().get(log).is_some_and(|entry| entry.name == AUDIT_LOG)
+/// Returns the description of a log to which no client may append.
+fn written_by_server(shard: &Shard, log: LogId) -> Option<&'static str> {
+    match &*shard.catalog.borrow().get(log)?.name {
+        AUDIT_LOG => Some("the audit log"),
+        COORDINATORS_LOG => Some("the log of the coordinators"),
+        _ => None,
+    }
 }
 
 /// Returns whether a request changes the log of a database and is not part of a commit. Commits are conditional
@@ -174,7 +179,7 @@ impl PermissionChecker<'_> {
                 rights.require(Write, Scope::Counter, &lease_resource(&append.fence.lease))
             }
             Request::Fetch(fetch) => self.by_id(fetch.log, |name| match name {
-                POSITIONS_LOG => rights.require(Read, Scope::Group, "*"),
+                name if has_offsets(name) => rights.require(Read, Scope::Group, "*"),
                 name => on_log(Read)(name),
             }),
             Request::FetchKey(fetch) => self.by_id(fetch.log, |name| match name {
@@ -286,9 +291,9 @@ impl PermissionChecker<'_> {
         })
     }
 
-    /// Checks that the account may know that a log exists. The log of committed offsets is visible to all accounts.
+    /// Checks that the account may know that a log exists. The logs with offsets are visible to all accounts.
     fn check_log_visible(&self, name: &str) -> Allowed {
-        if name == POSITIONS_LOG { Ok(()) } else { self.rights.require_any(Scope::Log, name) }
+        if has_offsets(name) { Ok(()) } else { self.rights.require_any(Scope::Log, name) }
     }
 
     /// Authorizes a request that identifies a log by its id.
