@@ -52,7 +52,8 @@ fn find(client: &Client, id: Option<&str>) -> Result<Vec<TransactionStatus>, Fai
         Err(ClientError::UnknownLog { .. }) => return Ok(Vec::new()),
         Err(error) => return Err(explain(&error)),
     };
-    let wanted = ids.into_iter().filter(|found| id.is_none_or(|id| found == id)).collect();
+    let mut wanted: Vec<_> = ids.into_iter().filter(|it| id.is_none_or(|id| it == id)).collect();
+    wanted.sort_unstable();
     let describe = TransactionStatus::encode_describe_request(wanted);
     ask(client, &describe, TransactionStatus::decode_describe_response).map_err(|it| explain(&it))
 }

@@ -14,14 +14,14 @@
 
 use std::collections::BTreeMap;
 
-use futures_util::future::join_all;
 use pyralog_formats::limits::BATCH_BYTES_DEFAULT;
 use pyralog_state::{StateRecord, append_records};
+use pyralog_wire::message::AskCoordinator;
 use pyralog_wire::{ErrorCode, ErrorReply};
 
 use crate::peers::{FindPending, PeerRequest};
 use crate::state_log::StateLog;
-use crate::{Home, Host, PartitionKey, Placement, membership, transactions};
+use crate::{Home, Host, PartitionKey, membership, transactions};
 
 const KEY: [u8; 2] = [1, 8];
 
@@ -70,15 +70,15 @@ impl dyn Host {
         Ok(())
     }
 
-    /// Makes all coordinators load their state. One that first loaded on a later request could not expire its open
-    /// transactions until then, and could not complete the handover if the disk had filled up.
-    pub async fn start_coordinators(&self, placement: Placement) {
+    /// Makes a coordinator complete the handover and load its state. If that fails, its next request tries again.
+    pub async fn start_coordinator(&self, home: AskCoordinator) {
         let request = PeerRequest::FindPending(FindPending::default());
-        let start = async |home| {
-            let attempt = async || self.ask_peer::<bool>(home, &request).await;
-            self.retry_while_busy(attempt, |_| true).await.ok(); // The coordinator's next request tries again.
+        // The response is `true` while the transactions are not loaded.
+        let attempt = async || {
+            let is_loading = self.ask_peer::<bool>(home, &request).await.unwrap_or(true);
+            if is_loading { Err(()) } else { Ok(()) }
         };
-        join_all(placement.homes().map(start)).await;
+        self.retry_while_busy(attempt, |()| true).await.ok();
     }
 
     async fn append_in_batches(

@@ -7,7 +7,7 @@ use crate::tree::{File, cargo_metadata, root, sources};
 
 /// The workspace packages that each package may depend on (the second table of the design document). Development
 /// dependencies are unrestricted, because a test may use anything.
-const ARROWS: [(&str, &[&str]); 32] = [
+const ARROWS: [(&str, &[&str]); 33] = [
     ("pyralog-runtime", &[]),
     ("pyralog-formats", &[]),
     ("pyralog-seq", &["pyralog-runtime", "pyralog-formats"]),

@@ -130,6 +130,7 @@ impl Shard {
                 owned.set_led_epoch(Some(reign));
                 self.apply_replication_mode(owned);
                 self.coordinators.recheck_terms();
+                crate::groups::placement::start_coordinator(self, owned);
             }
             Err(error) => {
                 tracing::error!(partition = %key, %epoch, %error, "cannot become the partition's leader");

@@ -14,6 +14,7 @@ use pyralog_wire::{ErrorCode, ErrorReply, LogConfig, Request, Response};
 
 use super::host::LocalHost;
 use super::{Coordinator, feature_level};
+use crate::partitions::OwnedPartition;
 use crate::service::busy;
 use crate::service::local_requests::submit_request;
 use crate::shard::Shard;
@@ -107,9 +108,16 @@ pub(super) async fn spread(shard: &Rc<Shard>) {
             let known =
                 async || shard.catalog.borrow().by_name(COORDINATORS_LOG).map(drop).ok_or(());
             host.retry_while_busy(known, |()| true).await.ok(); // The caller reads the catalog again.
-            if let Some(placement) = placement(shard) {
-                spawn(async move { host.start_coordinators(placement).await }).detach(); // Ends after a few attempts.
-            }
         }
+    }
+}
+
+/// Loads the coordinator of a partition that this core has begun to lead, if it has one. A coordinator that waited for
+/// its first request could not abort expired transactions until then.
+pub(crate) fn start_coordinator(shard: &Rc<Shard>, owned: &OwnedPartition) {
+    if owned.name() == COORDINATORS_LOG {
+        let home = AskCoordinator { log: owned.log(), partition: owned.number() };
+        let host = LocalHost::for_client(shard, None);
+        spawn(async move { host.start_coordinator(home).await }).detach(); // Ends after a few attempts.
     }
 }

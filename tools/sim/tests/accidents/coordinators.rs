@@ -6,7 +6,8 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use pyralog_client::{
-    ClientError, ConsumerConfig, ErrorCode, Offset, PartitionId, Record, TransactionConfig,
+    ClientError, ConsumerConfig, ErrorCode, Offset, PartitionId, Record, StartFrom,
+    TransactionConfig,
 };
 use pyralog_runtime::rng::Rng;
 use pyralog_runtime::sim::Crash;
@@ -155,4 +156,24 @@ fn open_transactions_and_members_move_to_coordinators_on_all_nodes() {
     assert_eq!(read(&cluster, "a").len(), 1);
     let leaders = cluster.partitions(0, COORDINATORS_LOG).into_iter().filter_map(|it| it.leader);
     assert_eq!(leaders.collect::<BTreeSet<_>>(), cluster.ids.iter().copied().collect());
+}
+
+#[test]
+fn an_abandoned_transaction_expires_on_time_after_its_coordinator_has_failed() {
+    let mut cluster = Cluster::start(1, 3);
+    let opened = cluster.run_client(0, async |client| {
+        client.create_log("a", crate::log(1)).await?;
+        let config = TransactionConfig { timeout: Duration::from_secs(4), ..Default::default() };
+        let mut producer = client.transactional_producer("open", config).await?;
+        producer.begin().await?;
+        producer.send("a", Record::new(b"never committed")).await?;
+        producer.flush().await.map(|()| std::mem::forget(producer))
+    });
+    opened.unwrap();
+    let leader = cluster.partitions(0, COORDINATORS_LOG)[9].leader; // The home of `open`.
+    let at = cluster.ids.iter().position(|id| Some(*id) == leader).unwrap();
+    cluster.crash(at, Crash::Process);
+    cluster.wait(6);
+    let end = async |client: SimClient| client.find_offset("a", 0, StartFrom::Latest).await;
+    assert_eq!(cluster.run_client((at + 1) % 3, end).unwrap().high, Offset::new(2));
 }

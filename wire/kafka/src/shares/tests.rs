@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::{LocalBoxFuture, ready};
 use pyralog_formats::batch::{Batch, BuilderConfig, Decoder, Owner, Record, RowsBuilder, seal};
-use pyralog_formats::ids::{LogId, Offset, PartitionId, Timestamp};
+use pyralog_formats::ids::{LogId, Offset, Timestamp};
 use pyralog_groups::membership::{Context, Groups, SESSION_TIMEOUT, Topics};
 use pyralog_groups::shares::Shares;
 use pyralog_groups::{Host, ResponseFuture};
