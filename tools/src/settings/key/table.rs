@@ -222,6 +222,6 @@ keys! {
     "query.max_queries" = "4", Kind::Integer { min: 1, max: 1024 };
     /// Absolute paths and object store URLs whose files any SQL user can reference and read.
     "query.file_roots" = "", Kind::List { items_min: 0, items_max: 256 };
-    /// Absolute paths and object store URLs under which `pyralog sql --serve` maintains Iceberg tables.
+    /// Absolute paths and object store URLs under which a query server maintains Iceberg tables.
     "query.iceberg_roots" = "", Kind::List { items_min: 0, items_max: 256 };
 }
