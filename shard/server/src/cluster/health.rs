@@ -377,7 +377,9 @@ impl Shard {
         let returned: Vec<_> = directory.view().health.iter().filter_map(has_returned).collect();
         for owned in self.partitions.all() {
             if let Some(leading) = owned.led_epoch().as_ref().map(LeaderEpoch::leading) {
-                returned.iter().for_each(|node| leading.follower_returned(*node));
+                for node in &returned {
+                    leading.follower_returned(*node);
+                }
             }
             if is_concerned {
                 self.update_leadership(&owned);

@@ -67,7 +67,9 @@ impl ActiveCoordinator {
         if commit.is_stored.get().is_none() {
             let commits = queue.take_next();
             let is_stored = self.write(slot, &commits).await.is_ok();
-            commits.iter().for_each(|it| _ = it.is_stored.get_or_init(|| is_stored));
+            for written in &commits {
+                written.is_stored.get_or_init(|| is_stored);
+            }
         }
         if commit.is_stored.get() == Some(&true) { Ok(()) } else { Err(deposed()) }
     }

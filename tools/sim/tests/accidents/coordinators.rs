@@ -102,7 +102,7 @@ fn offsets_and_records_stay_in_step_when_power_fails_during_the_handover() {
             let sequences: Vec<_> = own.map(|it| it.1.sequence).collect();
             let count = sequences.len() as u64;
             assert!(count >= commits[worker as usize].get(), "seed {seed}");
-            assert_eq!(sequences, Vec::from_iter(0..count), "seed {seed}");
+            assert_eq!(sequences, (0..count).collect::<Vec<_>>(), "seed {seed}");
         }
     }
 }

@@ -6,6 +6,9 @@ use pyralog_shard::data_dir::membership::FEATURE_LEVEL;
 
 use crate::cluster::Cluster;
 
+/// The last feature level without gossip and obelisk nodes.
+const LEVEL_WITHOUT_RING: u32 = 7;
+
 const OBELISK: usize = 3;
 
 fn two_tiers(seed: u64) -> Cluster {
@@ -56,7 +59,7 @@ fn a_removed_obelisk_node_that_is_cut_off_stops_at_the_end_of_its_lease() {
 
 #[test]
 fn an_obelisk_node_needs_the_token_and_members_that_support_it() {
-    let cluster = Cluster::start_at_level(3, 1, FEATURE_LEVEL - 1);
+    let cluster = Cluster::start_at_level(3, 1, LEVEL_WITHOUT_RING);
     for (token, expected) in [("wrong", "token is not valid"), (&cluster.token, "upgrade all")] {
         let (name, rack, address) = Default::default();
         let (shards, level) = (Vec::new(), FEATURE_LEVEL);
@@ -94,6 +97,6 @@ fn gossip_spreads_liveness_and_load() {
 
 #[test]
 fn gossip_is_off_below_its_feature_level() {
-    let cluster = Cluster::start_at_level(5, 1, FEATURE_LEVEL - 1);
+    let cluster = Cluster::start_at_level(5, 1, LEVEL_WITHOUT_RING);
     assert_eq!(ring(&cluster, 0)[0].gossip, GossipState::Off);
 }
