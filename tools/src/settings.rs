@@ -78,6 +78,12 @@ pub(crate) struct QuerySettings {
     pub(crate) file_roots: Vec<String>,
     /// The directories and URL prefixes under which the query server maintains Iceberg tables.
     pub(crate) iceberg_roots: Vec<String>,
+    /// The logs and tables that the query server may export to Iceberg.
+    pub(crate) iceberg_sources: Vec<String>,
+    /// The file with the secret of a flock of query servers.
+    pub(crate) flock_secret: Option<PathBuf>,
+    /// The number of records of one log from which a flock distributes a query.
+    pub(crate) distribute_records: u64,
 }
 
 impl Settings {
@@ -112,6 +118,9 @@ impl Settings {
                 queries: layers.integer("query.max_queries"),
                 file_roots: layers.list("query.file_roots").to_vec(),
                 iceberg_roots: layers.list("query.iceberg_roots").to_vec(),
+                iceberg_sources: layers.list("query.iceberg_sources").to_vec(),
+                flock_secret: file(layers, "query.flock_secret"),
+                distribute_records: layers.integer("query.distribute_records"),
             },
         }
     }

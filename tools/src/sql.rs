@@ -47,6 +47,8 @@ pub(crate) fn run(session: &Session, global: &GlobalArgs, args: SqlArgs) -> Resu
         .env("PYRALOG__QUERY__MAX_QUERIES", settings.query.queries.to_string())
         .env("PYRALOG__QUERY__FILE_ROOTS", settings.query.file_roots.join(","))
         .env("PYRALOG__QUERY__ICEBERG_ROOTS", settings.query.iceberg_roots.join(","))
+        .env("PYRALOG__QUERY__ICEBERG_SOURCES", settings.query.iceberg_sources.join(","))
+        .env("PYRALOG__QUERY__DISTRIBUTE_RECORDS", settings.query.distribute_records.to_string())
         .envs(
             settings.server.advertised.as_ref().map(|name| ("PYRALOG__SERVER__ADVERTISED", name)),
         );
@@ -55,6 +57,7 @@ pub(crate) fn run(session: &Session, global: &GlobalArgs, args: SqlArgs) -> Resu
         ("PYRALOG__CLIENT__CA", client.ca.as_deref()),
         ("PYRALOG__CLIENT__CERTIFICATE", client.certificate.as_deref()),
         ("PYRALOG__CLIENT__KEY", client.key.as_deref()),
+        ("PYRALOG__QUERY__FLOCK_SECRET", settings.query.flock_secret.as_deref()),
         ("PYRALOG__TLS__CERTIFICATE", server.tls.certificate.as_deref()),
         ("PYRALOG__TLS__KEY", server.tls.key.as_deref()),
         ("PYRALOG__SERVER__DATA_DIR", server.data.path()),

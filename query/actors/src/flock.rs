@@ -29,6 +29,7 @@ pub struct Flock<P> {
     name: String,
     local: ActorRef<Channel<P>>,
     remote: Lock<BTreeMap<String, RemoteMember<P>>>,
+    description: Lock<Value>,
 }
 
 /// A message between members.
@@ -42,7 +43,7 @@ pub struct Frame {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(tag = "kind", rename_all = "snake_case")]
 enum Body {
-    Heartbeat,
+    Heartbeat { description: Value },
     Open { to: String, session: String },
     Message { to: String, session: String, value: Value },
     Close { to: String, session: String },
@@ -52,6 +53,7 @@ struct RemoteMember<P> {
     address: ActorRef<Channel<P>>,
     proxy: Actor,
     last_heartbeat: Instant,
+    description: Value,
 }
 
 /// The state of one connection to the transport.
@@ -69,7 +71,12 @@ impl<P: Protocol> Flock<P> {
     /// Creates the view of a member. No other process, past or present, may have the same name.
     #[must_use]
     pub fn new(name: String, local: ActorRef<Channel<P>>) -> Self {
-        Self { name, local, remote: Lock::new(BTreeMap::new()) }
+        Self {
+            name,
+            local,
+            remote: Lock::new(BTreeMap::new()),
+            description: Lock::new(Value::Null),
+        }
     }
 
     /// Returns the name of this member.
@@ -86,6 +93,19 @@ impl<P: Protocol> Flock<P> {
             members.extend(remote.iter().map(|(name, it)| (name.clone(), it.address.clone())));
         });
         members
+    }
+
+    /// Sets the description that this member sends with its following heartbeats.
+    pub fn describe(&self, description: Value) {
+        self.description.with(|it| *it = description);
+    }
+
+    /// Returns the description of this member, and then those of the others in the order of their names.
+    #[must_use]
+    pub fn descriptions(&self) -> Vec<Value> {
+        let mut all = vec![self.description.with(|it| it.clone())];
+        self.remote.with(|remote| all.extend(remote.values().map(|it| it.description.clone())));
+        all
     }
 
     /// Runs a session with each current member concurrently, each for at most `limit`. Returns the results by name.
@@ -128,7 +148,7 @@ impl<P: Protocol> Flock<P> {
             tokio::select! {
                 _ = heartbeats.tick() => {
                     self.expire(Instant::now());
-                    link.send(Body::Heartbeat).await;
+                    link.send(self.heartbeat()).await;
                 }
                 frame = incoming.receive() => match frame {
                     Some(frame) if frame.from == self.name => {}
@@ -137,6 +157,10 @@ impl<P: Protocol> Flock<P> {
                 },
             }
         }
+    }
+
+    fn heartbeat(&self) -> Body {
+        Body::Heartbeat { description: self.description.with(|it| it.clone()) }
     }
 
     fn expire(&self, now: Instant) {
@@ -151,7 +175,9 @@ impl<P: Protocol> Flock<P> {
     async fn handle(&self, link: &Arc<Link>, Frame { from, body }: Frame) {
         match body {
             // A new member need not wait for our next heartbeat.
-            Body::Heartbeat if self.admit(link, from.clone()) => link.send(Body::Heartbeat).await,
+            Body::Heartbeat { description } if self.admit(link, from.clone(), &description) => {
+                link.send(self.heartbeat()).await;
+            }
             Body::Open { to, session } if to == self.name => {
                 let (theirs, ours) = Channel::<P>::pair();
                 // If the mailbox is full, dropping that end closes the session.
@@ -172,11 +198,12 @@ impl<P: Protocol> Flock<P> {
     }
 
     /// Records a heartbeat. Returns whether the member has needed a new proxy.
-    fn admit(&self, link: &Arc<Link>, name: String) -> bool {
+    fn admit(&self, link: &Arc<Link>, name: String, description: &Value) -> bool {
         let now = Instant::now();
         let needs_proxy = self.remote.with(|remote| match remote.get_mut(&name) {
             Some(member) => {
                 member.last_heartbeat = now;
+                member.description.clone_from(description);
                 member.address.is_closed()
             }
             None => remote.len() + 1 < MEMBERS_MAX,
@@ -185,8 +212,9 @@ impl<P: Protocol> Flock<P> {
             let (address, sessions) = mailbox(SESSIONS_WAITING_MAX);
             let proxy =
                 Actor::current().spawn("proxy", Arc::clone(link).proxy(name.clone(), sessions));
-            self.remote
-                .with(|it| it.insert(name, RemoteMember { address, proxy, last_heartbeat: now }));
+            let description = description.clone();
+            let member = RemoteMember { address, proxy, last_heartbeat: now, description };
+            self.remote.with(|it| it.insert(name, member));
         }
         needs_proxy
     }

@@ -5,12 +5,13 @@ use std::ops::Range;
 
 use datafusion::common::ScalarValue;
 use datafusion::logical_expr::{Between, BinaryExpr, Expr, Operator};
+use serde::{Deserialize, Serialize};
 
 use crate::records::Record;
 use crate::schema::SYSTEM;
 
 /// The ranges that a scan reads. They are half-open.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ScanBounds {
     pub(crate) partitions: Range<i64>,
     pub(crate) offsets: Range<i64>,

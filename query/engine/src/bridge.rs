@@ -20,6 +20,18 @@ use crate::failure::{Failure, Status};
 use crate::limits::STACK_BYTES;
 use crate::settings::Settings;
 
+/// The channels between the tasks of a distributed query.
+pub(crate) mod channels {
+    pub(crate) use tokio::sync::{Semaphore, mpsc, watch};
+}
+
+/// The byte streams between query servers.
+pub(crate) mod streams {
+    pub(crate) use tokio::io::{
+        AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader, BufWriter, split,
+    };
+}
+
 /// The backoff between attempts to connect to a server that is still starting. It is too short for a user to notice.
 const RETRY_BACKOFF: Duration = Duration::from_millis(50);
 

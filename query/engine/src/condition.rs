@@ -56,6 +56,11 @@ impl Condition {
         let predicate = builder.try_build(numbered.ok()?.data).ok()?;
         (!predicate.always_true()).then_some(Self { predicate, columns })
     }
+
+    /// Returns the expression, and the schema and the columns from which [`Condition::new`] restores the condition.
+    pub(crate) fn parts(&self) -> (&Arc<dyn PhysicalExpr>, &Schema, &[TableColumn]) {
+        (self.predicate.orig_expr(), self.predicate.schema(), &self.columns)
+    }
 }
 
 /// Returns the row groups of a copy that may satisfy all conditions. `copy_columns` are the columns of the copy.

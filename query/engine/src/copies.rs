@@ -31,6 +31,7 @@ use crate::copied::Footers;
 use crate::derived::{
     DerivedFile, DerivedFiles, DerivedRoot, DerivedSource, Span, lock, remove_folders,
 };
+use crate::distributed::{Member, is_owner};
 use crate::error::external;
 use crate::failure::refused;
 use crate::failure::{Failure, explain};
@@ -59,13 +60,15 @@ pub(crate) struct Copies {
     files: DerivedFiles,
     root: Arc<DerivedRoot>,
     pub(crate) footers: Footers,
+    /// The servers that share the work of writing copies, with this one first. Without any, this process writes all.
+    writers: Arc<[Member]>,
 }
 
 impl Copies {
     pub(crate) fn open(source: &DerivedSource, footers: Footers) -> Self {
         let files =
             DerivedFiles::open(source, &format!("{FOLDER}/{}", source.log), "parquet", SCHEMA_KEY);
-        Self { files, root: Arc::clone(&source.root), footers }
+        Self { files, root: Arc::clone(&source.root), footers, writers: Arc::default() }
     }
 
     /// Splits a range into consecutive parts, each with its copy, or `None` if it must be read from the log.
@@ -85,13 +88,20 @@ impl Copies {
         parts
     }
 
-    /// Returns the complete chunks of a snapshot that have no copy.
+    /// Returns the partition and the first offset of each chunk that has a copy.
+    pub(crate) fn chunks(&self) -> BTreeSet<(u32, u64)> {
+        self.files.stored().map(first_offset).collect()
+    }
+
+    /// Returns the complete chunks of a snapshot that have no copy, and that this process is to write.
     fn missing(&self, snapshot: &[Range<u64>]) -> Vec<Span> {
         let chunks = (0_u32..).zip(snapshot).flat_map(|(partition, offsets)| {
             let numbers = offsets.start.div_ceil(CHUNK_RECORDS)..offsets.end / CHUNK_RECORDS;
             numbers.map(move |number| Span::at(partition, 1, number * CHUNK_RECORDS))
         });
-        chunks.filter(|chunk| !self.files.has(*chunk) && self.files.can_store(*chunk)).collect()
+        let chunks = chunks.filter(|chunk| !self.files.has(*chunk) && self.files.can_store(*chunk));
+        let log = self.files.folder.file_name();
+        chunks.filter(|chunk| is_owner(&*self.writers, (log, first_offset(*chunk)))).collect()
     }
 
     /// Removes the outdated copies, and those whose records have all been deleted. The caller must hold the lock.
@@ -103,6 +113,11 @@ impl Copies {
         });
         self.files.clean([&self.files]);
     }
+}
+
+fn first_offset(chunk: Span) -> (u32, u64) {
+    let (partition, offsets) = chunk.range().numbers();
+    (partition, offsets.start)
 }
 
 /// Starts a background process that writes the copies and indexes of a log, so that the current query does not wait for them.
@@ -176,6 +191,24 @@ impl Session {
             // A log of plain text has indexes, but no copies.
             Err(DataFusionError::Plan(_)) if has_indexes => write_count(sink, 0),
             written => write_count(sink, written.map_err(|error| explain(&error))?),
+        }
+    }
+
+    /// Starts copying the chunks of these logs that the first of `writers` owns.
+    pub(crate) fn make_own_copies(&self, logs: impl Iterator<Item = Log>, writers: &Arc<[Member]>) {
+        let incomplete = logs.filter_map(|log| {
+            let copies = Copies { writers: Arc::clone(writers), ..log.copies.clone()? };
+            (!copies.missing(&log.snapshot).is_empty()).then_some((log, copies))
+        });
+        let incomplete: Vec<_> = incomplete.collect();
+        if !incomplete.is_empty() {
+            let state = self.single_stream_state();
+            detach("log_copy", async move {
+                for (log, copies) in incomplete {
+                    // Queries read the log if there are no copies.
+                    write_copies(log, copies, state.clone(), 1).await.ok();
+                }
+            });
         }
     }
 

@@ -157,6 +157,11 @@ impl DerivedFiles {
         self.stored.contains(&span)
     }
 
+    /// Returns the spans that have files.
+    pub(crate) fn stored(&self) -> impl Iterator<Item = Span> {
+        self.stored.iter().copied()
+    }
+
     /// Returns the number of bytes that all files of this kind may still grow by.
     pub(crate) fn room(&self) -> u64 {
         self.folder.parent().map_or(0, storage::room)

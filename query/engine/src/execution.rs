@@ -36,8 +36,7 @@ pub(crate) fn execute(
     plan: Arc<dyn ExecutionPlan>,
     context: Arc<TaskContext>,
 ) -> Result<BoxStream<'static, Result<RecordBatch>>> {
-    let running = Arc::new(AtomicU64::new(0));
-    let plan = add_key_filters(plan)?.transform_up(|node| interruptible(node, &running))?.data;
+    let (plan, running) = prepare(plan)?;
     let mut builder = RecordBatchReceiverStreamBuilder::new(plan.schema(), 1);
     let (sender, mut batches) = (builder.tx(), execute_stream(plan, context)?);
     builder.spawn(async move {
@@ -47,6 +46,15 @@ pub(crate) fn execute(
         Ok(())
     });
     Ok(builder.build().inspect(move |_| drop(Arc::clone(&running))).boxed())
+}
+
+/// Adds the nodes that a plan needs to run once. Its joins fail after the returned counter has been dropped.
+pub(crate) fn prepare(
+    plan: Arc<dyn ExecutionPlan>,
+) -> Result<(Arc<dyn ExecutionPlan>, Arc<AtomicU64>)> {
+    let running = Arc::new(AtomicU64::new(0));
+    let plan = add_key_filters(plan)?.transform_up(|node| interruptible(node, &running))?.data;
+    Ok((plan, running))
 }
 
 fn interruptible(

@@ -26,6 +26,7 @@ use pyralog_zarr::StoreWriter;
 use crate::bridge::{blocking, run_blocking};
 use crate::failure::Failure;
 use crate::file::{extension, format_extension};
+use crate::found::Tables;
 use crate::limits::{EXPORT_BLOCK_BYTES, RENAME_BYTES_MAX};
 use crate::padded::Form;
 use crate::session::{Session, Sink, Stopped};
@@ -214,7 +215,7 @@ impl Export {
                 None => self.check_vacant(None).await?,
             }
             let mut store = zarr::StoreSink::new(self, writer.clone(), Budget::of(session));
-            (session.execute(query, false, &mut store).await?, store.finish()?)
+            (session.execute(query, &Tables::new(), &mut store).await?, store.finish()?)
         } else {
             self.stage_safetensors(session, query).await?
         };

@@ -78,7 +78,7 @@ impl Session {
     /// Returns the first entry of `query.iceberg_roots`, which has the tables without a stated location.
     #[must_use]
     pub fn default_iceberg_root(&self) -> Option<&str> {
-        self.settings().iceberg_roots.first().map(String::as_str)
+        self.settings().iceberg.roots.first().map(String::as_str)
     }
 
     /// Checks that query servers with the settings of this session maintain a table at this URL.
@@ -87,7 +87,7 @@ impl Session {
     /// Fails if the URL is not under a root.
     pub fn check_iceberg_root(&self, url: &str) -> Result<(), Failure> {
         let is_under = |root: &String| url.strip_prefix(root).is_some_and(|it| it.starts_with('/'));
-        if self.settings().iceberg_roots.iter().any(is_under) {
+        if self.settings().iceberg.roots.iter().any(is_under) {
             return Ok(());
         }
         let text = format!("{url} is not under an entry of the setting query.iceberg_roots");

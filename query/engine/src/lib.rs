@@ -22,6 +22,7 @@ mod copied;
 mod copies;
 mod declared;
 mod derived;
+pub mod distributed;
 pub mod error;
 mod execution;
 mod export;

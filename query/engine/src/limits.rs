@@ -211,6 +211,24 @@ pub const POINT_READ_BYTES: u32 = 32 << 10;
 /// The number of candidates in a chunk from which a scan reads its columnar copy. That takes about as long as this many seeks.
 pub const COPY_CANDIDATES_MIN: usize = 64;
 
+/// The cost of reading a record from its log, relative to reading it from a copy. It only balances the scans of servers.
+pub const UNCOPIED_COST: u64 = 8;
+
+/// The time that a query waits for another query server to join it. That takes a login and a few requests to the log server.
+pub const JOIN_WAIT: Duration = Duration::from_secs(5);
+
+/// The maximum number of distributed runs of a query, after which it runs on one server. It covers the loss of two servers in turn.
+pub const DISTRIBUTED_RUNS_MAX: usize = 3;
+
+/// The bytes of a distributed result that are held back, so that the query can run again. The query server holds as many itself.
+pub const REPEATABLE_BYTES_MAX: usize = 8 << 20;
+
+/// The batches of one partition that are in transit between two servers. The second hides the latency of the first.
+pub const EXCHANGE_BATCHES_MAX: usize = 2;
+
+/// The maximum size in bytes of a plan or a batch between query servers: 8,192 rows of 32 KiB.
+pub const PEER_MESSAGE_BYTES_MAX: usize = 256 << 20;
+
 // A state of level 1 is computed from exactly one copy.
 const _: () = assert!(SPAN_RECORDS * SPAN_PARTS == CHUNK_RECORDS);
 

@@ -31,6 +31,7 @@ mod overflow;
 mod parameters;
 mod patterns;
 mod physical;
+mod portable;
 mod precision;
 mod qualifiers;
 mod quotients;
@@ -67,8 +68,8 @@ use datafusion::execution::SessionState;
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::simplify::SimplifyContext;
 use datafusion::logical_expr::{
-    Aggregate, BinaryExpr, Expr, LogicalPlan, LogicalPlanBuilder, Operator, Projection, Subquery,
-    Window,
+    Aggregate, BinaryExpr, Expr, LogicalPlan, LogicalPlanBuilder, Operator, Projection, ScalarUDF,
+    Subquery, Window,
 };
 use datafusion::optimizer::AnalyzerRule;
 use datafusion::optimizer::analyzer::resolve_grouping_function::ResolveGroupingFunction;
@@ -78,9 +79,8 @@ use datafusion::sql::parser::Statement;
 use crate::statement::{try_visit, visit};
 
 pub(crate) use aggregates::CorrectAggregates;
-pub(crate) use arguments::named_has_all;
 pub(crate) use arithmetic::{ExactArithmetic, MarkExactCasts};
-pub(crate) use asof::{ASOF_MARKER, asof_marker};
+pub(crate) use asof::ASOF_MARKER;
 pub(crate) use calls::separate_items;
 pub(crate) use chains::BalanceChains;
 pub(crate) use classes::{is_work_table, mark_table_columns, result_classes};
@@ -93,12 +93,12 @@ pub(crate) use literals::compute_exactly;
 pub(crate) use local_times::ZonedStrings;
 pub(crate) use long_literals::LongLiterals;
 pub use numbers::scale_interval;
-pub(crate) use numbers::sign;
 pub(crate) use order::prefer_input_columns;
 pub(crate) use overflow::{LOSSLESS, lossless};
 pub(crate) use parameters::{mixed_operands, parameter_fields};
 pub use patterns::regex_replacement;
 pub(crate) use physical::physical_rules;
+pub(crate) use portable::{portable_aggregates, portable_functions};
 pub(crate) use qualifiers::{mark_outer_columns, unmarked_column};
 pub use row_subqueries::{ExpandRowTests, column_subqueries, distinct_names};
 pub use rows::{ExpandRowComparisons, elements as row_elements};
@@ -126,6 +126,15 @@ pub(crate) fn before_planning(statement: &mut Statement, state: &SessionState) -
     visit(statement, &mut sets::SeparateImplicitCasts);
     try_visit(statement, &mut with::MarkVolatileQueries::default())?;
     Ok(())
+}
+
+/// Returns the scalar functions that every session has in addition to the built-in ones, or instead of them.
+pub(crate) fn scalar_functions() -> impl Iterator<Item = ScalarUDF> {
+    crate::json::functions::all()
+        .chain([lossless(), asof::asof_marker(), crate::to_char::function()])
+        .chain([numbers::sign(), arguments::named_has_all()])
+        .chain(crate::search::text::functions())
+        .chain(crate::parsers::functions())
 }
 
 /// Returns all analyzer rules, in order.

@@ -1,5 +1,7 @@
 //! The plan node that reads records and produces the columns that a query needs.
 
+mod portable;
+
 use std::fmt;
 use std::sync::Arc;
 
@@ -37,7 +39,7 @@ use crate::error::{TypeMismatch, external};
 use crate::gather::BatchBuilder;
 use crate::json::Kind;
 use crate::limits::BATCH_BYTES_MAX;
-use crate::log::{LogScanTask, PartitionRange};
+use crate::log::{Log, LogScanTask, PartitionRange};
 use crate::records::{Batch, Part, ScanTask};
 use crate::schema::{Source, TableColumn};
 
@@ -60,6 +62,8 @@ pub(crate) struct Scan {
     /// The maximum number of rows that each stream returns.
     fetch: Option<usize>,
     tasks: Vec<Arc<dyn ScanTask>>,
+    /// The log, if the tasks read whole ranges of it.
+    log: Option<Arc<Log>>,
     properties: Arc<PlanProperties>,
     metrics: ExecutionPlanMetricsSet,
 }
@@ -74,7 +78,7 @@ impl Scan {
     ) -> Self {
         let properties = properties(&output.schema, tasks.len());
         let metrics = ExecutionPlanMetricsSet::new();
-        Self { name, output, bounds, conditions, fetch, tasks, properties, metrics }
+        Self { name, output, bounds, conditions, fetch, tasks, log: None, properties, metrics }
     }
 
     /// Reads columns of the records of one task, outside a plan.
@@ -109,7 +113,7 @@ impl Scan {
     /// Returns a copy of this scan that reads the records of `task` instead.
     pub(crate) fn of(&self, task: Arc<dyn ScanTask>) -> Self {
         let metrics = ExecutionPlanMetricsSet::new();
-        Self { tasks: vec![task], metrics, ..self.clone() }
+        Self { tasks: vec![task], log: None, metrics, ..self.clone() }
     }
 
     /// Returns a fingerprint that is equal for scans that produce the same rows from the same records.

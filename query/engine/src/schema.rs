@@ -30,7 +30,7 @@ pub(crate) struct RecordSchema {
 }
 
 /// The part of a record from which a column is read.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Source {
     Partition,
     Offset,

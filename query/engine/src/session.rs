@@ -31,6 +31,7 @@ use pyralog_client::{Client, ClientError};
 
 use crate::bridge;
 use crate::cache::QueryCache;
+use crate::distributed::{Coordinator, Distribution};
 use crate::error::{StateUnavailable, cause, external};
 use crate::execution::execute;
 use crate::export::ExportFormat;
@@ -41,7 +42,7 @@ use crate::found::{ResolvedTable, Tables, is_in_order};
 pub use crate::inference::ProgressListener;
 use crate::insert::Insert;
 use crate::joins::with_join_estimates;
-use crate::json::functions::{self as json_functions, JsonPlanner};
+use crate::json::functions::JsonPlanner;
 use crate::limits::RUNS_MAX;
 use crate::rules;
 use crate::scan::records_read;
@@ -110,6 +111,8 @@ pub struct Session {
     client: Option<Client>,
     /// The query server's own account, if this session belongs to a user of a query server.
     server_account: Option<Arc<dyn ServerAccount>>,
+    /// The other query servers, if this session may use them.
+    pub(crate) distribution: Option<Distribution>,
     /// The values of the placeholders `$1`, `$2` and so on.
     parameters: Vec<ScalarValue>,
     /// The names of the fields of all tables that statements have used.
@@ -191,12 +194,8 @@ impl Session {
             .with_default_features();
         state.expr_planners().get_or_insert_default().insert(0, Arc::new(JsonPlanner));
         state.expr_planners().get_or_insert_default().push(Arc::new(rules::CorrectAggregates));
-        let functions = json_functions::all()
-            .chain([rules::lossless(), rules::asof_marker(), crate::to_char::function()])
-            .chain([rules::sign(), rules::named_has_all()])
-            .chain(crate::search::text::functions())
-            .chain(crate::parsers::functions());
-        state.scalar_functions().get_or_insert_default().extend(functions.map(Arc::new));
+        let functions = rules::scalar_functions().map(Arc::new);
+        state.scalar_functions().get_or_insert_default().extend(functions);
         let aggregates = rules::statistics().chain(rules::sum_placeholders());
         state.aggregate_functions().get_or_insert_default().extend(aggregates);
         let context = SessionContext::new_with_state(with_join_estimates(state).build());
@@ -206,6 +205,7 @@ impl Session {
             settings,
             client: None,
             server_account: None,
+            distribution: None,
             parameters: Vec::new(),
             field_names: BTreeSet::new(),
             progress: None,
@@ -424,7 +424,6 @@ impl Session {
             }
         }
         self.register(tables, &statement, &[], ambiguous)?;
-        let has_views = !views.is_empty();
         for (reference, view) in views {
             self.context.register_table(reference.clone(), view)?;
         }
@@ -448,7 +447,7 @@ impl Session {
         let export = export.transpose()?.flatten();
         let read = match export.as_ref().filter(|it| it.has_tensors()) {
             Some(export) => Box::pin(export.stage_tensors(self, plan, sink)).await,
-            None => self.execute(plan, has_views, sink).await,
+            None => self.execute(plan, tables, sink).await,
         };
         if let Some(export) = export {
             Box::pin(export.finish(read.is_ok())).await.map_err(Stopped::Execution)?;
@@ -460,14 +459,22 @@ impl Session {
     pub(crate) async fn execute(
         &self,
         plan: LogicalPlan,
-        has_views: bool,
+        tables: &Tables,
         sink: &mut impl Sink,
     ) -> Result<usize, Stopped> {
         let is_in_order = is_in_order(&plan);
+        let has_views = tables.values().any(|it| matches!(it, ResolvedTable::View(_)));
+        let coordinator =
+            Coordinator::new(self, tables, &plan).filter(|_| !is_in_order && !has_views);
         let (plan, context) = Box::pin(self.physical(plan, is_in_order)).await?;
         // A statement on a materialized view may have to run again, so its result begins only with the first rows.
         if !has_views {
             sink.begin(&plan.schema())?;
+        }
+        if let Some(coordinator) = coordinator
+            && let Some(read) = Box::pin(coordinator.run(&plan, sink)).await?
+        {
+            return Ok(read);
         }
         let mut batches = execute(Arc::clone(&plan), context).map_err(Stopped::Execution)?;
         let mut next = batches.next().await.transpose().map_err(|error| {

@@ -25,10 +25,19 @@ pub struct Settings {
     pub files: bool,
     /// The directories and URL prefixes under which files can be referenced, even if `files` is false.
     pub file_roots: Arc<[String]>,
-    /// The directories and URL prefixes under which a query server reads and writes Iceberg tables.
-    pub iceberg_roots: Arc<[String]>,
+    /// The Iceberg tables that a query server may maintain.
+    pub iceberg: IcebergSettings,
     /// The number of parallel streams of a query.
     pub threads: usize,
     /// The cache directory for columnar copies and view states, or `None` to store neither.
     pub cache: Option<PathBuf>,
+}
+
+/// The operator's restrictions on Iceberg tables.
+#[derive(Clone, Debug, Default)]
+pub struct IcebergSettings {
+    /// The directories and URL prefixes under which a query server reads and writes Iceberg tables.
+    pub roots: Arc<[String]>,
+    /// The logs and `DATABASE/TABLE` names that a query server with an account exports. A final `*` matches any rest.
+    pub sources: Arc<[String]>,
 }

@@ -38,6 +38,9 @@ pub(crate) trait RecordSource: Debug + Send + Sync {
     async fn tasks(&self, bounds: &ScanBounds, streams: usize) -> Result<Vec<Arc<dyn ScanTask>>>;
 }
 
+/// An extension of a session's configuration that gives a scan of a log all streams, even if some read nothing.
+pub(crate) struct AllStreams;
+
 /// A table over a [`RecordSource`].
 #[derive(Debug)]
 pub(crate) struct RecordTable {
@@ -113,14 +116,20 @@ impl TableProvider for RecordTable {
         let indexes = projection.unwrap_or(&all);
         let columns: Vec<_> = indexes.iter().map(|index| self.columns[*index].clone()).collect();
         let origin = self.origin.projected(&columns).unwrap_or_else(|| Arc::clone(&self.origin));
-        let tasks = match narrowed {
+        let is_divisible = narrowed.is_none();
+        let streams = state.config().target_partitions();
+        let mut tasks = match narrowed {
             Some(tasks) => tasks,
-            None => origin.tasks(&bounds, state.config().target_partitions()).await?,
+            None => origin.tasks(&bounds, streams).await?,
         };
+        let log = origin.as_log().filter(|_| is_divisible).cloned().map(Arc::new);
+        if let (Some(log), Some(_)) = (&log, state.config().get_extension::<AllStreams>()) {
+            tasks.resize_with(streams, || Arc::new(log.task(Vec::new())));
+        }
         let schema = Arc::new(self.schema.project(indexes)?);
         let output = Output { columns, schema };
         let name = self.origin.name().to_owned();
         let about = (bounds, conditions.into(), limit);
-        Ok(Arc::new(Scan::new(name, output, about, tasks)))
+        Ok(Arc::new(Scan::new(name, output, about, tasks).with_log(log)))
     }
 }

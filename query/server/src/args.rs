@@ -2,7 +2,8 @@
 
 #![expect(clippy::doc_markdown, reason = "doc comments here are help texts for a terminal")]
 
-use std::io::{self, IsTerminal as _};
+use std::fs::OpenOptions;
+use std::io::{self, IsTerminal as _, Read as _};
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -10,10 +11,15 @@ use std::time::Duration;
 use clap::{Parser, ValueEnum};
 use pyralog_auth::tls::{Certificates, TlsConfig};
 use pyralog_client::{ClientError, Security, Tls};
+use pyralog_engine::iceberg::location_url;
+use pyralog_engine::settings::IcebergSettings;
 use pyralog_formats::quantity::parse_size;
-use pyralog_query::limits::{MEMORY_DEFAULT, MEMORY_MIN, QUERIES_DEFAULT, SERVER_TIMEOUT_DEFAULT};
+use pyralog_query::limits::{
+    DISTRIBUTE_RECORDS_DEFAULT, FLOCK_SECRET_BYTES, MEMORY_DEFAULT, MEMORY_MIN, QUERIES_DEFAULT,
+    SERVER_TIMEOUT_DEFAULT,
+};
 use pyralog_query::output::Format;
-use pyralog_query::{Failure, ServerSettings, Settings};
+use pyralog_query::{Failure, FlockSecret, FlockSettings, ServerSettings, Settings};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -115,9 +121,15 @@ pub(crate) struct ServerArgs {
     /// Maximum number of concurrent queries with --serve [default: setting query.max_queries]
     #[arg(long, value_name = "QUERIES", requires = "serve")]
     max_queries: Option<String>,
-    /// Join the query servers with the same flock name, to list and kill each other's actors
+    /// Join the query servers with the same flock name, which share the work of large queries
     #[arg(long, value_name = "NAME", requires = "serve", value_parser = flock_name)]
     flock: Option<String>,
+    /// File with the secret of the flock, required with accounts [default: setting query.flock_secret]
+    #[arg(long, value_name = "FILE", requires = "flock")]
+    flock_secret: Option<String>,
+    /// Distribute queries that read this many records of a log [default: setting query.distribute_records]
+    #[arg(long, value_name = "RECORDS", requires = "flock")]
+    distribute_records: Option<String>,
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
@@ -204,7 +216,7 @@ impl Args {
             cache: folder("XDG_CACHE_HOME", ".cache"),
             files: true,
             file_roots: file_roots()?.into(),
-            iceberg_roots: iceberg_roots()?.into(),
+            iceberg: iceberg()?,
             threads: self.threads.unwrap_or_else(|| {
                 std::thread::available_parallelism().map_or(1, std::num::NonZero::get)
             }),
@@ -223,7 +235,7 @@ impl ServerArgs {
             .transpose()?;
         Ok(ServerSettings {
             listen: self.listen,
-            flock: self.flock.clone(),
+            flock: self.flock.clone().map(|name| self.flock(name)).transpose()?,
             postgres: self.postgres,
             postgres_scram: self.postgres_scram,
             insecure: self.insecure,
@@ -236,6 +248,15 @@ impl ServerArgs {
                 .max(1),
             bytes: bytes.filter(|bytes| *bytes > 0).map(|bytes| bytes as u64),
         })
+    }
+
+    fn flock(&self, name: String) -> Result<FlockSettings, Failure> {
+        let records = setting(self.distribute_records.as_ref(), "query.distribute_records");
+        let records_min = records.as_ref().map_or(Ok(DISTRIBUTE_RECORDS_DEFAULT), number)?;
+        let file = setting(self.flock_secret.as_ref(), "query.flock_secret");
+        let secret =
+            file.filter(|it| !it.1.is_empty()).map(|it| flock_secret(&it.1)).transpose()?;
+        Ok(FlockSettings { name, secret, records_min })
     }
 
     /// Returns the configured certificate, or else the one that `pyralog tls init` created in the data directory.
@@ -268,17 +289,32 @@ fn flock_name(name: &str) -> Result<String, &'static str> {
     }
 }
 
-fn file_roots() -> Result<Vec<String>, Failure> {
-    let list = setting(None, "query.file_roots").unwrap_or_default().1;
-    let roots = list.split(',').map(str::trim).filter(|it| !it.is_empty());
-    roots.map(|it| pyralog_engine::check_file_root(it).map(|()| it.to_owned())).collect()
+fn flock_secret(path: &str) -> Result<FlockSecret, Failure> {
+    let (mut bytes, (min, max)) = (Vec::new(), FLOCK_SECRET_BYTES.into_inner());
+    let file = OpenOptions::new().read(true).open(path);
+    file.and_then(|it| it.take(2 * max as u64).read_to_end(&mut bytes))
+        .map_err(|error| Failure::usage(format!("cannot read the flock secret {path}: {error}")))?;
+    if !FLOCK_SECRET_BYTES.contains(&bytes.trim_ascii().len()) {
+        let text = format!("the flock secret {path} must have {min} to {max} bytes");
+        return Err(Failure::usage(text).hint("create one with `openssl rand -hex 32`"));
+    }
+    Ok(FlockSecret(bytes.trim_ascii().to_vec()))
 }
 
-fn iceberg_roots() -> Result<Vec<String>, Failure> {
-    let list = setting(None, "query.iceberg_roots").unwrap_or_default().1;
-    let roots = list.split(',').map(str::trim).filter(|it| !it.is_empty());
-    let roots = roots.map(pyralog_engine::iceberg::location_url);
-    roots.collect::<Result<_, _>>().map_err(|it| it.within("query.iceberg_roots"))
+fn file_roots() -> Result<Vec<String>, Failure> {
+    let roots = list("query.file_roots").into_iter();
+    roots.map(|it| pyralog_engine::check_file_root(&it).map(|()| it)).collect()
+}
+
+fn iceberg() -> Result<IcebergSettings, Failure> {
+    let roots = list("query.iceberg_roots").into_iter().map(|it| location_url(&it));
+    let roots = roots.collect::<Result<_, _>>().map_err(|it| it.within("query.iceberg_roots"))?;
+    Ok(IcebergSettings { roots, sources: list("query.iceberg_sources").into() })
+}
+
+fn list(key: &str) -> Vec<String> {
+    let list = setting(None, key).unwrap_or_default().1;
+    list.split(',').map(str::trim).filter(|it| !it.is_empty()).map(str::to_owned).collect()
 }
 
 /// Returns the TLS settings and credentials from the environment variables set by `pyralog sql`.

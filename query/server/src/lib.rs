@@ -12,4 +12,4 @@ pub use pyralog_engine::failure::{Failure, Status};
 pub use pyralog_engine::prql;
 pub use pyralog_engine::session::{Session, Sink, parse};
 pub use pyralog_engine::settings::Settings;
-pub use server::{Listening, Runtimes, ServerSettings, serve};
+pub use server::{FlockSecret, FlockSettings, Listening, Runtimes, ServerSettings, serve};

@@ -1,5 +1,6 @@
 //! The limits of the query server and the command line, each with its unit and derivation.
 
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 pub use pyralog_engine::limits::REQUESTS_MAX;
@@ -142,6 +143,22 @@ pub(crate) const FLOCK_FRAMES_MAX: usize = 16;
 
 /// The retention of the log of a flock, in milliseconds. Members read only new frames, so an hour is kept just for diagnosis.
 pub(crate) const FLOCK_RETENTION_MS: u64 = 3_600_000;
+
+/// The default number of records that a query must read from one log to be distributed. One core parses them in about a second,
+/// and reads their copies in about the time that recruiting the workers takes.
+pub const DISTRIBUTE_RECORDS_DEFAULT: u64 = 1_000_000;
+
+/// The fewest and the most bytes of the secret of a flock. A reader of its log can test guesses offline, so it must be random.
+pub const FLOCK_SECRET_BYTES: RangeInclusive<usize> = 32..=1024;
+
+/// Concurrent connections from other query servers: four queries of 16 stages on 64 servers.
+pub(crate) const PEER_CONNECTIONS_MAX: usize = 4096;
+
+/// The time for connecting to another query server, and for the handshakes. They take four round trips.
+pub(crate) const PEER_HANDSHAKE_MAX: Duration = Duration::from_secs(10);
+
+/// Bytes of a message of the handshake between query servers. It fits credentials whose every byte has a JSON escape.
+pub(crate) const PEER_HANDSHAKE_BYTES_MAX: usize = 8 * CREDENTIALS_BYTES_MAX;
 
 /// The time for which the system catalog caches the columns of a table. Tools send several catalog queries in a row.
 pub const COLUMNS_KEPT: Duration = Duration::from_secs(10);

@@ -10,6 +10,7 @@
 //! | `GET /actors`, `DELETE /actors/{id}` | the supervision tree, see [`actors`] |
 //! | `GET /whoami` | the account of the caller, and its grants |
 //! | `GET /iceberg/v1/…` | the Iceberg REST catalog, see [`iceberg`] |
+//! | `GET /flock` | a connection for distributed queries, see [`peers`] |
 //! | `GET /`, `GET /console/{file}` | the console, see [`page`] |
 //!
 //! Clients can also send queries in the [`PostgreSQL` protocol](postgres). Each request runs as its [`user`].
@@ -25,6 +26,7 @@ mod iceberg;
 pub(crate) mod logins;
 mod overview;
 mod page;
+mod peers;
 mod postgres;
 mod query;
 mod queue;
@@ -60,6 +62,8 @@ use tokio::sync::Semaphore;
 
 use crate::limits::{CONNECTIONS_MAX, REQUEST_HEAD_BYTES_MAX, SILENCE_MAX};
 use crate::server::logins::Logins;
+use flock::Membership;
+pub use flock::{FlockSecret, FlockSettings};
 use pyralog_engine::cache::QueryCache;
 use pyralog_engine::failure::{Failure, Status};
 use pyralog_engine::settings::Settings;
@@ -91,8 +95,8 @@ pub struct ServerSettings {
     pub queries: usize,
     /// The maximum size of a result in bytes; `None` for no limit.
     pub bytes: Option<u64>,
-    /// The name of the flock of query servers to join, if any.
-    pub flock: Option<String>,
+    /// The flock of query servers to join, if any.
+    pub flock: Option<FlockSettings>,
 }
 
 impl ServerSettings {
@@ -145,6 +149,7 @@ struct Shared {
     databases: Arc<Databases>,
     /// The inspectors of all query servers in the flock, or only that of this one.
     flock: Flock<actors::Inspector>,
+    membership: Option<Arc<Membership>>,
     queue: Queue,
     runtimes: Runtimes,
     /// Limits the number of WebSocket connections.
@@ -228,6 +233,7 @@ pub async fn serve(
     let (inspector, inspections) = mailbox(CONNECTIONS_MAX);
     let shared = Arc::new(Shared {
         flock: Flock::new(flock::member_name(console.port())?, inspector),
+        membership: server.flock.map(|it| Membership::new(it, server.queries)),
         databases,
         cache: QueryCache::default(),
         logins,
@@ -244,7 +250,7 @@ pub async fn serve(
         tree::maintenance(&shared),
         ChildSpec::task("inspector", move || actors::inspector(inspections.clone())),
     ];
-    children.extend(server.flock.map(|name| flock::member(&shared, &name)));
+    children.extend(shared.membership.clone().map(|it| flock::member(&shared, it)));
     if let Some((socket, _)) = postgres {
         let shared = Arc::clone(&shared);
         let serve = move |stream| postgres::serve(stream, Arc::clone(&shared));
@@ -292,6 +298,7 @@ fn routes(shared: Arc<Shared>) -> Router {
         .route("/queries/{id}", delete(overview::stop))
         .route("/actors", get(actors::list))
         .route("/actors/{id}", delete(actors::kill))
+        .route("/flock", get(peers::accept))
         .route("/whoami", get(overview::whoami))
         .route("/", get(page::index))
         .route("/console/{file}", get(page::file))

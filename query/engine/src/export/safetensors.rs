@@ -13,6 +13,7 @@ use pyralog_tensor::safetensors;
 
 use super::{Export, STAGED_FILE};
 use crate::failure::{Failure, Status};
+use crate::found::Tables;
 use crate::limits::EXPORT_BLOCK_BYTES;
 use crate::session::{Session, Sink, Stopped};
 use crate::tensors::{self, Budget, TensorColumn};
@@ -52,7 +53,7 @@ impl Export {
     ) -> Result<(usize, usize), Stopped> {
         let mut rows =
             NamedTensors { batches: Vec::new(), memory: Budget::of(session).reservation() };
-        let read = session.execute(query, false, &mut rows).await?;
+        let read = session.execute(query, &Tables::new(), &mut rows).await?;
         let mut all = Vec::new();
         for [names, values] in &rows.batches {
             let values = TensorColumn::of(values).expect("the schema has been checked");

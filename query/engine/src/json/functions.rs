@@ -65,6 +65,11 @@ pub(crate) fn all() -> impl Iterator<Item = ScalarUDF> {
     })
 }
 
+/// Returns the functions without JSON pointers, which operators such as `->` call.
+pub(crate) fn operators() -> impl Iterator<Item = ScalarUDF> {
+    FUNCTIONS.into_iter().map(|(name, output)| JsonFunction::new(name, output).into())
+}
+
 fn call(name: &str, document: Expr, step: Expr) -> Expr {
     let (name, output) =
         FUNCTIONS.into_iter().find(|it| it.0 == name).expect("the function is listed");

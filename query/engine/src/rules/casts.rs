@@ -36,6 +36,11 @@ use crate::time_text::{has_transitions, is_late, starts_with_date, to_rfc_3339, 
 const EXPLICIT: &str = "$explicit";
 
 /// Returns the text that Arrow can parse, or `None` to keep the text.
+/// The names of the functions that normalize text before a cast.
+const TIME: &str = "normalize_time";
+const NUMBER: &str = "normalize_number";
+const INTERVAL: &str = "normalize_interval";
+
 type Normalizer = Box<dyn Fn(&str) -> Option<String> + Send + Sync>;
 
 /// Coerces types, and makes it an error if that rounds a float or text to a decimal. [`super::operands`] avoids most of these
@@ -166,11 +171,11 @@ fn rewrite(node: LogicalPlan, session_zone: Option<&str>) -> Result<LogicalPlan>
                 let zone = name.parse()?;
                 (format!("wall_clock_in_{name}"), Box::new(move |it| wall_clock(it, zone)))
             }
-            DataType::Timestamp(..) | DataType::Date32 => ("normalize_time".into(), Box::new(time)),
+            DataType::Timestamp(..) | DataType::Date32 => (TIME.into(), Box::new(time)),
             DataType::Decimal128(..) | DataType::Decimal256(..) => {
-                ("normalize_number".into(), Box::new(number))
+                (NUMBER.into(), Box::new(number))
             }
-            DataType::Interval(_) => ("normalize_interval".into(), Box::new(interval)),
+            DataType::Interval(_) => (INTERVAL.into(), Box::new(interval)),
             _ => return Ok(expr),
         };
         if value.get_type(&schema).is_ok_and(|it| it.is_string())
@@ -185,7 +190,7 @@ fn rewrite(node: LogicalPlan, session_zone: Option<&str>) -> Result<LogicalPlan>
 }
 
 /// Returns an exact conversion between a float and a decimal of more than 15 digits, or between lists of them.
-fn convert_number(
+pub(super) fn convert_number(
     value: &Expr,
     [from, to]: [DataType; 2],
     options: CastOptions<'static>,
@@ -252,6 +257,13 @@ fn shortest_decimals(
     let texts = doubles.iter().map(|it| it.filter(|it| is_long(*it)).map(shortest_text));
     let long = cast_with_options(&texts.collect::<StringViewArray>(), to, options)?;
     Ok(zip(&are_long, &long, &short)?)
+}
+
+/// Returns a call of each normalization that does not depend on a time zone.
+pub(super) fn normalizations() -> [Expr; 3] {
+    let all: [(_, Normalizer); 3] =
+        [(TIME, Box::new(time)), (NUMBER, Box::new(number)), (INTERVAL, Box::new(interval))];
+    all.map(|(name, normalize)| normalized(name, normalize, Expr::default()))
 }
 
 fn normalized(name: &str, normalize: Normalizer, text: Expr) -> Expr {

@@ -132,14 +132,14 @@ pub(super) fn double_rank(double: f64) -> i64 {
     flip_negative(if double.is_nan() { f64::NAN } else { double }.to_bits().cast_signed())
 }
 
-fn rank(double: Expr) -> Expr {
+pub(super) fn rank(double: Expr) -> Expr {
     conversion("rank_of_double", [DataType::Float64, DataType::Int64], |doubles| {
         Ok(Arc::new(doubles.as_primitive::<Float64Type>().unary::<_, Int64Type>(double_rank)))
     })
     .call(vec![double])
 }
 
-fn unrank(rank: Expr) -> Expr {
+pub(super) fn unrank(rank: Expr) -> Expr {
     let each = |it| f64::from_bits(flip_negative(it).cast_unsigned());
     conversion("double_of_rank", [DataType::Int64, DataType::Float64], move |ranks| {
         Ok(Arc::new(ranks.as_primitive::<Int64Type>().unary::<_, Float64Type>(each)))

@@ -37,18 +37,29 @@ pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
             Operator::Eq | Operator::NotEq => is_constant(a) || is_constant(b),
             _ => false,
         };
-        let orders_text = match (left.name(), right.name()) {
-            ("timestamp_key", "timestamp_key") if applies => false,
-            ("text_key", "text_key") if applies && is_scalar(a) && is_scalar(b) => true,
+        let key = match (left.name(), right.name()) {
+            (key @ "timestamp_key", "timestamp_key") if applies => key,
+            (key @ "text_key", "text_key") if applies && is_scalar(a) && is_scalar(b) => key,
             _ => return Ok(expr),
         };
-        let function = TimeComparison {
-            name: format!("{}_{op:?}", left.name()).to_lowercase(),
-            operator: *op,
-            orders_text,
-            signature: Signature::any(2, Volatility::Immutable),
-        };
-        Ok(ScalarUDF::from(function).call(vec![a.clone(), b.clone()]))
+        Ok(comparison(key, *op).call(vec![a.clone(), b.clone()]))
+    })
+}
+
+/// Returns all functions that the rule inserts.
+pub(super) fn comparisons() -> impl Iterator<Item = ScalarUDF> {
+    use Operator::{Eq, Gt, GtEq, Lt, LtEq, NotEq};
+    let all = |key| [Eq, NotEq, Lt, LtEq, Gt, GtEq].map(|operator| comparison(key, operator));
+    ["timestamp_key", "text_key"].into_iter().flat_map(all)
+}
+
+/// Returns the function that replaces a comparison of the results of the function `key`.
+fn comparison(key: &str, operator: Operator) -> ScalarUDF {
+    ScalarUDF::from(TimeComparison {
+        name: format!("{key}_{operator:?}").to_lowercase(),
+        operator,
+        orders_text: key == "text_key",
+        signature: Signature::any(2, Volatility::Immutable),
     })
 }
 

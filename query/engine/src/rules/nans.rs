@@ -97,7 +97,7 @@ fn convert_columns(scan: LogicalPlan) -> Result<LogicalPlan> {
     Projection::try_new(columns.collect(), Arc::new(scan)).map(LogicalPlan::Projection)
 }
 
-fn canonical(value: Expr) -> Expr {
+pub(super) fn canonical(value: Expr) -> Expr {
     let convert = |arguments: &[ArrayRef]| {
         map_scalars(&arguments[0], &mut |values| {
             Ok(match values.data_type() {

@@ -79,7 +79,7 @@ pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
 
 /// Casts a summand to a wider type with the same scale. Arrow's cast would rescale and validate each value, which takes
 /// longer than the sum.
-fn widen(value: Expr, from: DataType, to: DataType) -> Expr {
+pub(super) fn widen(value: Expr, from: DataType, to: DataType) -> Expr {
     conversion("widen", [from, to.clone()], move |values| {
         Ok(if let Some(values) = values.as_primitive_opt::<Int64Type>() {
             Arc::new(values.unary::<_, Decimal128Type>(i128::from).with_data_type(to.clone()))
@@ -94,7 +94,7 @@ fn widen(value: Expr, from: DataType, to: DataType) -> Expr {
 
 /// Rounds as `PostgreSQL` and `DuckDB` do: a tie goes away from zero for a decimal, and to the even integer for a double.
 /// A literal with a fraction is a decimal in these systems.
-fn nearest_integer(value: Expr, data_type: &DataType) -> Expr {
+pub(super) fn nearest_integer(value: Expr, data_type: &DataType) -> Expr {
     if data_type.is_decimal() || data_type.is_floating() && value.as_literal().is_some() {
         return round(vec![value]);
     }
@@ -182,7 +182,7 @@ pub(super) fn mixed_as_number(value: Expr, function: &str, to: &DataType) -> Exp
         .call(vec![value])
 }
 
-fn checked(operator: Operator, left: Expr, right: Expr) -> Expr {
+pub(super) fn checked(operator: Operator, left: Expr, right: Expr) -> Expr {
     let signature = Signature::any(2, Volatility::Immutable);
     ScalarUDF::from(CheckedArithmetic { operator, signature }).call(vec![left, right])
 }

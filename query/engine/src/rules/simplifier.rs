@@ -215,7 +215,7 @@ fn hide(expr: &mut Expr) {
 }
 
 /// Wraps an expression in a function that returns its argument, and whose result is nullable.
-fn opaque(expr: Expr) -> Expr {
+pub(super) fn opaque(expr: Expr) -> Expr {
     let signature = Signature::any(1, Volatility::Immutable);
     scalar_function(OPAQUE, signature, None, |it| Ok(Arc::clone(&it[0]))).call(vec![expr])
 }

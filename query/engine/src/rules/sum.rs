@@ -56,8 +56,7 @@ pub(super) fn convert(
     if let Some(filter) = filter {
         *argument = when(filter.clone(), argument.clone()).end()?;
     }
-    let summand = conversion("summand", [DataType::Utf8View, SUMMAND], summands);
-    *argument = summand.call(vec![argument.clone()]);
+    *argument = summand(argument.clone());
     if function == "avg" {
         // A direct cast would round twice.
         return Ok(Box::new(|mean| cast(cast(mean, DataType::Utf8), DataType::Float64)));
@@ -67,6 +66,10 @@ pub(super) fn convert(
         let mixed = TextClass::Mixed.into();
         KeyConversion::Value.of(&mixed, KeyConversion::Reversible.of(&mixed, text))
     }))
+}
+
+pub(super) fn summand(text: Expr) -> Expr {
+    conversion("summand", [DataType::Utf8View, SUMMAND], summands).call(vec![text])
 }
 
 fn summands(texts: &ArrayRef) -> Result<ArrayRef> {

@@ -12,6 +12,7 @@ use pyralog_client::{Client, ClientError, ErrorCode, Permission, Rights, Scope, 
 
 use super::Session;
 use crate::catalog::Catalog;
+use crate::distributed::Distribution;
 use crate::failure::Failure;
 use crate::failure::refused;
 use crate::log::Log;
@@ -62,6 +63,12 @@ impl Session {
     #[must_use]
     pub fn served_by(self, account: Arc<dyn ServerAccount>) -> Self {
         Self { server_account: Some(account), ..self }
+    }
+
+    /// Lets large queries also run on other query servers.
+    #[must_use]
+    pub fn with_distribution(self, distribution: Option<Distribution>) -> Self {
+        Self { distribution, ..self }
     }
 
     /// Opens a log. Without an exact match, the name is matched case-insensitively if that is unambiguous. Returns

@@ -19,7 +19,7 @@ use tokio::runtime::Handle;
 use tokio::task::spawn_blocking;
 
 use super::user::User;
-use super::{HttpError, Shared};
+use super::{HttpError, Shared, flock};
 use crate::limits::SQL_BYTES_MAX;
 
 const NAMESPACE: &str = "pyralog";
@@ -42,7 +42,8 @@ pub(super) async fn maintain(shared: Arc<Shared>) {
     let warn = |name: &str, failure: &Failure| {
         eprintln!("warning: cannot update the Iceberg table {name}: {failure}");
     };
-    Box::pin(shared.databases.maintain_iceberg_tables(&shared.cache, &warn)).await;
+    let is_assigned = |name: &str| flock::owns_iceberg_table(&shared, name);
+    Box::pin(shared.databases.maintain_iceberg_tables(&shared.cache, &warn, &is_assigned)).await;
 }
 
 pub(super) fn routes() -> Router<Arc<Shared>> {

@@ -12,6 +12,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use pyralog_client::{Client, ErrorCode, ErrorReply, LoginRelay, Rights, Security};
+use serde::{Deserialize, Serialize};
 use tokio::sync::{Mutex, OnceCell, Semaphore};
 use tokio::time::{Instant, timeout};
 
@@ -32,6 +33,7 @@ use tokio::runtime::Handle;
 type Key = [u8; blake3::OUT_LEN];
 
 /// A name and its password.
+#[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct Credentials {
     pub(crate) name: String,
     pub(crate) password: String,

@@ -16,6 +16,8 @@
 //!     websocket
 //!       request, stream, subscription
 //!         query
+//!     peer            a connection from another query server
+//!       worker, exchange
 //! ```
 //!
 //! The children of `server` and `maintenance` are restarted. The others are temporary, because only their clients can resume them.

@@ -14,17 +14,20 @@ use pyralog_tables::Arrival;
 use tokio::time::sleep;
 
 use super::system::System;
-use super::{HttpError, Shared};
+use super::{HttpError, Shared, peers};
 use crate::limits::RIGHTS_PAUSE;
 use crate::server::logins::{Credentials, Login};
 use pyralog_engine::failure::Failure;
 use pyralog_engine::session::Session;
+use pyralog_engine::settings::Settings;
 
 /// A user who may use this server, with the rights that the user had at the last check.
 #[derive(Clone)]
 pub(super) struct User {
     pub(super) shared: Arc<Shared>,
     pub(super) rights: Arc<Rights>,
+    /// The credentials with which other query servers log in for this user's queries. A SCRAM login has none.
+    pub(super) credentials: Option<Arc<Credentials>>,
     login: Arc<Login>,
     /// Whether the user is admitted while the log server has no accounts.
     is_trusted: bool,
@@ -50,7 +53,9 @@ impl User {
             let failure = Failure::from(ErrorReply::new(ErrorCode::TlsRequired, text));
             return Err(failure.hint("use https:// or sslmode=verify-full with the same port"));
         }
-        Self::new(shared, peer, shared.logins.of(peer.address.ip(), credentials).await?)
+        let kept = credentials.clone().filter(|_| shared.membership.is_some()).map(Arc::new);
+        let login = shared.logins.of(peer.address.ip(), credentials).await?;
+        Ok(Self { credentials: kept, ..Self::new(shared, peer, login)? })
     }
 
     /// Authorizes a peer that has logged in.
@@ -63,7 +68,8 @@ impl User {
         (login, rights): (Arc<Login>, Rights),
     ) -> Result<Self, Failure> {
         let is_trusted = shared.access.insecure || is_local(peer);
-        Self { shared: Arc::clone(shared), rights: Arc::new(rights), login, is_trusted }.checked()
+        let (shared, rights) = (Arc::clone(shared), Arc::new(rights));
+        Self { shared, rights, credentials: None, login, is_trusted }.checked()
     }
 
     /// Authenticates and authorizes an HTTP request, without checking its origin.
@@ -121,9 +127,19 @@ impl User {
     /// # Errors
     /// As [`Session::new`].
     pub(super) fn session(&self) -> Result<Session, Failure> {
+        self.session_with(self.shared.settings.memory)
+    }
+
+    /// Like [`User::session`], with this memory limit in bytes.
+    ///
+    /// # Errors
+    /// As [`Session::new`].
+    pub(super) fn session_with(&self, memory: usize) -> Result<Session, Failure> {
         let Shared { settings, cache, logins, .. } = &*self.shared;
-        Ok(Session::with_client(self.client().clone(), settings.clone(), cache)?
-            .served_by(Arc::clone(logins) as _))
+        let settings = Settings { memory, ..settings.clone() };
+        Ok(Session::with_client(self.client().clone(), settings, cache)?
+            .served_by(Arc::clone(logins) as _)
+            .with_distribution(peers::distribution(self)))
     }
 
     /// Returns the system catalog of this user.

@@ -67,6 +67,7 @@ fn variables(folder: &Path, who: Who) -> Vec<(&'static str, PathBuf)> {
         who.map(|(name, password)| [("PYRALOG_USER", name), ("PYRALOG_PASSWORD", password)]);
     let login = login.into_iter().flatten().map(|(name, value)| (name, value.into()));
     let folders = [("XDG_CACHE_HOME", "cache"), (crate::iceberg::ROOTS, "lake")];
+    let login = login.chain([("PYRALOG__QUERY__ICEBERG_SOURCES", "ord*".into())]);
     login.chain(folders.map(|(name, path)| (name, folder.join(path)))).collect()
 }
 

@@ -209,7 +209,10 @@ fn a_flock_forms_again_after_its_log_is_deleted() {
 fn a_server_without_grants_on_the_log_cannot_join_a_flock() {
     let world = World::new();
     world.grant(&["read:query", "read:log:*"]);
-    let [member, outsider] = [ROOT, ANN].map(|who| world.start_another(who, &["--flock", "one"]));
+    let secret = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&secret, "secret".repeat(8)).unwrap();
+    let flock = ["--flock", "one", "--flock-secret", secret.path().to_str().unwrap()];
+    let [member, outsider] = [ROOT, ANN].map(|who| world.start_another(who, &flock));
     let start = Instant::now();
     let is_refused =
         |it: &Value| it["last_failure"].as_str().is_some_and(|it| it.contains("_flock.one"));

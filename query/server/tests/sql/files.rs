@@ -45,7 +45,7 @@ impl Local {
             rows: None,
             files: true,
             file_roots: [].into(),
-            iceberg_roots: [].into(),
+            iceberg: pyralog_engine::settings::IcebergSettings::default(),
             threads: 2,
             cache: None,
         };

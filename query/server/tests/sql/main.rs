@@ -7,6 +7,7 @@ mod actors;
 mod cases;
 mod copies;
 mod databases;
+mod distributed;
 mod durability;
 mod export;
 mod features;

@@ -109,7 +109,7 @@ impl Served {
             rows: None,
             files: true,
             file_roots: [].into(),
-            iceberg_roots: [].into(),
+            iceberg: pyralog_engine::settings::IcebergSettings::default(),
             threads: 2,
             cache,
         };

@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::IcebergCatalog;
 use crate::databases::Databases;
-use crate::error::Result;
+use crate::error::{Result, fail};
 use crate::limits::{
     ICEBERG_CATALOG_PAUSE, ICEBERG_CLEANUP_PAUSE, ICEBERG_DURATION_MAX, ICEBERG_EXPORTS_MAX,
     ICEBERG_INTERVAL_MIN,
@@ -35,12 +35,14 @@ struct Maintainer<'a> {
 
 impl Databases {
     /// Maintains the Iceberg tables until the future is dropped. `warn` receives the name of a table and each new failure.
+    /// `is_assigned` selects the tables of this server by name, and may change its result at any time.
     pub async fn maintain_iceberg_tables(
         self: &Arc<Self>,
         cache: &QueryCache,
         warn: &dyn Fn(&str, &Failure),
+        is_assigned: &dyn Fn(&str) -> bool,
     ) {
-        if self.settings.iceberg_roots.is_empty() {
+        if self.settings.iceberg.roots.is_empty() {
             return pending().await;
         }
         let (stored, permits) = (SharedCell::default(), Semaphore::new(ICEBERG_EXPORTS_MAX));
@@ -60,6 +62,7 @@ impl Databases {
             next_read = Instant::now() + ICEBERG_CATALOG_PAUSE;
             // Queries report that the log server is unavailable.
             let Ok(mut definitions) = listed else { continue };
+            definitions.retain(|name, _| is_assigned(name));
             maintainer.stored.change(|stored| stored.clone_from(&definitions));
             for definition in definitions.values_mut() {
                 definition.error = None;
@@ -131,6 +134,7 @@ impl Maintainer<'_> {
     ) -> Result<()> {
         let _permit = self.permits.acquire().await;
         let session = &mut self.session().await?;
+        self.check_source(session, definition).await?;
         let table = match table {
             Some(table) => table,
             None => table.insert(IcebergTable::open(session, definition).await?),
@@ -142,6 +146,24 @@ impl Maintainer<'_> {
                 Instant::now() + definition.snapshot_retention.min(ICEBERG_CLEANUP_PAUSE);
         }
         Ok(())
+    }
+
+    /// Fails unless the operator allows the export. The catalog entry and the first metadata file do not prove that their author
+    /// may read the source, because an account with `manage:query` and access to a root can write both.
+    async fn check_source(
+        &self,
+        session: &mut Session,
+        definition: &IcebergDefinition,
+    ) -> Result<()> {
+        let source = definition.source_name();
+        let matches =
+            |it: &String| it.strip_suffix('*').map_or(*it == source, |it| source.starts_with(it));
+        if self.databases.settings.iceberg.sources.iter().any(matches)
+            || session.rights().await?.account.is_empty()
+        {
+            return Ok(());
+        }
+        Err(fail("42501", format!("`{source}` is not listed in the setting query.iceberg_sources")))
     }
 
     async fn report(&self, name: &str, error: Option<String>) -> Result<()> {

@@ -224,4 +224,10 @@ keys! {
     "query.file_roots" = "", Kind::List { items_min: 0, items_max: 256 };
     /// Absolute paths and object store URLs under which a query server maintains Iceberg tables.
     "query.iceberg_roots" = "", Kind::List { items_min: 0, items_max: 256 };
+    /// Logs and DATABASE/TABLE names that a query server with an account may export to Iceberg.
+    "query.iceberg_sources" = "", Kind::List { items_min: 0, items_max: 256 };
+    /// File with the secret that the query servers of a flock share. Required with accounts.
+    "query.flock_secret" = "", Kind::File;
+    /// A flock distributes a query that reads at least this many records of one log.
+    "query.distribute_records" = "1000000", Kind::Integer { min: 0, max: (1 << 53) - 1 };
 }

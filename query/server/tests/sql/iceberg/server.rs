@@ -159,3 +159,20 @@ fn a_catalog_entry_alone_exports_nothing() {
     }
     assert!(!empty.exists());
 }
+
+#[test]
+fn with_accounts_a_server_exports_only_the_listed_sources() {
+    let world = World::new();
+    let sql = |sql: &str| world.sql(Protocol::Postgres, ROOT, sql).unwrap();
+    sql("CREATE ICEBERG TABLE hidden FROM secret");
+    sql("CREATE ICEBERG TABLE listed FROM orders");
+    let start = tokio::time::Instant::now();
+    loop {
+        let shown = world.sql(Protocol::Http, ROOT, "SHOW ICEBERG TABLES").unwrap();
+        let rows = serde_json::from_str::<Value>(&shown).unwrap()["rows"].take();
+        if rows[0][8].to_string().contains("query.iceberg_sources") && rows[1][3] == 1 {
+            break assert_eq!(rows[0][3], 0);
+        }
+        assert!(start.elapsed().as_secs() < 60, "{shown}");
+    }
+}

@@ -1,0 +1,340 @@
+//! The tasks of one query on one server. The coordinator is also a worker, and receives its plans without serialization.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+
+use async_trait::async_trait;
+use datafusion::arrow::array::RecordBatch;
+use datafusion::common::{Result, internal_datafusion_err, internal_err};
+use datafusion::execution::TaskContext;
+use datafusion::physical_plan::ExecutionPlan;
+use datafusion::physical_plan::display::DisplayableExecutionPlan;
+use datafusion::physical_plan::metrics::{Count, ExecutionPlanMetricsSet, MetricBuilder};
+use datafusion::prelude::SessionConfig;
+use datafusion_distributed::{
+    ChannelResolver, CoordinatorToWorkerMsg, DistributedExt as _, DistributedTaskContext,
+    ExecuteTaskRequest, GetWorkerInfoRequest, GetWorkerInfoResponse, SetPlanRequest, WorkerChannel,
+    WorkerToCoordinatorMsg,
+};
+use futures_util::StreamExt as _;
+use futures_util::future::{Either, select};
+use futures_util::stream::{self, BoxStream};
+use http::HeaderMap;
+use serde::{Deserialize, Serialize};
+use url::Url;
+
+use super::codec::PlanCodec;
+use super::connection::{PeerConnection, RemoteFailure};
+use super::exchange::{Batches, Fetch, fetch};
+use super::planner::{CopiedLogs, guard_broadcast};
+use super::{Distribution, Member, Purpose, lost};
+use crate::bridge::channels::{mpsc, watch};
+use crate::error::external;
+use crate::execution::prepare;
+use crate::failure::{Failure, Status};
+use crate::found::ResolvedTable;
+use crate::log::Log;
+use crate::session::Session;
+
+type Plan = Arc<dyn ExecutionPlan>;
+
+/// The first message of a coordinator.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct Join {
+    /// A random id. Only those who know it can fetch the rows of the query.
+    pub(super) query: String,
+    /// The invited servers. The coordinator is the first.
+    pub(super) members: Vec<Member>,
+    /// The index of the receiver in `members`.
+    pub(super) own: usize,
+    /// The `DataFusion` options of the session, such as its time zone.
+    pub(super) options: Vec<(String, String)>,
+    pub(super) memory: usize,
+    /// The names of the logs, by identity.
+    pub(super) logs: BTreeMap<String, String>,
+    /// The identities of the logs whose records can have columnar copies.
+    pub(super) copyable: Vec<String>,
+}
+
+/// The later messages of a coordinator.
+#[derive(Serialize, Deserialize)]
+pub(super) enum Order {
+    /// The body is the plan of this task.
+    Stage(TaskId),
+    Report,
+}
+
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub(super) struct TaskId {
+    pub(super) stage: usize,
+    pub(super) index: usize,
+    /// The number of tasks of the stage.
+    pub(super) count: usize,
+}
+
+/// The messages of a worker.
+#[derive(Serialize, Deserialize)]
+pub(super) enum Reply {
+    Ready(CopiedLogs),
+    Report(Report),
+    Failed(RemoteFailure),
+}
+
+/// The part of `EXPLAIN ANALYZE` that one server contributes.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Report {
+    /// The plan of each stage, with its metrics.
+    pub(super) stages: BTreeMap<usize, String>,
+    /// The bytes of rows that the server has received from others.
+    pub(super) bytes: usize,
+}
+
+/// The state of a query on one server.
+pub(super) struct QueryPart {
+    join: Join,
+    distribution: Distribution,
+    pub(super) codec: Arc<PlanCodec>,
+    /// The tasks by stage, or `None` once the query has ended.
+    tasks: watch::Sender<Option<BTreeMap<usize, Task>>>,
+    received_bytes: Count,
+}
+
+struct Task {
+    plan: Plan,
+    context: Arc<TaskContext>,
+    /// The joins of the plan stop when this is dropped.
+    _running: Arc<AtomicU64>,
+}
+
+/// Ends a query on this server when it is dropped. The tasks refer to their [`QueryPart`], so nothing else would free them.
+pub(super) struct Participation(pub(super) Arc<QueryPart>);
+
+/// The connection of `datafusion-distributed` to the member with the index `target`.
+#[derive(Clone)]
+struct Channel {
+    part: Arc<QueryPart>,
+    target: usize,
+    /// Takes the plans that the coordinator is to deliver: one for each task.
+    plans: Option<mpsc::UnboundedSender<(usize, SetPlanRequest)>>,
+}
+
+impl Session {
+    /// Runs tasks for the coordinator of a query until it closes the connection. `start` creates the session of the query's user,
+    /// with a memory limit of at most the given number of bytes. Dropping the future cancels the tasks.
+    ///
+    /// # Errors
+    /// Fails if the user may not read a log, if a plan is invalid, or if the coordinator has left the flock. Pass the failure to
+    /// [`PeerConnection::fail`].
+    pub async fn work(
+        connection: &mut PeerConnection,
+        start: impl FnOnce(usize) -> Result<Self, Failure>,
+    ) -> Result<(), Failure> {
+        let (join, _) = connection.reader.receive::<Join>().await?;
+        let mut session = start(join.memory)?;
+        let (Some(distribution), true) =
+            (session.distribution.clone(), join.own < join.members.len())
+        else {
+            return Err(Failure::usage("this server cannot take part in the query"));
+        };
+        let mut logs = BTreeMap::new();
+        for (identity, name) in &join.logs {
+            match session.find_log(name, None).await? {
+                Some(ResolvedTable::Log(log, _)) if log.identity == *identity => {
+                    logs.insert(identity.clone(), Arc::new(log));
+                }
+                _ => return Err(Failure::usage(format!("the log `{name}` has been deleted"))),
+            }
+        }
+        let mut config = SessionConfig::new();
+        for (key, value) in &join.options {
+            config.options_mut().set(key, value)?;
+        }
+        let context = TaskContext::default().with_session_config(config);
+        let context = Arc::new(context.with_runtime(session.context().runtime_env()));
+        let participation = Participation::start(join, distribution, PlanCodec { logs, context });
+        let part = &participation.0;
+        connection.writer.send(&Reply::Ready(part.copied()), &[]).await?;
+        let departure = part.distribution.peers.departure(&part.join.members[0]);
+        match select(pin!(part.obey(connection)), departure).await {
+            Either::Left((result, _)) => result.map(|()| part.copy_share(&session)),
+            Either::Right(_) => Err(Failure::new(Status::Unavailable, "the coordinator has left")),
+        }
+    }
+}
+
+impl PeerConnection {
+    /// Reports to the coordinator why this server does not continue its query.
+    pub async fn fail(mut self, failure: &Failure) {
+        // The coordinator may have closed the connection. It does so after this message, and unread data would reset it earlier.
+        if self.writer.send(&Reply::Failed(failure.into()), &[]).await.is_ok() {
+            while self.reader.receive::<serde::de::IgnoredAny>().await.is_ok() {}
+        }
+    }
+}
+
+impl Participation {
+    pub(super) fn start(join: Join, distribution: Distribution, codec: PlanCodec) -> Self {
+        let (codec, tasks) = (Arc::new(codec), watch::Sender::new(Some(BTreeMap::new())));
+        let part =
+            Arc::new(QueryPart { join, distribution, codec, tasks, received_bytes: Count::new() });
+        let queries = &part.distribution.queries.0;
+        queries.change(|all| drop(all.insert(part.join.query.clone(), Arc::clone(&part))));
+        Self(part)
+    }
+}
+
+impl Drop for Participation {
+    fn drop(&mut self) {
+        self.0.distribution.queries.0.change(|all| drop(all.remove(&self.0.join.query)));
+        self.0.tasks.send_replace(None);
+    }
+}
+
+impl QueryPart {
+    async fn obey(self: &Arc<Self>, connection: &mut PeerConnection) -> Result<(), Failure> {
+        while let Ok((order, body)) = connection.reader.receive().await {
+            match order {
+                Order::Stage(task) => drop(self.add(task, self.codec.decode(&body)?)?),
+                Order::Report => connection.writer.send(&Reply::Report(self.report()), &[]).await?,
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn copied(&self) -> CopiedLogs {
+        let logs = self.codec.logs.iter();
+        logs.filter_map(|(id, log)| Some((id.clone(), log.copies.as_ref()?.chunks()))).collect()
+    }
+
+    /// Starts to write the copies that this server owns, so that later scans find each chunk on some server.
+    pub(super) fn copy_share(&self, session: &Session) {
+        let mut members = self.join.members.clone();
+        members.swap(0, self.join.own);
+        let logs = self.join.copyable.iter().filter_map(|it| self.codec.logs.get(it));
+        session.make_own_copies(logs.map(|it| Log::clone(it)), &members.into());
+    }
+
+    /// Returns a configuration with which a plan reaches the other servers.
+    pub(super) fn config(
+        self: &Arc<Self>,
+        plans: Option<mpsc::UnboundedSender<(usize, SetPlanRequest)>>,
+    ) -> SessionConfig {
+        let channel = Channel { part: Arc::clone(self), target: self.join.own, plans };
+        self.codec.context.session_config().clone().with_distributed_channel_resolver(channel)
+    }
+
+    pub(super) fn context(&self, config: SessionConfig) -> Arc<TaskContext> {
+        let context = TaskContext::default().with_session_config(config);
+        Arc::new(context.with_runtime(self.codec.context.runtime_env()))
+    }
+
+    /// Makes a task available, and returns its final plan. It runs when its rows are requested.
+    pub(super) fn add(self: &Arc<Self>, id: TaskId, plan: Plan) -> Result<Plan> {
+        let (plan, running) = prepare(guard_broadcast(plan)?)?;
+        let position = DistributedTaskContext { task_index: id.index, task_count: id.count };
+        let context = self.context(self.config(None).with_extension(Arc::new(position)));
+        let task = Task { plan: Arc::clone(&plan), context, _running: running };
+        self.tasks.send_modify(|tasks| drop(tasks.as_mut().map(|it| it.insert(id.stage, task))));
+        Ok(plan)
+    }
+
+    /// Waits for the plan of a stage, and starts partitions of it. Returns `None` if the query has ended or lacks them.
+    pub(super) async fn execute(
+        &self,
+        stage: usize,
+        partitions: Range<usize>,
+    ) -> Option<Vec<Batches>> {
+        let (plan, context) = {
+            let mut tasks = self.tasks.subscribe();
+            let tasks = tasks.wait_for(|it| it.as_ref().is_none_or(|it| it.contains_key(&stage)));
+            let tasks = tasks.await.ok()?;
+            let task = &tasks.as_ref()?[&stage];
+            (Arc::clone(&task.plan), Arc::clone(&task.context))
+        };
+        let start = |partition| match plan.execute(partition, Arc::clone(&context)) {
+            Ok(batches) => batches.boxed(),
+            Err(error) => stream::iter([Err::<RecordBatch, _>(error)]).boxed(),
+        };
+        (partitions.end <= plan.properties().partitioning.partition_count())
+            .then(|| partitions.map(start).collect())
+    }
+
+    pub(super) async fn ended(&self) {
+        drop(self.tasks.subscribe().wait_for(Option::is_none).await);
+    }
+
+    pub(super) fn report(&self) -> Report {
+        let describe = |(stage, task): (&usize, &Task)| {
+            (*stage, DisplayableExecutionPlan::with_metrics(&*task.plan).indent(false).to_string())
+        };
+        let stages = self.tasks.borrow().iter().flatten().map(describe).collect();
+        Report { stages, bytes: self.received_bytes.value() }
+    }
+}
+
+/// Returns the URL by which plans refer to the member with this index.
+pub(super) fn member_url(index: usize) -> Url {
+    Url::parse(&format!("member:{index}")).expect("it is a scheme and a number")
+}
+
+#[async_trait]
+impl ChannelResolver for Channel {
+    async fn get_worker_client_for_url(&self, url: &Url) -> Result<Box<dyn WorkerChannel>> {
+        match url.path().parse() {
+            Ok(target) if target < self.part.join.members.len() => {
+                Ok(Box::new(Self { target, ..self.clone() }))
+            }
+            _ => internal_err!("a plan refers to the unknown server {url}"),
+        }
+    }
+}
+
+#[async_trait]
+impl WorkerChannel for Channel {
+    /// An error of this call would surface only after the query has ended, so the coordinator delivers the plan itself.
+    async fn coordinator_channel(
+        &mut self,
+        _: HeaderMap,
+        request: SetPlanRequest,
+        _: BoxStream<'static, CoordinatorToWorkerMsg>,
+        _: ExecutionPlanMetricsSet,
+        _: &Arc<TaskContext>,
+    ) -> Result<BoxStream<'static, Result<WorkerToCoordinatorMsg>>> {
+        if let Some(plans) = &self.plans {
+            plans.send((self.target, request)).ok(); // The query may have ended.
+        }
+        Ok(stream::empty().boxed())
+    }
+
+    /// The planner has already given each stage the root that the request describes.
+    async fn execute_task(
+        &mut self,
+        _: HeaderMap,
+        request: ExecuteTaskRequest,
+        metrics: ExecutionPlanMetricsSet,
+        _: &Arc<TaskContext>,
+    ) -> Result<Vec<Batches>> {
+        let QueryPart { join, distribution, received_bytes, .. } = &*self.part;
+        let stage = request.task_key.stage_id;
+        let partitions = request.target_partition_start..request.target_partition_end;
+        if self.target == join.own {
+            let started = self.part.execute(stage, partitions).await;
+            return started.ok_or_else(|| internal_datafusion_err!("stage {stage} has ended"));
+        }
+        let counters =
+            [MetricBuilder::new(&metrics).global_counter("bytes_shuffled"), received_bytes.clone()];
+        let (producer, query) = (&join.members[self.target], join.query.clone());
+        let fetched = async {
+            let connection = distribution.peers.connect(producer, Purpose::Exchange).await?;
+            fetch(connection, producer, &Fetch { query, stage, partitions }, counters).await
+        };
+        fetched.await.map_err(|error| external(lost(producer, error)))
+    }
+
+    async fn get_worker_info(&mut self, _: GetWorkerInfoRequest) -> Result<GetWorkerInfoResponse> {
+        Ok(GetWorkerInfoResponse { version: env!("CARGO_PKG_VERSION").to_owned() })
+    }
+}

@@ -1,0 +1,189 @@
+//! Tests of queries on several query servers.
+
+use std::io::{Read as _, Write as _};
+use std::net::TcpStream;
+use std::time::Duration;
+
+use pyralog_engine::limits::CHUNK_RECORDS;
+use pyralog_shard::DataConfig;
+use rustix::process::Signal;
+use serde_json::{Value, json};
+use tokio::time::Instant;
+
+use crate::accounts::{ANN, ROOT, Who, World, header};
+use crate::http::{Answer, Program};
+use crate::server::Served;
+
+const FLOCK: [&str; 6] = ["--flock", "one", "--threads", "1", "--distribute-records", "0"];
+
+/// A join that every server works on for hours.
+const ENDLESS: &str = "SELECT count(*) FROM events a, events b, events c, events d, events e \
+                       WHERE a.n + b.n + c.n + d.n + e.n < 0";
+
+fn sql(program: &Program, who: Who, sql: &str) -> Answer {
+    program.ask("POST /sql", &(header(who) + "Content-Type: application/sql\r\n"), sql)
+}
+
+fn analyze(program: &Program, who: Who, query: &str) -> String {
+    sql(program, who, &format!("EXPLAIN ANALYZE {query}")).body
+}
+
+fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
+    let start = Instant::now();
+    while !condition() {
+        assert!(start.elapsed() < Duration::from_mins(2), "{what}");
+    }
+}
+
+fn wait_for_servers(program: &Program, who: Who, log: &str) {
+    let query = format!("SELECT count(*) FROM {log}");
+    wait_until("two servers", || analyze(program, who, &query).contains("servers=2,"));
+}
+
+fn actors(program: &Program, who: Who, name: &str) -> Vec<Value> {
+    let all = program.ask("GET /actors", &header(who), "").json();
+    let own = all["actors"].as_array().unwrap().iter().filter(|it| it["server"] == all["server"]);
+    own.filter(|it| it["name"] == name).cloned().collect()
+}
+
+fn fill(served: &Served, count: u64) {
+    let codes = ["200", "\"oops\"", "4.5"];
+    let events = (0..count).zip(codes.iter().cycle()).map(|(n, code)| {
+        let (user, day) = (n % 7, n % 28 + 1);
+        format!(r#"{{"n":{n},"user":"u{user}","code":{code},"at":"2026-01-{day:02}T23:30:00Z"}}"#)
+    });
+    served.fill("events", 1, events.collect::<Vec<_>>().iter().map(String::as_str));
+}
+
+#[test]
+fn a_distributed_query_has_the_result_of_a_local_one() {
+    let served = Served::start();
+    fill(&served, 500);
+    let single = Program::start(&served, &[]);
+    let large = Program::start(&served, &["--flock", "one", "--distribute-records", "400"]);
+    let program = Program::start(&served, &FLOCK);
+    wait_for_servers(&program, None, "events");
+    for (is_distributed, query) in [
+        (
+            true,
+            "SELECT user, sum(n + 1), stddev(n) > 1, max(code) FROM events GROUP BY 1 ORDER BY 1",
+        ),
+        (true, "SELECT n FROM events WHERE at > '2026-01-20' ORDER BY n DESC LIMIT 3"),
+        (true, "SELECT count(b.n) FROM events a LEFT JOIN events b ON a.n = b.n * 2"),
+        (true, "SELECT count(*) FROM events a JOIN events b USING (user)"),
+        (true, "SELECT sum(n) FROM events UNION ALL SELECT count(*) FROM events ORDER BY 1"),
+        (true, "SELECT count(*) FROM events WHERE n > (SELECT avg(n) FROM events)"),
+        (true, "SELECT max(r) FROM (SELECT rank() OVER (ORDER BY n) AS r FROM events)"),
+        // No worker has this function, and the filter is in the stage of the scan.
+        (false, "SELECT count(*) FROM events WHERE regexp_count(user, user) = 1"),
+        (false, "SELECT n FROM events WHERE n % 100 = 0"),
+        (false, "SELECT sum(n * 9223372036854775807) FROM events"),
+    ] {
+        let found = sql(&program, None, query);
+        let result = |it: &Answer| (it.json()["rows"].take(), it.json()["error"].take());
+        assert_eq!(result(&found), result(&sql(&single, None, query)), "{query}");
+        assert!(!found.head.contains("the query ran"), "{query}: {}", found.head);
+        let plan = analyze(&program, None, query);
+        assert_eq!(plan.contains("servers=2, bytes_shuffled="), is_distributed, "{query}: {plan}");
+    }
+    wait_for_servers(&large, None, "events");
+    assert!(
+        !analyze(&large, None, "SELECT sum(n) FROM events WHERE _offset < 9").contains("Stage")
+    );
+}
+
+#[test]
+fn cancellation_reaches_a_worker_and_queries_outlive_it() {
+    let served = Served::start();
+    fill(&served, 2000);
+    let [program, worker] = [(); 2].map(|()| Program::start(&served, &FLOCK));
+    wait_for_servers(&program, None, "events");
+    wait_until("no worker", || actors(&worker, None, "peer").is_empty());
+    let _stream = program.send("POST /sql", "Content-Type: application/sql\r\n", ENDLESS);
+    wait_until("an exchange", || !actors(&worker, None, "exchange").is_empty());
+    let id = program.wait_for_queries(1)[0]["id"].take();
+    assert_eq!(program.ask(&format!("DELETE /queries/{id}"), "", "").status, 200);
+    wait_until("no connection", || actors(&worker, None, "peer").is_empty());
+    worker.signal(Signal::KILL);
+    let found = sql(&program, None, "SELECT count(*) FROM events");
+    assert_eq!(found.json()["rows"], json!([[2000]]));
+}
+
+#[test]
+fn each_server_copies_and_then_scans_its_own_chunks() {
+    let folder = tempfile::tempdir().unwrap();
+    let served = Served::start_with(DataConfig::Dir(folder.path().join("data")));
+    served.fill("events", 1, (0..2 * CHUNK_RECORDS).map(|_| r#"{"n":1}"#));
+    let caches = ["a", "b"].map(|it| folder.path().join(it));
+    // The first server must not run a query alone, because it would then copy all chunks.
+    served.fill("probe", 1, ["{}"]);
+    let start =
+        |it: &_| Program::start_with(&served, &FLOCK, &[("XDG_CACHE_HOME", Clone::clone(it))]);
+    let [program, _worker] = caches.each_ref().map(start);
+    wait_for_servers(&program, None, "probe");
+    let query = "SELECT sum(n) FROM events";
+    wait_until("copies", || {
+        let plan = analyze(&program, None, query);
+        plan.matches("records_read=").count() == plan.matches("records_read=0,").count()
+    });
+    assert_eq!(sql(&program, None, query).json()["rows"], json!([[2 * CHUNK_RECORDS]]));
+    let list = |folder: std::path::PathBuf| {
+        std::fs::read_dir(folder).into_iter().flatten().map(|it| it.unwrap().path())
+    };
+    let files = caches.iter().flat_map(|it| list(it.join("pyralog/copies"))).flat_map(list);
+    assert_eq!(files.filter(|it| it.extension().is_some_and(|it| it == "parquet")).count(), 2);
+}
+
+#[test]
+fn members_need_the_secret_and_work_as_the_user_over_tls() {
+    let (world, folder) = (World::new(), tempfile::tempdir().unwrap());
+    let made = rcgen::generate_simple_self_signed(["other.example".to_owned()]).unwrap();
+    let texts = ["a".repeat(32), "b".repeat(32), made.cert.pem(), made.signing_key.serialize_pem()];
+    let mut names = 0..;
+    let [secret, other, certificate, key] = texts.map(|text| {
+        let path = folder.path().join(names.next().unwrap().to_string());
+        std::fs::write(&path, text).unwrap();
+        path.to_str().unwrap().to_owned()
+    });
+    let start = |arguments: &[&str]| world.start_another(ROOT, &[&FLOCK[..], arguments].concat());
+    let (program, outsider) =
+        (start(&["--flock-secret", &secret]), start(&["--flock-secret", &other]));
+    let worker =
+        start(&["--flock-secret", &secret, "--tls-certificate", &certificate, "--tls-key", &key]);
+    let without = start(&[]);
+    world.grant(&["read:query", "read:log:orders"]);
+    wait_for_servers(&program, ANN, "orders");
+    assert!(analyze(&program, ANN, "SELECT count(*) FROM orders").contains(worker.address()));
+    assert_eq!(sql(&program, ANN, "SELECT count(*) FROM secret").status, 403);
+
+    // Both have every grant on the log of the flock.
+    wait_until("a refusal", || {
+        without.ask("GET /actors", &header(ROOT), "").body.contains("needs --flock-secret")
+    });
+    let servers = "SELECT count(DISTINCT server) FROM _pyralog.actors";
+    assert_eq!(sql(&outsider, ROOT, servers).json()["rows"], json!([[1]]));
+    assert_eq!(sql(&program, ROOT, servers).json()["rows"], json!([[2]]));
+
+    // A caller without the secret receives a sealed greeting, and is then disconnected.
+    let mut stream = TcpStream::connect(program.address()).unwrap();
+    let head = "GET /flock HTTP/1.1\r\nHost: localhost\r\nConnection: upgrade\r\nUpgrade: pyralog-flock\r\n\r\n";
+    let message = [&[4, 0, 0, 0, 16, 0, 0, 0][..], b"null", &[0; 16]].concat();
+    stream.write_all(&[head.as_bytes(), &message, &message].concat()).unwrap();
+    let mut response = Vec::new();
+    stream.read_to_end(&mut response).unwrap();
+    assert!(response.starts_with(b"HTTP/1.1 101"));
+}
+
+#[test]
+fn the_example_of_the_manual_runs_on_two_servers() {
+    let page = include_str!("../../../../docs/operate/scaling-queries.md");
+    let block = |language| page.split_once(language).unwrap().1.split_once("```").unwrap().0;
+    let served = Served::start();
+    fill(&served, 100);
+    let [program, _worker] = [(); 2].map(|()| Program::start(&served, &FLOCK));
+    wait_for_servers(&program, None, "events");
+    let rows = sql(&program, None, block("```sql\n")).json()["rows"].take();
+    let first_word = |text: &str| text.split_whitespace().next().unwrap().to_owned();
+    let found = rows.as_array().unwrap().iter().map(|it| first_word(it[0].as_str().unwrap()));
+    assert!(found.eq(block("```text\n").lines().map(first_word)), "{rows}");
+}
