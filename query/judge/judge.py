@@ -3,7 +3,8 @@
 Pyralog runs each query on three logs: one whose types every query infers again, one whose types are cached, and one
 with most records in a columnar copy.
 
-Usage: judge.py PROGRAM [QUERIES] [SEED]. Prints each query whose results differ, and then exits with code 1.
+Usage: judge.py PROGRAM [QUERIES] [SEED] [SERVERS]. Prints each query whose results differ, and then exits with code 1.
+With several servers, every query is distributed if its plan allows that.
 """
 
 import json
@@ -12,12 +13,13 @@ import subprocess
 import sys
 import tempfile
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from datetime import datetime, timedelta, timezone
 from http.client import HTTPConnection
 from itertools import zip_longest
 from pathlib import Path
 from random import Random
+from time import monotonic
 from typing import Any
 
 import decimals
@@ -87,6 +89,7 @@ class Pyralog:
     def __init__(self, url: str) -> None:
         """Connect to the query server at `url`."""
         self.connection = HTTPConnection(url.removeprefix("http://").rstrip("/"))
+        self.warnings = ""
 
     def ask(self, sql: str) -> list[Row]:
         """Run a query and return its sorted rows."""
@@ -95,11 +98,50 @@ class Pyralog:
     def fetch(self, sql: str) -> list[Any]:
         """Run a query and return its rows as they are."""
         self.connection.request("POST", "/sql", sql.encode(), {"Content-Type": "application/sql"})
-        answer = json.loads(self.connection.getresponse().read())
+        response = self.connection.getresponse()
+        answer, self.warnings = json.loads(response.read()), response.getheader("pyralog-warning", "")
+        if "the query ran again" in self.warnings:
+            print(f"{sql:.200}\n  {self.warnings}\n")
         if "error" in answer:
             message = answer["error"]["message"]
             raise ValueError(message)
         return list(answer["rows"])
+
+    def wait_for_servers(self, count: int) -> None:
+        """Wait until the server distributes queries to this many servers. It needs a log named `probe`."""
+        deadline = monotonic() + 60
+        while f"servers={count}," not in str(self.fetch("EXPLAIN ANALYZE SELECT count(*) FROM probe")):
+            if monotonic() > deadline:
+                raise TimeoutError(f"the flock does not have {count} servers: {self.warnings}")
+
+
+class Flock:
+    """Query servers that distribute every query. They end with the stack."""
+
+    def __init__(self, stack: ExitStack, program: str, server: str) -> None:
+        """Prepare a flock on the log server `server`."""
+        self.stack = stack
+        self.processes: list[subprocess.Popen[str]] = []
+        self.command = [program, "sql", "--serve", "--listen", "127.0.0.1:0", "--server", server]
+        self.command += ["--flock", "judge", "--distribute-records", "0"]
+        for command in (["log", "create", "probe"], ["produce", "probe"]):
+            arguments = [program, *command, "--server", server]
+            subprocess.run(arguments, input=b'{"a":1}\n', check=True, stdout=subprocess.DEVNULL)
+
+    def start(self, *prefix: str) -> Pyralog:
+        """Start a member, optionally through a command such as taskset, and return its client."""
+        process = subprocess.Popen([*prefix, *self.command], stdout=subprocess.PIPE, text=True)
+        self.stack.enter_context(process)
+        self.stack.callback(process.terminate)
+        self.processes.append(process)
+        assert process.stdout is not None
+        return Pyralog(process.stdout.readline().split()[-1])
+
+    def start_all(self, count: int) -> Pyralog:
+        """Start the members, and return a client of the first when it uses all."""
+        client, *_ = [self.start() for _ in range(count)]
+        client.wait_for_servers(count)
+        return client
 
 
 def load(program: str, server: str, lines: list[str]) -> None:
@@ -122,7 +164,7 @@ def load(program: str, server: str, lines: list[str]) -> None:
     run("log", "truncate", COPIED, "--yes", "--before", str(padding))
 
 
-def main(program: str, questions: int = 1000, seed: int = 1) -> int:
+def main(program: str, questions: int = 1000, seed: int = 1, servers: int = 1) -> int:
     """Load the records into both systems and compare the results of generated queries."""
     random = Random(seed)
     with tempfile.TemporaryDirectory() as folder:
@@ -139,8 +181,11 @@ def main(program: str, questions: int = 1000, seed: int = 1) -> int:
         with started(serve, "listening native") as server:
             load(program, server, lines)
             console = [program, "sql", "--serve", "--listen", "127.0.0.1:0", "--server", server]
-            with started(console, "listening console") as url:
-                pyralog = Pyralog(url)
+            with ExitStack() as stack:
+                if servers > 1:
+                    pyralog = Flock(stack, program, server).start_all(servers)
+                else:
+                    pyralog = Pyralog(stack.enter_context(started(console, "listening console")))
                 assert f"({COPIED_RECORDS} copied)" in str(pyralog.ask(f"EXPLAIN SELECT * FROM {COPIED}"))
                 failed = compare(pyralog, duck, Questions(random), questions)
                 failed |= decimals.compare(pyralog.fetch, random, questions // 50)
