@@ -7,7 +7,7 @@ use crate::tree::{File, cargo_metadata, root, sources};
 
 /// The workspace packages that each package may depend on (the second table of the design document). Development
 /// dependencies are unrestricted, because a test may use anything.
-const ARROWS: [(&str, &[&str]); 33] = [
+const ARROWS: [(&str, &[&str]); 34] = [
     ("pyralog-runtime", &[]),
     ("pyralog-formats", &[]),
     ("pyralog-seq", &["pyralog-runtime", "pyralog-formats"]),
@@ -47,6 +47,7 @@ const ARROWS: [(&str, &[&str]); 33] = [
         ],
     ),
     ("pyralog-actors", &[]),
+    ("pyralog-batuta", &[]),
     ("pyralog-graph", &[]),
     ("pyralog-documents", &[]),
     ("pyralog-iceberg", &[]),

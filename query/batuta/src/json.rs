@@ -1,0 +1,229 @@
+//! Converts between JSON text and values.
+//!
+//! Objects are maps with keywords as keys, arrays are vectors, and integers of any size stay exact. A general JSON library would
+//! round large integers, and would run outside the limits of the sandbox.
+
+use crate::error::{Error, Result, error};
+use crate::memory::Cells;
+use crate::meter::{Meter, Metered};
+use crate::number;
+use crate::reader::unescape;
+use crate::value::{Map, Style, Text, Value, print, print_string};
+
+impl Value {
+    /// Parses one JSON document.
+    ///
+    /// # Errors
+    /// Fails with [`Syntax`](crate::ErrorKind::Syntax) if the text is not JSON, or if parsing exceeds a limit of `meter`.
+    pub fn from_json(text: &str, meter: &mut Meter) -> Result<Self> {
+        meter.scan(text)?;
+        let mut parser = Parser { text, at: 0, meter };
+        let value = parser.value()?;
+        if parser.peek().is_some() { Err(parser.invalid()) } else { Ok(value) }
+    }
+
+    /// Appends the value to `out` as JSON, with sorted keys. Keywords, symbols and characters become strings, sets become
+    /// arrays, and ratios become floats.
+    ///
+    /// # Errors
+    /// Fails for a function or a float that is not finite, or if printing exceeds a limit of `meter`. `out` then ends with a
+    /// part of the document.
+    pub fn write_json(&self, out: &mut String, meter: &mut Meter) -> Result<()> {
+        if let Some(elements) = self.elements() {
+            return write_all(["[", "]"], elements, out, meter, Self::write_json);
+        }
+        match self {
+            Self::Nil => meter.write(out, "null"),
+            Self::False | Self::True | Self::Int(_) => print(self, Style::Plain, out, meter),
+            Self::Float(float) if float.get().is_finite() => {
+                meter.write(out, &format!("{:?}", float.get()))
+            }
+            Self::Rational(exact) if exact.is_integer() => print(self, Style::Plain, out, meter),
+            Self::Rational(_) => Self::from(number::to_float(self, meter)?).write_json(out, meter),
+            Self::String(_) | Self::Keyword(_) | Self::Symbol(_) | Self::Char(_) => {
+                write_key(self, out, meter)
+            }
+            Self::Set(set) => {
+                write_all(["[", "]"], set.entries(), out, meter, |entry, out, meter| {
+                    entry.0.write_json(out, meter)
+                })
+            }
+            Self::Map(map) => {
+                write_all(["{", "}"], map.entries(), out, meter, |entry, out, meter| {
+                    write_key(entry.0, out, meter)?;
+                    out.push(':');
+                    entry.1.write_json(out, meter)
+                })
+            }
+            _ => Err(self.expected("a value that JSON can represent")),
+        }
+    }
+}
+
+struct Parser<'a> {
+    text: &'a str,
+    at: usize,
+    meter: &'a mut Meter,
+}
+
+impl Metered for Parser<'_> {
+    fn meter(&mut self) -> &mut Meter {
+        self.meter
+    }
+}
+
+impl Parser<'_> {
+    fn value(&mut self) -> Result<Value> {
+        match self.peek() {
+            Some(b'"') => self.string().map(Value::String),
+            Some(b'[') => {
+                let elements = self.members(b']', |parser, cells| {
+                    cells.push(parser.value()?);
+                    Ok(())
+                })?;
+                Ok(Value::Vector(elements.into()))
+            }
+            Some(b'{') => {
+                let entries = self.members(b'}', |parser, cells| {
+                    cells.push(Value::Keyword(parser.string()?));
+                    parser.expect(b':')?;
+                    cells.push(parser.value()?);
+                    Ok(())
+                })?;
+                Map::from_cells(entries, self.meter).map(Value::Map)
+            }
+            _ if self.accept("null") => Ok(Value::Nil),
+            _ if self.accept("true") => Ok(Value::True),
+            _ if self.accept("false") => Ok(Value::False),
+            _ => self.number(),
+        }
+    }
+
+    /// Parses the members of an array or an object, from its opening bracket.
+    fn members(
+        &mut self,
+        close: u8,
+        member: fn(&mut Self, &mut Cells) -> Result<()>,
+    ) -> Result<Cells> {
+        self.at += 1;
+        self.nested(|parser| {
+            let mut cells = Cells::default();
+            while parser.peek() != Some(close) {
+                if !cells.is_empty() {
+                    parser.expect(b',')?;
+                }
+                parser.meter.charge(1)?;
+                member(parser, &mut cells)?;
+            }
+            parser.at += 1;
+            Ok(cells)
+        })
+    }
+
+    fn string(&mut self) -> Result<Text> {
+        self.expect(b'"')?;
+        let mut text = String::new();
+        loop {
+            let rest = &self.text[self.at..];
+            let is_special = |byte: u8| byte == b'"' || byte == b'\\' || byte < b' ';
+            let plain = &rest[..rest.bytes().position(is_special).unwrap_or(rest.len())];
+            self.at += plain.len();
+            self.meter.write(&mut text, plain)?;
+            if self.accept("\"") {
+                return Ok(text.into());
+            }
+            let (c, len) = unescape(&self.text[self.at..]).ok_or_else(|| self.invalid())?;
+            text.push(c);
+            self.at += len;
+        }
+    }
+
+    fn number(&mut self) -> Result<Value> {
+        let start = self.at;
+        self.accept("-");
+        if !self.accept("0") {
+            self.digits()?;
+        }
+        let integer_end = self.at;
+        if self.accept(".") {
+            self.digits()?;
+        }
+        if self.accept("e") || self.accept("E") {
+            if !self.accept("+") {
+                self.accept("-");
+            }
+            self.digits()?;
+        }
+        let text = &self.text[start..self.at];
+        let number = if self.at == integer_end {
+            number::parse_integer(text, 10, self.meter)?
+        } else {
+            text.parse().ok().filter(|float: &f64| float.is_finite()).map(Value::from)
+        };
+        number.ok_or_else(|| self.invalid())
+    }
+
+    fn digits(&mut self) -> Result<()> {
+        let count = self.text[self.at..].bytes().take_while(u8::is_ascii_digit).count();
+        self.at += count;
+        if count == 0 { Err(self.invalid()) } else { Ok(()) }
+    }
+
+    /// Skips whitespace and returns the next byte.
+    fn peek(&mut self) -> Option<u8> {
+        loop {
+            match *self.text.as_bytes().get(self.at)? {
+                b' ' | b'\t' | b'\n' | b'\r' => self.at += 1,
+                byte => return Some(byte),
+            }
+        }
+    }
+
+    fn expect(&mut self, byte: u8) -> Result<()> {
+        if self.peek() != Some(byte) {
+            return Err(self.invalid());
+        }
+        self.at += 1;
+        Ok(())
+    }
+
+    #[inline]
+    fn accept(&mut self, word: &str) -> bool {
+        let is_next = self.text.as_bytes()[self.at..].starts_with(word.as_bytes());
+        self.at += if is_next { word.len() } else { 0 };
+        is_next
+    }
+
+    fn invalid(&self) -> Error {
+        error!(Syntax, "invalid JSON at byte {}", self.at)
+    }
+}
+
+fn write_all<T>(
+    [open, close]: [&str; 2],
+    members: impl Iterator<Item = T>,
+    out: &mut String,
+    meter: &mut Meter,
+    write: impl Fn(T, &mut String, &mut Meter) -> Result<()>,
+) -> Result<()> {
+    meter.nested(|meter| {
+        meter.write(out, open)?;
+        for (index, member) in members.enumerate() {
+            if index > 0 {
+                out.push(',');
+            }
+            write(member, out, meter)?;
+        }
+        meter.write(out, close)
+    })
+}
+
+fn write_key(key: &Value, out: &mut String, meter: &mut Meter) -> Result<()> {
+    match key {
+        Value::String(text) | Value::Keyword(text) => print_string(text, out, meter),
+        Value::Symbol(symbol) => print_string(&symbol.text, out, meter),
+        Value::Char(c) => print_string(&c.get().to_string(), out, meter),
+        Value::Int(int) => print_string(&int.to_string(), out, meter),
+        _ => Err(key.expected("a string, a keyword or an integer as a JSON key")),
+    }
+}

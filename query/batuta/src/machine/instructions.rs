@@ -1,0 +1,228 @@
+//! Executes the instructions of one frame.
+
+use std::mem;
+use std::sync::Arc;
+
+use super::{Exit, Frame, clear};
+use crate::builtins::{self, Builtin};
+use crate::bytecode::{Arguments, Closure, Function, Op, Register, Relation, Window};
+use crate::error::Result;
+use crate::limits::REGISTERS_MAX;
+use crate::memory::Cells;
+use crate::meter::Meter;
+use crate::namespace::Global;
+use crate::number::{self, ADD, MULTIPLY, Operation, SUBTRACT};
+use crate::value::{Value, equal};
+
+impl Frame {
+    /// Executes instructions until the frames have to change.
+    #[inline]
+    pub(super) fn execute(
+        &mut self,
+        r: &mut Slots<'_>,
+        globals: &[Global],
+        meter: &mut Meter,
+    ) -> Result<Exit> {
+        let (function, mut next) = (&*self.closure.function, self.next);
+        let constant = |index: u16| &function.constants[usize::from(index)];
+        let types = |index: u16| &function.annotations[usize::from(index)];
+        let code = &*function.code;
+        loop {
+            let op = &code[next];
+            next += 1;
+            self.next = next;
+            let mut jump_unless = |holds: bool, target: u16| {
+                if !holds {
+                    next = target.into();
+                }
+            };
+            match *op {
+                Op::Int(to, int) => r.set(to, Value::Int(int)),
+                Op::Constant(to, index) => r.set(to, constant(index).copy()),
+                Op::Global(to, slot) => r.set(to, Global::load(globals, slot)?.clone()),
+                Op::Capture(to, index) => r.set(to, self.closure.captures[index].copy()),
+                Op::Current(to) => r.set(to, Value::Closure(Arc::clone(&self.closure))),
+                Op::Copy(to, from) => r.set(to, r.get(from).copy()),
+                Op::Move(to, from) => r.transfer(to, from),
+                Op::AddInt(to, a, int) => r.add(to, a, int, meter)?,
+                Op::Add(to, a, b) => r.arithmetic([to, a, b], &ADD, meter)?,
+                Op::Subtract(to, a, b) => r.arithmetic([to, a, b], &SUBTRACT, meter)?,
+                Op::Multiply(to, a, b) => r.arithmetic([to, a, b], &MULTIPLY, meter)?,
+                Op::Compare(to, a, b, relation) => {
+                    r.set(to, holds(r.get(a), r.get(b), relation, meter)?.into());
+                }
+                Op::Nth(to, a, b) => r.nth([to, a, b], meter)?,
+                Op::Key(to, a, key) => r.set(to, builtins::get(r.get(a), constant(key), meter)?),
+                Op::Test(to, a, test) => r.set(to, test(r.get(a)).into()),
+                Op::Unary(to, a, unary) => {
+                    meter.charge(1)?;
+                    r.set(to, unary(r.get(a), meter)?);
+                }
+                Op::Binary(to, a, b, binary) => {
+                    meter.charge(1)?;
+                    r.set(to, binary(r.get(a), r.get(b), meter)?);
+                }
+                Op::Short(to, arguments, builtin) => r.call_short(to, arguments, builtin, meter)?,
+                Op::Builtin(window, builtin) => r.call(window, builtin, meter)?,
+                Op::Closure(window, index) => r.close(window, function, index, meter)?,
+                Op::Call(window) => return Ok(Exit::Call(window)),
+                Op::TailCall(window) => return Ok(Exit::TailCall(window)),
+                Op::Return(register) => return Ok(Exit::Return(register)),
+                Op::Jump(target) => next = target.into(),
+                Op::JumpUnless(a, target) => jump_unless(r.get(a).is_truthy(), target),
+                Op::BranchTest(a, test, target) => jump_unless(test(r.get(a)), target),
+                Op::Branch(a, b, relation, target) => {
+                    jump_unless(holds(r.get(a), r.get(b), relation, meter)?, target);
+                }
+                Op::BranchInt(a, int, relation, target) => {
+                    jump_unless(holds_for_int(r.get(a), int, relation, meter)?, target);
+                }
+                Op::Loop(target) => {
+                    meter.charge(1)?;
+                    next = target.into();
+                    if meter.should_pause {
+                        self.next = next;
+                        return Ok(Exit::Pause);
+                    }
+                }
+                Op::HasType(to, a, index) => {
+                    r.set(to, types(index).accepts(r.get(a), meter)?.into());
+                }
+                Op::Check(a, index) => types(index).check(r.get(a), meter)?,
+            }
+        }
+    }
+}
+
+/// The registers of the running frame. There is a slot for every value of a byte, so an access needs no bounds check.
+pub(super) struct Slots<'a>(pub(super) &'a mut [Value; REGISTERS_MAX]);
+
+#[expect(clippy::inline_always, reason = "each method is the body of an instruction")]
+impl Slots<'_> {
+    #[inline(always)]
+    fn get(&self, register: Register) -> &Value {
+        &self.0[usize::from(register)]
+    }
+
+    #[inline(always)]
+    fn set(&mut self, register: Register, value: Value) {
+        self.0[usize::from(register)].replace(value);
+    }
+
+    #[inline(always)]
+    fn transfer(&mut self, to: Register, from: Register) {
+        let value = mem::take(&mut self.0[usize::from(from)]);
+        self.set(to, value);
+    }
+
+    #[inline(always)]
+    fn add(&mut self, to: Register, a: Register, int: i64, meter: &mut Meter) -> Result<()> {
+        match self.get(a) {
+            Value::Int(a) if let Some(sum) = a.checked_add(int) => self.set(to, Value::Int(sum)),
+            a => self.set(to, ADD.apply(a, &Value::Int(int), meter)?),
+        }
+        Ok(())
+    }
+
+    #[inline(always)]
+    fn arithmetic(
+        &mut self,
+        [to, a, b]: [Register; 3],
+        operation: &Operation,
+        meter: &mut Meter,
+    ) -> Result<()> {
+        let result = match (self.get(a), self.get(b)) {
+            (Value::Int(a), Value::Int(b)) if let Some(int) = (operation.int)(*a, *b) => {
+                Value::Int(int)
+            }
+            (Value::Float(a), Value::Float(b)) => (operation.float)(a.get(), b.get()).into(),
+            (a, b) => operation.apply(a, b, meter)?,
+        };
+        self.set(to, result);
+        Ok(())
+    }
+
+    #[inline(always)]
+    fn nth(&mut self, [to, a, b]: [Register; 3], meter: &mut Meter) -> Result<()> {
+        let element = match (self.get(a), self.get(b)) {
+            (Value::Vector(vector), &Value::Int(index))
+                if let Some(element) =
+                    index.try_into().ok().and_then(|index| vector.get(index)) =>
+            {
+                element.copy()
+            }
+            (a, b) => builtins::nth(a, b, meter)?,
+        };
+        self.set(to, element);
+        Ok(())
+    }
+
+    #[inline(always)]
+    fn call_short(
+        &mut self,
+        to: Register,
+        arguments: Arguments,
+        builtin: &Builtin,
+        meter: &mut Meter,
+    ) -> Result<()> {
+        meter.charge(1)?;
+        let mut values = [const { Value::Nil }; Arguments::COUNT_MAX];
+        let used = &mut values[..arguments.count.into()];
+        for (index, (value, register)) in used.iter_mut().zip(arguments.registers).enumerate() {
+            let slot = &mut self.0[usize::from(register)];
+            value.replace(if (arguments.moved >> index) & 1 == 1 {
+                mem::take(slot)
+            } else {
+                slot.copy()
+            });
+        }
+        self.set(to, builtin.call(used, meter)?);
+        clear(used);
+        // No value with a destructor is left, and dropping the array would call a function for each element.
+        mem::forget(values);
+        Ok(())
+    }
+
+    fn call(&mut self, window: Window, builtin: &Builtin, meter: &mut Meter) -> Result<()> {
+        meter.charge(1)?;
+        let arguments = &mut self.0[window.arguments()];
+        let result = builtin.call(arguments, meter)?;
+        clear(arguments);
+        self.set(window.head, result);
+        Ok(())
+    }
+
+    fn close(
+        &mut self,
+        window: Window,
+        outer: &Function,
+        index: u16,
+        meter: &mut Meter,
+    ) -> Result<()> {
+        meter.charge(1 + usize::from(window.count))?;
+        let function = Arc::clone(&outer.nested[usize::from(index)]);
+        let captures = Cells::take(&mut self.0[window.arguments()]);
+        self.set(window.head, Value::Closure(Arc::new(Closure { function, captures })));
+        Ok(())
+    }
+}
+
+#[expect(clippy::inline_always, reason = "it is the body of an instruction")]
+#[inline(always)]
+fn holds(a: &Value, b: &Value, relation: Relation, meter: &mut Meter) -> Result<bool> {
+    let ordering = match (a, b) {
+        (Value::Int(a), Value::Int(b)) => return Ok(relation.accepts(a.cmp(b))),
+        (Value::Float(a), Value::Float(b)) => a.get().partial_cmp(&b.get()),
+        _ if relation == Relation::Equal => return equal(a, b, meter),
+        _ => number::compare(a, b, meter)?,
+    };
+    Ok(ordering.is_some_and(|ordering| relation.accepts(ordering)))
+}
+
+#[inline]
+fn holds_for_int(a: &Value, b: i64, relation: Relation, meter: &mut Meter) -> Result<bool> {
+    match a {
+        Value::Int(a) => Ok(relation.accepts(a.cmp(&b))),
+        _ => holds(a, &Value::Int(b), relation, meter),
+    }
+}

@@ -1,0 +1,271 @@
+//! A persistent map: a B+ tree in the total order of values.
+//!
+//! A hash trie has faster lookups in large maps. A sorted tree iterates and prints in the same order everywhere, needs no secret
+//! seed against hostile keys, and makes one comparison function serve equality, lookup and sorting. A change copies only the
+//! shared nodes on its path. Removal deletes empty nodes and does not merge others, so the height depends on the number of
+//! insertions, logarithmically.
+
+use std::cmp::Ordering;
+use std::slice;
+
+use triomphe::Arc;
+
+use super::{Value, order};
+use crate::error::Result;
+use crate::memory::Cells;
+use crate::meter::Meter;
+
+/// The entries of a node.
+const ENTRIES_MAX: usize = 32;
+
+/// The entries from which a node stores the abbreviations of its keys. A small record saves that allocation.
+const ABBREVIATED_MIN: usize = 12;
+
+/// A map whose entries are sorted by key. Comparing keys takes time, so each access takes a [`Meter`].
+#[derive(Clone, Debug, Default)]
+pub struct Map(Arc<Node>);
+
+#[derive(Clone, Debug, Default)]
+struct Node {
+    len: usize,
+    is_branch: bool,
+    /// Alternating keys and values. In a branch, each value is a map that is not empty, and each key except the first is a
+    /// lower bound of that map's keys.
+    cells: Cells,
+    /// The abbreviation of each key, or nothing in a small node. A search of these reads one array instead of many strings.
+    abbreviations: Vec<u64>,
+}
+
+impl Map {
+    /// Returns the number of entries.
+    #[must_use]
+    pub fn len(&self) -> usize {
+        self.0.len
+    }
+
+    /// Returns whether there are no entries.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    /// Returns the keys and values in the order of the keys.
+    pub fn entries(&self) -> impl Iterator<Item = (&Value, &Value)> {
+        let (mut leaf, mut branches) = ([].iter(), Vec::<slice::Iter<'_, _>>::new());
+        let mut next = Some(&*self.0);
+        std::iter::from_fn(move || {
+            loop {
+                match next.take() {
+                    Some(node) if node.is_branch => branches.push(node.pairs().iter()),
+                    Some(node) => leaf = node.pairs().iter(),
+                    None => {}
+                }
+                if let Some([key, value]) = leaf.next() {
+                    return Some((key, value));
+                }
+                match branches.last_mut()?.next() {
+                    Some([_, child]) => next = Some(as_node(child)),
+                    None => drop(branches.pop()),
+                }
+            }
+        })
+    }
+
+    /// Returns the value of a key.
+    ///
+    /// # Errors
+    /// Fails if comparing keys exceeds a limit of `meter`.
+    #[inline]
+    pub fn get(&self, key: &Value, meter: &mut Meter) -> Result<Option<&Value>> {
+        let mut node = &*self.0;
+        while node.is_branch {
+            node = as_node(&node.pairs()[node.child_index(key, meter)?][1]);
+        }
+        Ok(node.search(key, meter)?.ok().map(|index| &node.pairs()[index][1]))
+    }
+
+    /// Adds an entry or replaces its value. Clones of this map do not change.
+    ///
+    /// # Errors
+    /// Fails without a change if comparing keys exceeds a limit of `meter`.
+    pub fn insert(&mut self, key: Value, value: Value, meter: &mut Meter) -> Result<()> {
+        if let Some([bound, right]) = Arc::make_mut(&mut self.0).insert(key, value, meter)? {
+            let cells = vec![Value::Nil, Value::Map(self.clone()), bound, right];
+            *self = Self(Arc::new(Node::branch(cells.into())));
+        }
+        Ok(())
+    }
+
+    pub(crate) fn remove(&mut self, key: &Value, meter: &mut Meter) -> Result<()> {
+        Arc::make_mut(&mut self.0).remove(key, meter)
+    }
+
+    /// Creates a map from alternating keys and values. The last value of a key wins.
+    pub(crate) fn from_cells(cells: Cells, meter: &mut Meter) -> Result<Self> {
+        let (pairs, len) = (cells.as_chunks::<2>().0, cells.len());
+        // The keys of a literal are usually in order, and then the cells are a valid leaf.
+        let mut is_leaf = pairs.len() < ABBREVIATED_MIN;
+        for adjacent in pairs.windows(2) {
+            is_leaf = is_leaf && order(&adjacent[0][0], &adjacent[1][0], meter)?.is_lt();
+        }
+        if is_leaf {
+            return Ok(Self(Arc::new(Node::leaf(cells))));
+        }
+        let mut map = Self::default();
+        Arc::make_mut(&mut map.0).cells.edit(|cells| cells.reserve(len.min(2 * ENTRIES_MAX)));
+        let mut cells = cells.into_vec().into_iter();
+        while let (Some(key), Some(value)) = (cells.next(), cells.next()) {
+            meter.charge(1)?;
+            map.insert(key, value, meter)?;
+        }
+        Ok(map)
+    }
+
+    /// Creates the map that represents a set.
+    pub(crate) fn from_keys<'a>(
+        keys: impl Iterator<Item = &'a Value>,
+        meter: &mut Meter,
+    ) -> Result<Self> {
+        let mut set = Self::default();
+        for key in keys {
+            meter.charge(1)?;
+            set.insert(key.clone(), Value::Nil, meter)?;
+        }
+        Ok(set)
+    }
+
+    /// Returns alternating keys and values.
+    pub(crate) fn flatten(&self) -> impl Iterator<Item = &Value> {
+        self.entries().flat_map(<[&Value; 2]>::from)
+    }
+}
+
+impl Node {
+    fn branch(cells: Cells) -> Self {
+        let len = cells.iter().skip(1).step_by(2).map(|child| as_node(child).len).sum();
+        Self { len, is_branch: true, ..Self::leaf(cells) }
+    }
+
+    fn leaf(cells: Cells) -> Self {
+        Self { len: cells.len() / 2, is_branch: false, cells, abbreviations: Vec::new() }
+    }
+
+    fn pairs(&self) -> &[[Value; 2]] {
+        self.cells.as_chunks().0
+    }
+
+    /// Returns the index of the key, or the index at which it would be inserted.
+    #[expect(clippy::inline_always, reason = "a lookup in a small map is no slower than the call")]
+    #[inline(always)]
+    fn search(&self, key: &Value, meter: &mut Meter) -> Result<Result<usize, usize>> {
+        let (pairs, first, wanted) =
+            (self.pairs(), usize::from(self.is_branch), key.abbreviation());
+        let lower = match self.abbreviations.get(first..).filter(|it| !it.is_empty()) {
+            Some(abbreviations) => abbreviations.partition_point(|it| *it < wanted),
+            None => pairs[first..].iter().take_while(|[it, _]| it.abbreviation() < wanted).count(),
+        };
+        let (mut low, mut high) = (first + lower, pairs.len());
+        if self.abbreviations.get(low).is_some_and(|it| *it > wanted) {
+            return Ok(Err(low));
+        }
+        // The first candidate is usually the key, or its successor.
+        let mut middle = low;
+        while low < high {
+            match order(&pairs[middle][0], key, meter)? {
+                Ordering::Less => low = middle + 1,
+                Ordering::Equal => return Ok(Ok(middle)),
+                Ordering::Greater => high = middle,
+            }
+            middle = low.midpoint(high);
+        }
+        Ok(Err(low))
+    }
+
+    fn child_index(&self, key: &Value, meter: &mut Meter) -> Result<usize> {
+        Ok(self.search(key, meter)?.unwrap_or_else(|gap| gap - 1))
+    }
+
+    /// Changes a child of a branch, and keeps the length up to date.
+    fn edit_child<T>(&mut self, index: usize, change: impl FnOnce(&mut Self) -> T) -> T {
+        let Value::Map(child) = &mut self.cells[2 * index + 1] else {
+            unreachable!("the values of a branch are maps")
+        };
+        let child = Arc::make_mut(&mut child.0);
+        self.len -= child.len;
+        let result = change(child);
+        self.len += child.len;
+        result
+    }
+
+    /// Returns the lower bound and the map of the upper half if the node had to split.
+    fn insert(
+        &mut self,
+        key: Value,
+        value: Value,
+        meter: &mut Meter,
+    ) -> Result<Option<[Value; 2]>> {
+        let (index, [key, value]) = if self.is_branch {
+            let index = self.child_index(&key, meter)?;
+            let split = self.edit_child(index, |child| child.insert(key, value, meter))?;
+            let Some(pair) = split else { return Ok(None) };
+            self.len += as_node(&pair[1]).len;
+            (index + 1, pair)
+        } else {
+            match self.search(&key, meter)? {
+                Ok(index) => {
+                    self.cells[2 * index + 1].replace(value);
+                    return Ok(None);
+                }
+                Err(index) => {
+                    self.len += 1;
+                    (index, [key, value])
+                }
+            }
+        };
+        self.cells.edit(|cells| {
+            cells.insert(2 * index, key);
+            cells.insert(2 * index + 1, value);
+        });
+        if !self.abbreviations.is_empty() {
+            self.abbreviations.insert(index, self.cells[2 * index].abbreviation());
+        } else if self.pairs().len() >= ABBREVIATED_MIN {
+            self.abbreviations = self.pairs().iter().map(|[key, _]| key.abbreviation()).collect();
+        }
+        Ok((self.pairs().len() > ENTRIES_MAX).then(|| self.split()))
+    }
+
+    fn split(&mut self) -> [Value; 2] {
+        let cells = Cells::from(self.cells.edit(|cells| cells.split_off(ENTRIES_MAX)));
+        self.cells.edit(Vec::shrink_to_fit);
+        let mut upper = if self.is_branch { Self::branch(cells) } else { Self::leaf(cells) };
+        self.len -= upper.len;
+        upper.abbreviations = self.abbreviations.split_off(ENTRIES_MAX / 2);
+        [upper.cells[0].clone(), Value::Map(Map(Arc::new(upper)))]
+    }
+
+    fn remove(&mut self, key: &Value, meter: &mut Meter) -> Result<()> {
+        let emptied = if self.is_branch {
+            let index = self.child_index(key, meter)?;
+            let len =
+                self.edit_child(index, |child| child.remove(key, meter).map(|()| child.len))?;
+            (len == 0).then_some(index)
+        } else {
+            let found = self.search(key, meter)?.ok();
+            self.len -= usize::from(found.is_some());
+            found
+        };
+        if let Some(index) = emptied {
+            self.cells.edit(|cells| drop(cells.drain(2 * index..2 * index + 2)));
+            if !self.abbreviations.is_empty() {
+                self.abbreviations.remove(index);
+            }
+            self.is_branch &= self.len > 0;
+        }
+        Ok(())
+    }
+}
+
+fn as_node(child: &Value) -> &Node {
+    let Value::Map(child) = child else { unreachable!("the values of a branch are maps") };
+    &child.0
+}

@@ -1,0 +1,142 @@
+//! A persistent vector: a tree with 32 slots per node, in which the digits of an index select the path.
+//!
+//! A change copies the shared nodes on its path and updates the others in place. The compiler moves a value at its last use, so
+//! a vector that a loop builds is not shared and is never copied.
+
+use triomphe::Arc;
+
+use super::{Elements, Value};
+use crate::memory::Cells;
+
+const BITS: u32 = 5;
+const WIDTH: usize = 1 << BITS;
+
+/// An indexed sequence that grows and shrinks at its end.
+#[derive(Clone, Debug, Default)]
+pub struct Vector(Arc<Node>);
+
+#[derive(Clone, Debug, Default)]
+struct Node {
+    len: usize,
+    /// The number of index bits that lower levels use. It is 0 in a leaf.
+    shift: u32,
+    /// The elements of a leaf. In a branch, vectors of which all but the last are full.
+    cells: Cells,
+}
+
+impl Vector {
+    /// Returns the number of elements.
+    #[must_use]
+    pub fn len(&self) -> usize {
+        self.0.len
+    }
+
+    /// Returns whether there are no elements.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    /// Returns the element at `index`, if there is one.
+    #[inline]
+    #[must_use]
+    pub fn get(&self, index: usize) -> Option<&Value> {
+        self.chunk(index).first()
+    }
+
+    /// Returns the elements in order.
+    #[must_use]
+    pub fn elements(&self) -> Elements<'_> {
+        Elements::of_vector(self, 0)
+    }
+
+    /// Appends an element. Clones of this vector do not change.
+    pub fn push(&mut self, value: Value) {
+        let Node { len, shift, .. } = *self.0;
+        if len == WIDTH << shift {
+            let cells = vec![Value::Vector(self.clone())].into();
+            *self = Self(Arc::new(Node { len, shift: shift + BITS, cells }));
+        }
+        let mut node = Arc::make_mut(&mut self.0);
+        while node.shift > 0 {
+            if node.len >> node.shift == node.cells.len() {
+                let child = Node { shift: node.shift - BITS, ..Node::default() };
+                node.cells.push(Value::Vector(Self(Arc::new(child))));
+            }
+            node.len += 1;
+            node = node.child_mut(node.cells.len() - 1);
+        }
+        node.len += 1;
+        node.cells.push(value);
+    }
+
+    /// Removes the last element of a vector that is not empty.
+    pub(crate) fn pop(&mut self) {
+        let mut node = Arc::make_mut(&mut self.0);
+        node.len -= 1;
+        // Descend to the node whose last cell holds nothing but the last element.
+        while node.len >> node.shift << node.shift != node.len {
+            node = node.child_mut(node.cells.len() - 1);
+            node.len -= 1;
+        }
+        node.cells.edit(Vec::pop);
+    }
+
+    /// Replaces an existing element.
+    pub(crate) fn set(&mut self, index: usize, value: Value) {
+        let mut node = Arc::make_mut(&mut self.0);
+        while node.shift > 0 {
+            node = node.child_mut((index >> node.shift) % WIDTH);
+        }
+        node.cells[index % WIDTH].replace(value);
+    }
+
+    /// Returns the elements from `index` to the end of its leaf.
+    #[inline]
+    pub(super) fn chunk(&self, index: usize) -> &[Value] {
+        let mut node = &*self.0;
+        if index >= node.len {
+            return &[];
+        }
+        while node.shift > 0 {
+            let Value::Vector(child) = &node.cells[(index >> node.shift) % WIDTH] else {
+                unreachable!("the cells of a branch are vectors")
+            };
+            node = &child.0;
+        }
+        &node.cells[index % WIDTH..]
+    }
+}
+
+impl Node {
+    #[inline]
+    fn child_mut(&mut self, slot: usize) -> &mut Self {
+        let Value::Vector(child) = &mut self.cells[slot] else {
+            unreachable!("the cells of a branch are vectors")
+        };
+        Arc::make_mut(&mut child.0)
+    }
+}
+
+impl From<Cells> for Vector {
+    fn from(mut cells: Cells) -> Self {
+        let (len, mut shift) = (cells.len(), 0);
+        while cells.len() > WIDTH {
+            let mut level = cells.into_vec().into_iter();
+            let child = |start: usize| {
+                let cells = level.by_ref().take(WIDTH).collect::<Vec<_>>().into();
+                let len = (len - start).min(WIDTH << shift);
+                Value::Vector(Self(Arc::new(Node { len, shift, cells })))
+            };
+            cells = (0..len).step_by(WIDTH << shift).map(child).collect::<Vec<_>>().into();
+            shift += BITS;
+        }
+        Self(Arc::new(Node { len, shift, cells }))
+    }
+}
+
+impl From<Vec<Value>> for Vector {
+    fn from(values: Vec<Value>) -> Self {
+        Cells::from(values).into()
+    }
+}

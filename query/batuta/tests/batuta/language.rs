@@ -1,0 +1,225 @@
+//! The parts of the language that Clojure lacks or defines differently.
+
+use crate::{assert_results, eval_with, limits};
+
+#[test]
+fn the_reader_accepts_sulises_literals() {
+    assert_results(&[
+        ("[1_000 #xff #b101 #o17 #| a #| b |# |# '→]", "[1000 255 5 15 ->]"),
+        ("#!/usr/bin/env batuta\n1", "1"),
+        (
+            r#"[(count "a😀") (subs "😀é" 1) (= "\ud83d\ude00" "😀") (int \😀)]"#,
+            r#"[2 "é" true 128512]"#,
+        ),
+        (r#""\ud83d""#, "error: invalid escape sequence"),
+        ("(1 [2", "error: the closing ] is missing"),
+        ("1.5M", "error: invalid literal 1.5M"),
+    ]);
+}
+
+#[test]
+fn maps_and_sets_are_sorted() {
+    assert_results(&[
+        ("{:b 1 :a 2}", "{:a 2, :b 1}"),
+        (
+            r#"(set [[0] :k "s" 2.5 1.0 1 ##NaN -1/2 ##-Inf nil true false])"#,
+            r#"#{nil false true ##-Inf -1/2 1 1.0 2.5 ##NaN "s" :k [0]}"#,
+        ),
+        ("[(get {0.0 :zero} -0.0) (get {##NaN :nan} (/ 0.0 0.0))]", "[:zero :nan]"),
+    ]);
+}
+
+#[test]
+fn exact_numbers_grow_up_to_a_limit() {
+    assert_results(&[
+        (
+            "(let [low -9223372036854775808] [(- low) (quot low -1) (/ low -1) (rem low -1) (mod low -1) (abs low)])",
+            "[9223372036854775808 9223372036854775808 9223372036854775808 0 0 9223372036854775808]",
+        ),
+        (
+            "[(double 2/3) (double -1/10) (double (/ 1 (reduce * (repeat 310 10))))]",
+            "[0.6666666666666666 -0.1 1.0E-310]",
+        ),
+        ("(count (str (reduce * (repeat 32767 2))))", "9864"),
+        ("(reduce * (repeat 32768 2))", "error: the number has more than 32768 bits"),
+    ]);
+}
+
+#[test]
+fn match_takes_the_first_clause_that_fits() {
+    let classify = "(defn f [v] (match v
+        nil :nil, (or 1 'one) :one, n :: Int when (neg? n) -> :negative, [] :empty, [x] [:only x], [[a] b :: String & r] [a b r],
+        (Ok v) [:ok v], (Error {:code c}) c, {:k nil} :nil-entry, {:k k} k, _ :other))";
+    let calls = r#"(map f [nil 1 'one -1 -1.5 () '(2) [[1] "b"] [[1] 2] (ok 3) (error {:code 4}) {:k nil} {:k 5 :j 6} {} "s"])"#;
+    assert_results(&[
+        (
+            &format!("{classify} {calls}"),
+            r#"(:nil :one :one :negative :other :empty [:only 2] [1 "b" ()] :other [:ok 3] 4 :nil-entry 5 :other :other)"#,
+        ),
+        ("(loop [v [1 2 3] sum 0] (match v [] sum [x & r] (recur r (+ sum x))))", "6"),
+        ("(match 3 1 :a)", "error: no clause matches 3"),
+        ("(match 3 (or 1 x) x)", "error: an or pattern cannot bind names"),
+        ("(cond false -> 1 :else -> 2)", "2"),
+    ]);
+}
+
+#[test]
+fn error_values_propagate_to_the_caller() {
+    assert_results(&[
+        ("(defn f [r] (ok (inc (? r)))) [(f (ok 1)) (f (error :e))]", "[{:ok 2} {:error :e}]"),
+        (
+            "(defn f [rs] (ok (for [r rs] (identity r)!))) [(f [(ok 1)]) (f [(ok 1) (error 2)])]",
+            "[{:ok (1)} {:error 2}]",
+        ),
+        ("[(? (error 1) :default) (? (ok nil) (panic 1)) (! (ok 2))]", "[:default nil 2]"),
+        ("(! (error :e))", "error: unhandled error :e"),
+        (
+            "(? {:ok 1 :id 2} 0)",
+            "error: expected (ok value) or (error value), found {:id 2, :ok 1}",
+        ),
+        ("(? (ok 1))", "error: ? without a default is only allowed in a function"),
+        ("(throw 1)", "error: Batuta has no throw: return (error e), or stop with (panic message)"),
+    ]);
+}
+
+#[test]
+fn annotations_are_checked() {
+    let accepts = |annotation: &str, values: &str| {
+        format!("(deferror E :a) (map (fn [v] (match v _ :: {annotation} 1 _ 0)) [{values}])")
+    };
+    assert_results(&[
+        (&accepts("[Int]", "[] '(1) [1 :a] #{1}"), "(1 1 0 0)"),
+        (&accepts("#{Int}", "#{1} #{:a} {1 nil}"), "(1 0 0)"),
+        (&accepts("{String [t]}", r#"{} {"a" [1]} {"a" 1} {:a []}"#), "(1 1 0 0)"),
+        (&accepts("{:id Int :note (or Nil String)}", "{:id 1 :x 2} {:id 1 :note 2} {}"), "(1 0 0)"),
+        (&accepts("E!Int", "(ok 1) (error :a) (error :b) (ok :a) 1"), "(1 1 0 0 0)"),
+        (&accepts("Result!Int", "(ok 1) (error 2) (ok nil)"), "(1 1 0)"),
+        (&accepts("[Int -> Int]", "inc 1"), "(1 0)"),
+        ("(defn f :: [Int -> Int] [n] n) (f 1.5)", "error: n must have the type Int, but is 1.5"),
+        ("(defn f [n] -> String n) (f 1)", "error: the result must have the type String, but is 1"),
+        (
+            "(defn f [r] -> Int (? r)) (f (error 1))",
+            "error: the result must have the type Int, but is {:error 1}",
+        ),
+        ("(loop [n :: Int 1] (recur 1/2))", "error: n must have the type Int, but is 1/2"),
+        ("(let [n :: Integer 1] n)", "error: unknown type Integer"),
+    ]);
+}
+
+#[test]
+fn infix_forms_follow_the_precedence_of_their_operators() {
+    assert_results(&[
+        ("(infix 1 + 2 * 3 - 4 / 2 % 3)", "5"),
+        ("(infix [(10 - 3 - 2) (2 * - (1 + 2)) (not true or 1 != 2 and 2 <= 2)])", "[5 -6 true]"),
+        ("(infix inc 1 * max 2 3)", "6"),
+        ("(infix range 5 |> filter odd? |> map #(% * %) |> reduce (+) 0)", "10"),
+        ("(infix str 1 $ inc $ 1 + 1)", r#""13""#),
+        (
+            "(let [a {:b {:c 1}}] (infix {:n (a.b.c == 1) :v (vector ()) :q '(1 + 2)}))",
+            "{:n true, :q (1 + 2), :v []}",
+        ),
+        ("#lang infix\ndefn f [x]\n  (x + 1)\nf 1\n  |> f", "3"),
+        ("(infix 1 +)", "error: an operand is missing"),
+        ("(infix 1 + * 2)", "error: the operator * needs two operands"),
+    ]);
+}
+
+#[test]
+fn macros_are_hygienic() {
+    assert_results(&[
+        (
+            "(let [let 1 fn 2 if 3 nth 4 value 5] [(or nil value) (#(inc %) 1) (for [x [1]] x)])",
+            "[5 2 (1)]",
+        ),
+        (
+            "(defmacro m [] `(let [x 1] x)) (m)",
+            "error: cannot bind the qualified name user/x; in a macro, write x#",
+        ),
+        ("(ns a) (defn f [] 1) (defmacro m [] `(f)) (ns b) (defn f [] 2) (a/m)", "1"),
+        (
+            "(defmacro adder [name n] `(defmacro ~name [x#] `(+ ~x# ~~n))) (adder plus2 2) (plus2 3)",
+            "5",
+        ),
+        (
+            "(defmacro m [v] `(match ~v [a# & _] :: [Int] when a# -> (cond a# -> (map #(inc %) [a#])))) (m [1])",
+            "(2)",
+        ),
+    ]);
+}
+
+#[test]
+fn namespaces_hide_private_names_and_protect_the_library() {
+    assert_results(&[
+        (
+            "(ns a) (def x 1) (ns b (:require [a :as c :refer [x]] [clojure.string :as s])) [x c/x a/x (s/trim \" \") ::k]",
+            r#"[1 1 1 "" :b/k]"#,
+        ),
+        ("(ns a) (defn- f [] 1) (ns b) (a/f)", "error: unknown name a/f"),
+        (
+            "(defn count [_] :mine) [(count []) (batuta/count []) (frequencies [1])]",
+            "[:mine 0 {1 1}]",
+        ),
+        ("(ns batuta)", "error: batuta belongs to the standard library"),
+        ("(def batuta/map 1)", "error: cannot define batuta/map outside of its namespace"),
+        ("(fn [] (def x 1))", "error: def is only allowed at the top level"),
+        ("(declare f) (f)", "error: f has no value yet"),
+    ]);
+}
+
+#[test]
+fn tail_calls_use_no_depth() {
+    assert_results(&[(
+        "(declare pong) (defn ping [n] (if (zero? n) :done (pong (dec n) 1 2))) (defn pong [n & _] (apply ping [n])) (ping 30000)",
+        ":done",
+    )]);
+}
+
+#[test]
+fn json_keeps_large_integers_and_rejects_invalid_text() {
+    assert_results(&[
+        (
+            r#"(json/parse " {\"b\": [1.5e1, 123456789012345678901, null], \"a\": \"\\u00e9\"} ")"#,
+            r#"{:a "é", :b [15.0 123456789012345678901 nil]}"#,
+        ),
+        (
+            r#"(json/write {:a/b #{1/2} 1 '(x \y) "k" 1e21})"#,
+            r#""{\"1\":[\"x\",\"y\"],\"k\":1e21,\"a/b\":[0.5]}""#,
+        ),
+        (
+            r#"(map json/try-parse ["[1]" "[1,]"])"#,
+            r#"({:ok [1]} {:error "invalid JSON at byte 3"})"#,
+        ),
+        ("(json/write ##NaN)", "error: expected a value that JSON can represent, found ##NaN"),
+    ]);
+}
+
+#[test]
+fn a_report_shows_the_source_and_the_calls() {
+    let text = "(defn total [xs]\n  (reduce + xs))\n(defn report [] (str \"é\" (total [1 nil])))\n(report)";
+    let expected = "expected a number, found nil
+  --> test.ba:2:3
+   |   (reduce + xs))
+   |   ^
+  in reduce
+  in total, at test.ba:2:3
+  in report, at test.ba:3:26";
+    assert_eq!(eval_with(limits(), text).unwrap_err().to_string(), expected);
+}
+
+#[test]
+fn errors_point_at_the_users_source_through_macros() {
+    let cases = [
+        ("(when true\n  (-> 1 inc\n   (+ missing)))", "3:7"),
+        ("(for [x [0]]\n  (when x (/ 1 x)))", "2:11"),
+        ("(defmacro half [x] `(/ ~x 0))\n(list (half 1))", "2:7"),
+        ("(list\n (cond 1))", "2:2"),
+        ("(defn f [a\n  b :: Int] a)\n(f 1 nil)", "2:3"),
+        ("(list 1\n (if (< 1 nil) 2))", "2:6"),
+        ("#lang infix\n1 + 2 / 0", "2:7"),
+        ("[1\n \"a\\q\"]", "2:4"),
+    ];
+    for (text, position) in cases {
+        let error = eval_with(limits(), text).unwrap_err();
+        assert_eq!(error.location().unwrap().to_string(), format!("test.ba:{position}"), "{error}");
+    }
+}
