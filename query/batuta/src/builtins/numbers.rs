@@ -106,7 +106,7 @@ fn holds(a: &Value, b: &Value, relation: fn(Ordering) -> bool, meter: &mut Meter
     Ok(number::compare(a, b, meter)?.is_some_and(relation).into())
 }
 
-/// Returns `a` if it lies on this side of `b`, and otherwise `b`. A NaN wins.
+/// Returns `a` if its order relative to `b` is `side`, and otherwise `b`. A NaN wins.
 fn extreme(a: &Value, b: &Value, side: Ordering, meter: &mut Meter) -> Result<Value> {
     let is_nan = a.float().is_some_and(f64::is_nan);
     Ok(if number::compare(a, b, meter)? == Some(side) || is_nan { a } else { b }.clone())

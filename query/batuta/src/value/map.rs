@@ -155,7 +155,7 @@ impl Node {
     }
 
     /// Returns the index of the key, or the index at which it would be inserted.
-    #[expect(clippy::inline_always, reason = "a lookup in a small map is no slower than the call")]
+    #[expect(clippy::inline_always, reason = "the call would cost as much as a small search")]
     #[inline(always)]
     fn search(&self, key: &Value, meter: &mut Meter) -> Result<Result<usize, usize>> {
         let (pairs, first, wanted) =

@@ -97,7 +97,7 @@ fn order_all<'a>(
 }
 
 impl Value {
-    /// Returns a number that never decreases along the total order, and that tells most numbers and texts apart.
+    /// Returns a number that never decreases along the total order, and that differs for most numbers and texts.
     #[inline]
     pub(super) fn abbreviation(&self) -> u64 {
         let join = |detail: u64| u64::from(self.rank()) << 60 | detail >> 4;

@@ -1,4 +1,4 @@
-//! The examples of the manual run, and the reference and the judge cover the standard library.
+//! The examples of the manual run, and the reference and the corpus cover the standard library.
 
 use pyralog_batuta::{Interpreter, NoHost};
 
@@ -7,7 +7,7 @@ use crate::{eval_in, limits};
 const TUTORIAL: &str = include_str!("../../../../docs/clients/batuta.md");
 const REFERENCE: &str = include_str!("../../../../docs/reference/batuta.md");
 
-/// The names that the judge cannot compare, because Clojure lacks them or because they have effects. Other tests cover them.
+/// The names that are not in the corpus, because Clojure lacks them or because they have effects. Other tests cover them.
 const NOT_SHARED: &str = "! ? declare deferror deftest error error? infix io/write is json/parse json/try-parse json/write \
     match ns ok ok? panic print println prn require syntax-quote unquote unquote-splicing |>";
 

@@ -63,7 +63,6 @@ fn the_step_limit_holds_inside_built_in_functions() {
             "(defmacro m [n] (when (pos? n) `(do (m ~(dec n)) (m ~(dec n))))) (m 100)",
             "(defmacro m [] '(m)) (macroexpand '(m))",
             "(defmacro m [] `(let [x# :: ~(nest vector 'Int 100) (shared)])) (m)",
-            &format!("{}x", "`".repeat(12)),
         ],
     );
 }
@@ -129,6 +128,7 @@ fn deep_nesting_is_an_error_and_never_overflows_the_stack() {
                 &deep("["),
                 &deep("'"),
                 &deep("#_"),
+                &format!("{}x", "`".repeat(40)),
                 &deep("#{"),
                 &format!("(infix {})", deep("- ")),
                 &format!("(infix {})", deep("inc $ ")),
