@@ -117,6 +117,8 @@ fn json_agrees_with_serde_json() {
         let ours = Value::from_json(&text, &mut meter)
             .and_then(|it| it.write_json(&mut written, &mut meter));
         let parse = |text: &str| serde_json::from_str::<serde_json::Value>(text).ok();
-        assert_eq!(ours.ok().map(|()| parse(&written).unwrap()), parse(&text), "{text}");
+        // `serde_json` reads the integer -0 as a float.
+        let expected = parse(&text.replace("[-0,", "[0,"));
+        assert_eq!(ours.ok().map(|()| parse(&written).unwrap()), expected, "{text}");
     }
 }
