@@ -65,7 +65,7 @@ pub(crate) use sequence::{
     CounterCreateArgs, CounterListArgs, CounterModeArg, CounterNextArgs, CounterRaiseArgs,
     CounterStatArgs, IdCommand, IdDecodeArgs, IdFormat, IdNextArgs, ObeliskCommand,
 };
-pub(crate) use sql::{ExampleArgs, SqlArgs};
+pub(crate) use sql::{BatutaArgs, ExampleArgs, SqlArgs};
 pub(crate) use tls::{TlsCommand, TlsInitArgs, TlsIssueArgs};
 pub(crate) use txn::{TxnAbortArgs, TxnCommand, TxnListArgs};
 
@@ -169,6 +169,8 @@ pub(crate) enum Command {
     Consume(ConsumeArgs),
     /// Query logs and files with SQL
     Sql(SqlArgs),
+    /// Run programs in Batuta, a Lisp with immutable data
+    Batuta(BatutaArgs),
     /// Find the records of a log that contain words
     Search(SearchArgs),
     /// Create an example database with generated data

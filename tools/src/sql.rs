@@ -1,4 +1,4 @@
-//! `pyralog sql`: finds the query program and replaces this process with it.
+//! `pyralog sql` and `pyralog batuta`: finds the query program and replaces this process with it.
 //!
 //! The query engine is a separate program so that `pyralog` stays small; see
 //! `docs/internals/decisions/0018-queries.md`. The query program receives the settings through the same environment
@@ -13,7 +13,7 @@ use std::process::Command;
 use pyralog_formats::quantity::{duration_exact, size_exact};
 use pyralog_text::exit::Failure;
 
-use crate::args::{ColorWhen, GlobalArgs, SqlArgs};
+use crate::args::{BatutaArgs, ColorWhen, GlobalArgs, SqlArgs};
 use crate::credentials::Credentials;
 use crate::session::Session;
 use crate::settings::Settings;
@@ -27,16 +27,7 @@ const PROGRAM: &str = "pyralog-query";
 /// Fails if the settings are invalid or the query program is not found.
 pub(crate) fn run(session: &Session, global: &GlobalArgs, args: SqlArgs) -> Result<(), Failure> {
     let settings = session.settings()?;
-    let Some(program) = find() else {
-        return Err(Failure::failed(format!(
-            "the query program {PROGRAM} was not found in the directory of this program or on PATH"
-        ))
-        .hint(
-            "build it with `cargo build --release -p pyralog-query`, which takes 40 to 80 minutes \
-             on two cores",
-        ));
-    };
-    let mut command = Command::new(&program);
+    let mut command = Command::new(find()?);
     command
         .env("PYRALOG__CLIENT__SERVERS", settings.servers.join(","))
         .env("PYRALOG__CLIENT__TIMEOUT", duration_exact(settings.timeout))
@@ -78,8 +69,20 @@ pub(crate) fn run(session: &Session, global: &GlobalArgs, args: SqlArgs) -> Resu
         ColorWhen::Always => Some("--color=always"),
         ColorWhen::Never => Some("--color=never"),
     });
-    let error = command.args(args.words).exec();
-    Err(Failure::failed(format!("cannot start {}: {error}", program.display())))
+    Err(replace_process(command.args(args.words)))
+}
+
+/// Replaces this process with Batuta's command line in the query program. Returns only on failure.
+///
+/// # Errors
+/// Fails if the query program is not found.
+pub(crate) fn batuta(args: BatutaArgs) -> Result<(), Failure> {
+    Err(replace_process(Command::new(find()?).arg("--batuta").args(args.words)))
+}
+
+fn replace_process(command: &mut Command) -> Failure {
+    let error = command.exec();
+    Failure::failed(format!("cannot start {}: {error}", command.get_program().display()))
 }
 
 /// Returns the servers that the query program will connect to. The caller passes the saved login for these servers to
@@ -98,9 +101,17 @@ fn servers(settings: &Settings, words: &[OsString]) -> Vec<String> {
 }
 
 /// Searches for the query program in the directory of this executable, then on `PATH`.
-fn find() -> Option<PathBuf> {
+fn find() -> Result<PathBuf, Failure> {
     let beside = env::current_exe().ok().and_then(|path| Some(path.parent()?.to_owned()));
     let path = env::var_os("PATH").unwrap_or_default();
     let folders = beside.into_iter().chain(env::split_paths(&path));
-    folders.map(|folder| folder.join(PROGRAM)).find(|program| program.is_file())
+    folders.map(|folder| folder.join(PROGRAM)).find(|program| program.is_file()).ok_or_else(|| {
+        Failure::failed(format!(
+            "the query program {PROGRAM} was not found in the directory of this program or on PATH"
+        ))
+        .hint(
+            "build it with `cargo build --release -p pyralog-query`, which takes 40 to 80 minutes \
+             on two cores",
+        )
+    })
 }

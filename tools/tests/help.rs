@@ -6,7 +6,7 @@ use std::fmt::Write;
 use std::path::Path;
 use std::process::Command;
 
-const COMMANDS: [&str; 120] = [
+const COMMANDS: [&str; 121] = [
     "",
     "serve",
     "log",
@@ -21,6 +21,7 @@ const COMMANDS: [&str; 120] = [
     "produce",
     "consume",
     "sql",
+    "batuta",
     "search",
     "example",
     "model",

@@ -37,6 +37,10 @@ const TERMINATED: i32 = 128 + 15;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
+    // `pyralog batuta` passes this flag first. The command has its own arguments, and needs neither settings nor threads.
+    if std::env::args_os().nth(1).is_some_and(|first| first == "--batuta") {
+        return pyralog_batuta::cli::main(std::env::args_os().skip(1));
+    }
     // Statements are parsed and planned on the calling thread, and the stack of the main thread is too small for that.
     let thread = std::thread::Builder::new().stack_size(STACK_BYTES).spawn(run_and_report);
     thread.ok().and_then(|it| it.join().ok()).unwrap_or(ExitCode::FAILURE)

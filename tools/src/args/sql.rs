@@ -17,6 +17,20 @@ pub(crate) struct SqlArgs {
     pub(crate) words: Vec<OsString>,
 }
 
+/// Arguments of `batuta`.
+#[derive(Args, Debug)]
+#[command(after_help = "\
+Examples:
+  pyralog batuta run -e '(reduce + (range 101))'
+  pyralog batuta repl
+  pyralog batuta test tests.ba
+  pyralog batuta run --help")]
+pub(crate) struct BatutaArgs {
+    /// run, repl or test, with its arguments
+    #[arg(trailing_var_arg = true, allow_hyphen_values = true, value_name = "COMMAND")]
+    pub(crate) words: Vec<OsString>,
+}
+
 /// Arguments of `example`.
 #[derive(Args, Debug)]
 #[command(after_help = "\

@@ -76,6 +76,7 @@ const ARROWS: [(&str, &[&str]); 34] = [
         "pyralog-query",
         &[
             "pyralog-actors",
+            "pyralog-batuta",
             "pyralog-engine",
             "pyralog-rdf",
             "pyralog-tables",
