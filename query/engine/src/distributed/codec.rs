@@ -144,27 +144,31 @@ impl PhysicalProtoConverterExtension for PlanCodec {
         plan: &PhysicalPlanNode,
         context: &PhysicalPlanDecodeContext<'_>,
     ) -> Result<Plan> {
-        match plan.physical_plan_type {
+        let computes = matches!(
+            plan.physical_plan_type,
             Some(
                 Node::Aggregate(_)
-                | Node::Cooperative(_)
-                | Node::CrossJoin(_)
-                | Node::Empty(_)
-                | Node::Extension(_)
-                | Node::Filter(_)
-                | Node::HashJoin(_)
-                | Node::Interleave(_)
-                | Node::LocalLimit(_)
-                | Node::Merge(_)
-                | Node::NestedLoopJoin(_)
-                | Node::Projection(_)
-                | Node::Repartition(_)
-                | Node::Sort(_)
-                | Node::Union(_)
-                | Node::Unnest(_),
-            ) => self.default_proto_to_execution_plan(plan, context),
-            _ => not_impl_err!("a worker does not run this plan node"),
+                    | Node::Cooperative(_)
+                    | Node::CrossJoin(_)
+                    | Node::Empty(_)
+                    | Node::Extension(_)
+                    | Node::Filter(_)
+                    | Node::HashJoin(_)
+                    | Node::Interleave(_)
+                    | Node::LocalLimit(_)
+                    | Node::Merge(_)
+                    | Node::NestedLoopJoin(_)
+                    | Node::Projection(_)
+                    | Node::Repartition(_)
+                    | Node::Sort(_)
+                    | Node::Union(_)
+                    | Node::Unnest(_),
+            )
+        );
+        if !computes {
+            return not_impl_err!("a worker does not run this plan node");
         }
+        self.default_proto_to_execution_plan(plan, context)
     }
 
     fn execution_plan_to_proto(

@@ -178,7 +178,7 @@ impl<'a> Coordinator<'a> {
                     servers.push(copied);
                 }
                 Err(failure) => {
-                    self.session.warn(format!("the query ran without a server: {failure}"))
+                    self.session.warn(format!("the query ran without a server: {failure}"));
                 }
             }
         }

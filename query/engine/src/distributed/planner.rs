@@ -131,8 +131,8 @@ impl StagePlanner {
 
     fn divide(&self, node: &Plan) -> Option<Result<Plan>> {
         let scan = node.downcast_ref::<Scan>()?;
-        let ((log, ranges), none) = (scan.portable()?, CopiedChunks::new());
-        let copied = self.servers.iter().map(|it| it.get(&log.identity).unwrap_or(&none));
+        let ((log, ranges), empty) = (scan.portable()?, CopiedChunks::new());
+        let copied = self.servers.iter().map(|it| it.get(&log.identity).unwrap_or(&empty));
         let parts = place(&ranges, &copied.collect::<Vec<_>>()).into_iter();
         let parts = parts.map(|ranges| Arc::new(scan.of_ranges(log, ranges)) as Plan);
         Some(DistributedLeafExec::try_new(Arc::clone(node), parts).map(|it| Arc::new(it) as _))

@@ -54,7 +54,7 @@ fn evaluate(expr: &str, parameters: Vec<ScalarValue>) -> Result<String, Failure>
             rows: None,
             files: true,
             file_roots: [].into(),
-            iceberg_roots: [].into(),
+            iceberg: crate::settings::IcebergSettings::default(),
             threads: 1,
             cache: None,
         })?;

@@ -110,6 +110,22 @@ fn cancellation_reaches_a_worker_and_queries_outlive_it() {
 }
 
 #[test]
+fn the_loss_of_a_worker_fails_a_result_that_has_begun() {
+    let served = Served::start();
+    fill(&served, 2000);
+    let [program, worker] = [(); 2].map(|()| Program::start(&served, &FLOCK));
+    wait_for_servers(&program, None, "events");
+    let query = "SELECT repeat(a.user, 100), b.n, c.n AS m FROM events a, events b, events c";
+    let mut stream = program.send("POST /sql", "Content-Type: application/sql\r\n", query);
+    stream.read_exact(&mut [0]).unwrap();
+    worker.signal(Signal::KILL);
+    let mut response = String::new();
+    stream.take(1 << 28).read_to_string(&mut response).unwrap();
+    let end = response.lines().last().unwrap();
+    assert!(end.contains("\"error\"") && end.contains(worker.address()), "{end}");
+}
+
+#[test]
 fn each_server_copies_and_then_scans_its_own_chunks() {
     let folder = tempfile::tempdir().unwrap();
     let served = Served::start_with(DataConfig::Dir(folder.path().join("data")));
