@@ -17,7 +17,7 @@ use std::io::ErrorKind;
 use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
 
-use pyralog_client::{Integrity, LogDescription, LogStorage, PartitionId};
+use pyralog_client::{ClientError, Integrity, LogDescription, LogStorage, PartitionId};
 use pyralog_formats::hex::to_hex;
 use pyralog_formats::quantity::{bytes_human, counted, seconds_human};
 use pyralog_runtime::file::FileLock;
@@ -73,7 +73,8 @@ fn backup(session: &Session, args: &BackupArgs, dir: &Path) -> Result<(), Failur
     if source.is_isolated() && known.is_some() {
         return Err(would_replace_newer_backup(dir));
     }
-    let logs = select_logs(&source, &args.log, output)?;
+    let mut logs = source.logs(&args.log)?;
+    let has_transactions = source.include_transactions(&mut logs);
     let watermarks = logs.iter().flat_map(|log| log.watermarks.iter().flatten());
     let wanted = watermarks.map(|(low, high)| high.saturating_sub(*low)).sum();
     let progress = Progress::start(output, "backup", Some(wanted), args.quiet);
@@ -110,8 +111,7 @@ fn backup(session: &Session, args: &BackupArgs, dir: &Path) -> Result<(), Failur
     // Check the grants again. If a grant was revoked during the backup, some data may have been hidden.
     require_grants(&connected.client, args)?;
     require_same_cluster(&connected, cluster)?;
-    let issued_ms = latest_id_ms(&source);
-    manifest.ids_until_ms = (issued_ms + BACKUP_ID_MARGIN_MS).max(tally.copied.id_ms);
+    manifest.ids_until_ms = (latest_id_ms(&source) + BACKUP_ID_MARGIN_MS).max(tally.copied.id_ms);
     // A log that is absent from the list counts as deleted only if the list covers all logs.
     let has_seen_all = args.log.is_empty();
     let seen: BTreeSet<u64> = logs.iter().map(|log| log.description.id.get()).collect();
@@ -135,23 +135,19 @@ fn backup(session: &Session, args: &BackupArgs, dir: &Path) -> Result<(), Failur
         BackupOutcome { copied: tally.copied, elapsed, left, is_isolated: source.is_isolated() };
     report(output, dir, &manifest, &done)?;
     require_all_records(&logs)?;
-    require_complete(&omissions)
+    require_complete(&omissions)?;
+    has_transactions.map_err(|error| lacks_transactions(&error))
 }
 
-/// Returns the logs to copy, with ends that agree with the committed offsets of consumer groups.
-fn select_logs(
-    source: &BackupSource<'_>,
-    wanted: &[String],
-    output: Output,
-) -> Result<Vec<SourceLog>, Failure> {
-    let mut logs = source.logs(wanted)?;
-    if let Err(error) = source.include_transactions(&mut logs) {
-        output.note(&format!(
-            "warning: the backup may have the offsets of a committed transaction without all its \
-             records: {error}"
-        ));
-    }
-    Ok(logs)
+/// Reports a backup from which a restored consumer group could skip input.
+fn lacks_transactions(cause: &ClientError) -> Failure {
+    let text = format!(
+        "the backup may have the offsets of a committed transaction without all its records: {cause}"
+    );
+    Failure::failed(text).hint(
+        "run the backup again when the transactions in `pyralog txn list` have ended, or with a \
+         longer --timeout",
+    )
 }
 
 /// Returns a time after which the server has issued no id, in milliseconds since 1970.

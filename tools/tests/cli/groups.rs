@@ -5,7 +5,7 @@ use std::process::{Child, Stdio};
 
 use rustix::process::Signal;
 
-use crate::process::{RunningTestServer, signal};
+use crate::process::{RunningTestServer, run, signal};
 
 /// Starts a server with a log `x` of `count` records, whose values are their numbers.
 fn served(count: u32) -> RunningTestServer {
@@ -158,7 +158,7 @@ fn a_group_with_active_members_is_not_taken_over_or_reset() {
 }
 
 #[test]
-fn a_backup_warns_while_an_open_transaction_hides_a_committed_one() {
+fn a_backup_fails_while_an_open_transaction_hides_a_committed_one() {
     let (served, directory) = (served(1), tempfile::tempdir().unwrap());
     let [mut open, mut committed] = ["open", "committed"].map(|id| {
         let config = pyralog_client::TransactionConfig::default();
@@ -169,16 +169,16 @@ fn a_backup_warns_while_an_open_transaction_hides_a_committed_one() {
         producer
     });
     committed.commit().unwrap();
-    let warns = |timeout| {
-        let done =
-            served.run(&["backup", directory.path().to_str().unwrap(), "--timeout", timeout]);
-        let warns = done.stderr.contains("without all its records");
-        done.text();
-        warns
-    };
-    assert!(warns("3s"));
+    let path = directory.path().to_str().unwrap();
+    let message = served.run(&["backup", path, "--timeout", "3s"]).failed(1);
+    assert!(message.contains("without all its records"), "{message}");
     open.abort().unwrap();
-    assert!(!warns("30s"));
+    served.run(&["backup", path, "--timeout", "10m"]).text();
+
+    let data = tempfile::tempdir().unwrap();
+    run(&["restore", path, "--data-dir", data.path().to_str().unwrap()]).text();
+    let restored = RunningTestServer::start(data.path(), &[]);
+    assert_eq!(restored.run(&READ).text(), "0\ncommitted\n");
 }
 
 #[test]
