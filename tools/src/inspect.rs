@@ -149,7 +149,12 @@ fn resolve_inspect_target(path: &Path) -> Result<InspectTarget, Failure> {
 /// Returns whether the files in a data directory show that the server has user accounts. A cluster node is assumed to
 /// have accounts, because a cluster's accounts can be determined only by a running server.
 pub(crate) fn has_accounts(data: &Path) -> bool {
-    data.join("cluster").exists() || catalog(data).is_some_and(|it| !it.accounts().has_no_users())
+    is_member(data) || catalog(data).is_some_and(|it| !it.accounts().has_no_users())
+}
+
+/// Returns whether the data directory belongs to a cluster, whose catalog is in the global Raft group.
+fn is_member(data: &Path) -> bool {
+    data.join("cluster").exists()
 }
 
 /// Returns the catalog in the data directory of a single server, or `None` if the directory is new or unreadable.

@@ -11,11 +11,11 @@ use pyralog_shard::data_dir::offline::{Repaired, partition_directory, repair};
 use pyralog_text::exit::Failure;
 use serde_json::{Value, json};
 
-use super::InspectTarget;
 use super::data_dir::{logs_of, read_catalog};
 use super::partition::{
     IndexState, InspectDepth, MetadataFileState, PartitionReport, inspect_partition,
 };
+use super::{InspectTarget, is_member};
 use crate::output::{Output, TextStyle};
 
 /// A partition to repair, with its inspection report.
@@ -30,6 +30,15 @@ pub(super) fn run(output: Output, subject: &InspectTarget, yes: bool) -> Result<
     let (data, only) = locate_data_dir(subject)?;
     output.require_confirmable("--repair", yes)?;
     let patients = examine(&data, only.as_deref())?;
+    if patients.is_empty() && is_member(&data) {
+        return Err(Failure::failed("a cluster member repairs its replicas while it runs")
+            .hint("start the node, and run `pyralog log scrub LOG`"));
+    }
+    if is_member(&data) {
+        output.note(
+            "only logs that predate the cluster are checked: use `pyralog log scrub` for others",
+        );
+    }
     let mut work = 0;
     for patient in &patients {
         for step in steps(&patient.report) {
@@ -99,7 +108,7 @@ fn examine(data: &Path, only: Option<&Path>) -> Result<Vec<RepairCandidate>, Fai
         }
     }
     match only {
-        Some(only) if patients.is_empty() => Err(Failure::usage(format!(
+        Some(only) if patients.is_empty() && !is_member(data) => Err(Failure::usage(format!(
             "{} is not a partition of any log in the catalog",
             only.display()
         ))),

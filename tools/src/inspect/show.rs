@@ -404,9 +404,11 @@ pub(super) fn data(
         "{}  {identity}",
         output.paint(TextStyle::Strong, &report.dir.display().to_string())
     ))?;
+    let unnamed =
+        if super::is_member(&report.dir) { "(a cluster's log)" } else { "(not in the catalog)" };
     let mut rows = Vec::new();
     for (log, partitions) in &report.logs {
-        let name = log.entry.as_ref().map_or("(not in the catalog)", |entry| &entry.name);
+        let name = log.entry.as_ref().map_or(unnamed, |entry| &entry.name);
         if partitions.is_empty() {
             let mut row = vec![name.to_owned(), log.id.to_string()];
             row.extend(["-", "-", "-", "-", "-", "in memory"].map(str::to_owned));
@@ -420,7 +422,7 @@ pub(super) fn data(
     output
         .table(&["LOG", "ID", "PARTITION", "FIRST", "NEXT", "SEGMENTS", "SIZE", "STATE"], &rows)?;
     for (log, partitions) in &report.logs {
-        let name = log.entry.as_ref().map_or("(not in the catalog)", |entry| &entry.name);
+        let name = log.entry.as_ref().map_or(unnamed, |entry| &entry.name);
         for (partition, found) in log.partitions.iter().zip(partitions) {
             for damage in found.damages() {
                 let word = output.paint(TextStyle::Bad, "damaged");

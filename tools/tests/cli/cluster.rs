@@ -342,6 +342,17 @@ fn a_backup_of_a_restarted_survivor_has_every_record_or_fails() {
     }
 }
 
+#[test]
+fn an_offline_repair_does_not_report_the_unchecked_replicas_of_a_member_as_intact() {
+    let mut cluster = Cluster::three();
+    replicate(&cluster.nodes[0], "1\n");
+    cluster.nodes.remove(2).stop();
+    let shown = run(&["inspect", &cluster.data(2)]).text();
+    assert!(shown.contains("(a cluster's log)"), "{shown}");
+    let message = run(&["inspect", &cluster.data(2), "--repair", "--yes"]).failed(1);
+    assert!(message.contains("pyralog log scrub"), "{message}");
+}
+
 /// Creates the log `a` with these lines, and waits until all three replicas have them.
 fn replicate(node: &RunningTestServer, lines: &str) {
     run_on_node(node, &["log", "create", "a", "--partitions", "1"]).text();
