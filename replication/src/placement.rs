@@ -60,6 +60,10 @@ pub(crate) fn find(
     let ring = Ring::new(members, unavailable);
     let mut places = present.map_or(Vec::new(), |place| place.partitions.clone());
     for place in &mut places {
+        if place.order.len() > replicas {
+            // The last replicas are dropped. The origin stays, because it may have the only copy of the records.
+            place.order.sort_by_key(|node| unavailable.contains(node) && origin != Some(*node));
+        }
         resize_replica_set(members, &ring, place, replicas)?;
     }
     let mut leads = LeaderCounts::new(members, &ring.preferred, &places);

@@ -319,6 +319,17 @@ fn drained_and_unavailable_nodes_get_replicas_only_if_the_others_are_too_few() {
 }
 
 #[test]
+fn a_log_that_shrinks_keeps_its_available_replicas() {
+    let (mut members, dead) = (cluster(&["", "", ""]), NodeId::new(2));
+    create(&mut members, 1, 6, 3);
+    for replicas in [1, 2] {
+        let place =
+            members.compute_placement(Some(LogId::new(1)), 6, (replicas, 1), &[dead].into());
+        assert!(place.unwrap().partitions.iter().all(|it| !it.order.contains(&dead)));
+    }
+}
+
+#[test]
 fn an_internal_log_shrinks_with_its_cluster() {
     let (log, gone) = (LogId::new(1), NodeId::new(1));
     for (nodes, after) in [(2, Some((1, 1))), (3, Some((2, 2))), (4, None), (5, Some((3, 2)))] {

@@ -161,14 +161,18 @@ impl Cluster {
             }
             MoveSelection::Rebalance => {
                 let members = self.shard.directory().members().clone();
-                if let Some(node) = self.unavailable().into_iter().find(|it| members.is_active(*it))
-                {
-                    let name = self.name(node);
+                let (mut active, unavailable) = (self.unavailable(), self.unavailable());
+                active.retain(|it| members.is_active(*it));
+                let planned = plan(members, rebalance::rebalance).await?;
+                // A drained node keeps its replicas, and their moves would wait for it.
+                let mut needed = active.iter().chain(planned.iter().flat_map(|it| &it.from));
+                if let Some(node) = needed.find(|it| unavailable.contains(it)) {
+                    let name = self.name(*node);
                     return Err(refused(format!(
-                        "node {name} is unavailable: start, drain or remove it first"
+                        "node {name} is unavailable: start or remove it first"
                     )));
                 }
-                plan(members, rebalance::rebalance).await?
+                planned
             }
             MoveSelection::Retire { node } => self.plan_retirement(NodeId::new(node)).await?,
             _ => return Err(ErrorCode::InvalidRequest.into()),

@@ -479,9 +479,9 @@ impl Cluster {
             MemberChange::Remove => {
                 let moving = self.move_of_only_replica(node).await?;
                 if let Some(it) = moving.as_ref().filter(|it| it.to == [node.get()]) {
-                    let (log, partition) = (&it.name, it.partition);
+                    let (log, partition, name) = (&it.name, it.partition, self.name(node));
                     return Err(refused(format!(
-                        "the only replica of {log}/{partition} is moving to node {node}: start that node again, or first run `pyralog partition move {log} {partition} --cancel --no-wait`"
+                        "the only replica of {log}/{partition} is moving to node {name}: start that node again, or first run `pyralog partition move {log} {partition} --to CURRENT-LEADER --no-wait`"
                     )));
                 }
                 let only = self.only_log_of(node).or_else(|| self.uncopied_internal_log(node));
