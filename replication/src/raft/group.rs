@@ -419,9 +419,12 @@ impl<S: StateMachine> Group<S> {
         self.await_write(self.0.raft.change_membership(change, true)).await.map(drop)
     }
 
-    /// Reports that the process of `node` is certainly dead. If it was the leader, another member starts an election
-    /// immediately instead of waiting for the election timeout. Call this on all members.
-    pub fn report_dead_node(&self, node: NodeId) {
+    /// Reports that the process of `node` is dead. If it was the leader, another member starts an election immediately
+    /// instead of waiting for the election timeout. Call this on all members.
+    ///
+    /// Such an election ends the leader's lease early, so a member skips its turn if `is_back` shows that the report was
+    /// false.
+    pub fn report_dead_node(&self, node: NodeId, is_back: impl Fn() -> bool + 'static) {
         let (leader, vote, voters) = {
             let metrics = self.0.raft.metrics();
             let metrics = metrics.borrow_watched();
@@ -439,11 +442,14 @@ impl<S: StateMachine> Group<S> {
             // The member with the highest node id starts its election first, because the higher id wins between two
             // candidates in the same term.
             time::sleep(steps(before)).await;
+            if is_back() {
+                return;
+            }
             group.start_election(LeaderTransfer::new(vote, group.0.node, None)).await;
             // The first candidate loses if it is missing entries. Because it has voted for itself, the other members
             // cannot win that term either. All members therefore try again, starting with the lowest id.
             time::sleep(steps(2 * (living - before) - 1)).await;
-            if group.status().leader.is_none_or(|leader| leader == node) {
+            if group.status().leader.is_none_or(|leader| leader == node && !is_back()) {
                 group.start_election(group.transfer_request(group.0.node)).await;
             }
         };

@@ -50,7 +50,7 @@ async fn client(member: Rc<Member>, orders: Rc<SimulationControl>, number: usize
         let dead = orders.dead.borrow()[buried..].to_vec();
         buried += dead.len();
         for node in dead {
-            member.group.report_dead_node(node);
+            member.group.report_dead_node(node, || false);
         }
         let status = member.group.status();
         if status.is_leader {

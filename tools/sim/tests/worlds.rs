@@ -9,6 +9,7 @@ use pyralog_sim::protocols::Workload;
 use pyralog_sim::repro;
 use pyralog_sim::run::{Outcome, run};
 use pyralog_sim::scenario::{Fault, Scenario};
+use pyralog_wire::ReplicationMode;
 
 use Fault::{BitRot, Kill, LostWrite, PowerLoss, Restart};
 
@@ -88,11 +89,22 @@ const CLUSTERS: [u64; 10] = [1, 7, 14, 603, 20_038, 42_045, 70_177, 70_226, 91_4
 /// - 91167: a stopping node waited for leaders that it could no longer learn about.
 const LONG_CLUSTERS: [u64; 2] = [90_383, 91_167];
 
-/// A replica was reopening its partition while the log was altered. It kept the old retention, and later deleted records
-/// as the leader.
-fn missed_alter() -> Scenario {
-    let mut scenario = Scenario { servers: 3, ..Scenario::of_cluster(1370) };
-    scenario.use_mode(pyralog_wire::ReplicationMode::Direct);
+/// Cluster seeds with their number of nodes and their replication mode.
+const FORCED_CLUSTERS: [(u64, usize, ReplicationMode); 4] = [
+    // A replica was reopening its partition while the log was altered. It kept the old retention, and later deleted
+    // records as the leader.
+    (1370, 3, ReplicationMode::Direct),
+    // A counter was reopened before the release of its unused numbers was committed.
+    (3_200_502, 3, ReplicationMode::Copysets),
+    // A leader that had been taken for dead was deposed after it had responded again, and issued numbers out of order.
+    (5_100_102, 5, ReplicationMode::Chain),
+    // A node applied two changes of the leader in the wrong order, and rejected counter requests from then on.
+    (5_200_250, 5, ReplicationMode::Copysets),
+];
+
+fn forced_cluster((seed, servers, mode): (u64, usize, ReplicationMode)) -> Scenario {
+    let mut scenario = Scenario { servers, ..Scenario::of_cluster(seed) };
+    scenario.use_mode(mode);
     scenario
 }
 
@@ -120,7 +132,10 @@ fn the_guarantees_hold_in_every_simulation() {
         }
         scenario
     });
-    let long = LONG_CLUSTERS.map(Scenario::of_cluster).into_iter().chain([missed_alter()]);
+    let long = LONG_CLUSTERS
+        .map(Scenario::of_cluster)
+        .into_iter()
+        .chain(FORCED_CLUSTERS.map(forced_cluster));
     let clusters =
         CLUSTERS.map(cluster).into_iter().chain(long).chain(PROTOCOLS.map(Scenario::of_protocols));
     let scenarios: Vec<_> = found.chain(SEEDS.map(Scenario::draw)).chain(clusters).collect();

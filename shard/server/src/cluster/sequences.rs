@@ -1,6 +1,7 @@
 //! The global Raft group's support for sequences: the node that issues counter numbers, the reserved numbers, and the
 //! high-water marks of ids.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
@@ -39,17 +40,16 @@ const IDS_AHEAD_MS: u64 = 10 * 60_000;
 impl Cluster {
     /// Notifies all cores of the leader of the global Raft group, which issues counter numbers.
     pub(super) async fn publish_global_leader(self: Rc<Self>) {
-        let mut told = None;
+        let told = Rc::new(Cell::new(None));
         loop {
             let changed = select(self.global.changed(), self.changed.listen());
             let leader = self.leader();
-            if leader != told {
-                told = leader;
+            if told.replace(leader) != leader {
                 drop(self.broadcast_counter_issuer(leader));
-                let shard = Rc::clone(&self.shard);
+                let (shard, told) = (Rc::clone(&self.shard), Rc::clone(&told));
                 // Spawn a task, because `set_issuer` waits for the previously open counters to close, and that must not
-                // delay the handling of the next leader change.
-                spawn(async move { shard.set_issuer(leader).await }).detach();
+                // delay the handling of the next leader change. Tasks can start in any order, so each applies the newest leader.
+                spawn(async move { shard.set_issuer(told.get()).await }).detach();
             }
             changed.await;
         }

@@ -16,7 +16,7 @@
 mod replicated;
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU64;
 use std::ops::{Bound, Range};
 use std::path::PathBuf;
@@ -59,6 +59,8 @@ pub(crate) struct Counters {
     issuer: Cell<Issuer>,
     /// The lock that is held while checking whether this node is the issuer.
     issuer_check: FairLock,
+    /// The counters with a proposal to release unused numbers that may still be committed.
+    releasing: RefCell<BTreeSet<String>>,
 }
 
 /// A counter that this core owns.

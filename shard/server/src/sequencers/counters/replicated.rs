@@ -7,8 +7,10 @@
 //!   ([`pyralog_replication::counters`]). This holds unconditionally, even if a former leader was paused for hours.
 //! - **Numbers increase.** A core issues numbers only while its node holds the leader lease ([`LeaderLease`]). When the
 //!   lease expires, the core requests it from core 0 again. Before the core issues more numbers, it releases any
-//!   reservation left from an earlier term. This guarantee relies on clocks that run at about the same rate.
+//!   reservation left from an earlier term. This guarantee relies on clocks that run at about the same rate, and on
+//!   a running leader not refusing connections, which other nodes take for its death.
 
+use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use pyralog_links::LinkError;
@@ -161,6 +163,11 @@ impl Shard {
         name: &str,
         opening: CounterOpenMode,
     ) -> Result<Counter, ErrorReply> {
+        if self.counters.releasing.borrow().contains(name) {
+            // An empty change commits after the release, which therefore cannot lower the value that is read below.
+            self.commit_counter_change(Command::Create { counters: BTreeMap::new() }).await?;
+            self.counters.releasing.borrow_mut().remove(name);
+        }
         match opening {
             CounterOpenMode::Existing => {}
             CounterOpenMode::Create(mode) => {
@@ -277,9 +284,11 @@ impl Reservations for ReplicatedReservations {
 
     async fn close_at(self, unused_from: u64) -> Result<(), ObeliskError> {
         if !self.is_lost && unused_from < self.value {
-            // After a timeout or an error, the unused numbers are skipped.
+            // If the release is never committed, the unused numbers are skipped.
             let most = self.shard.config.cluster.silence;
-            time::timeout(most, self.reserve(unused_from)).await.ok();
+            if !matches!(time::timeout(most, self.reserve(unused_from)).await, Ok(Ok(()))) {
+                self.shard.counters.releasing.borrow_mut().insert(self.name);
+            }
         }
         Ok(())
     }
