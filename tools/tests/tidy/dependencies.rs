@@ -151,7 +151,8 @@ const BENCHES: &str = "pyralog-perf";
 const GUARDED: [(&str, &str, &[&str]); 7] = [
     ("glommio", "glommio", &["pyralog-runtime"]),
     ("io-uring", "io_uring", &["pyralog-runtime"]),
-    ("socket2", "socket2", &["pyralog-runtime", "pyralog-perf"]),
+    // The query program has Tokio's sockets, and Tokio cannot set the interval of keepalive probes.
+    ("socket2", "socket2", &["pyralog-runtime", "pyralog-perf", "pyralog-query"]),
     // `shard` uses Tokio to hand over requests from the admin listener; see `shard/server/src/protocols/http.rs`.
     (
         "tokio",
