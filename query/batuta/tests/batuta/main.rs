@@ -1,10 +1,8 @@
-//! Tests of the language, the sandbox, the host interface and the command line. `judge/run` compares the rest with Clojure.
+//! Tests of the language, the sandbox and the host interface. `judge/run` compares the rest with Clojure.
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod collections;
-#[cfg(feature = "cli")]
-mod command_line;
 mod fuzz;
 mod host;
 mod language;

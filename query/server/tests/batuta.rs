@@ -1,4 +1,6 @@
-//! The command line, through the example program.
+//! Tests the command line of Batuta, as `pyralog batuta` starts it.
+
+#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use std::fs;
 use std::io::Write as _;
@@ -14,10 +16,8 @@ fn batuta(arguments: &[&str], files: &[(&str, &str)], input: &str) -> (i32, Stri
     }
     let mut stdin = tempfile::NamedTempFile::new().unwrap();
     stdin.write_all(input.as_bytes()).unwrap();
-    let program =
-        std::env::current_exe().unwrap().parent().unwrap().with_file_name("examples/batuta");
-    assert!(program.is_file(), "build the example with `cargo test -p pyralog-batuta`");
-    let mut command = Command::new(program);
+    let mut command = Command::new(env!("CARGO_BIN_EXE_pyralog-query"));
+    command.arg("--batuta");
     command.args(arguments).current_dir(&directory).stdin(Stdio::from(stdin.reopen().unwrap()));
     let output = command.output().unwrap();
     let text = |bytes| String::from_utf8(bytes).unwrap();
