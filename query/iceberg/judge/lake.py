@@ -56,6 +56,7 @@ class Lake:
         self.run("user", "add", "root", "--password-stdin", stdin="the judge's password")
         self.environment |= {"PYRALOG_USER": "root", "PYRALOG_PASSWORD": "the judge's password"}
         self.environment["PYRALOG__QUERY__ICEBERG_ROOTS"] = f"{self.root},s3://lake" if variables else str(self.root)
+        self.environment["PYRALOG__QUERY__ICEBERG_SOURCES"] = "*"
         output = self.run("token", "add", "reader")
         self.token: str = re.findall(r"root\+reader~\S+", output)[0]
         self.servers = []
