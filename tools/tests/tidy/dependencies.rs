@@ -151,8 +151,7 @@ const BENCHES: &str = "pyralog-perf";
 const GUARDED: [(&str, &str, &[&str]); 7] = [
     ("glommio", "glommio", &["pyralog-runtime"]),
     ("io-uring", "io_uring", &["pyralog-runtime"]),
-    // The query program has Tokio's sockets, and Tokio cannot set the interval of keepalive probes.
-    ("socket2", "socket2", &["pyralog-runtime", "pyralog-perf", "pyralog-query"]),
+    ("socket2", "socket2", &["pyralog-runtime", "pyralog-perf"]),
     // `shard` uses Tokio to hand over requests from the admin listener; see `shard/server/src/protocols/http.rs`.
     (
         "tokio",

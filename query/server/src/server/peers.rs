@@ -22,6 +22,7 @@ use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
+use nix::sys::socket::{setsockopt, sockopt};
 use pyralog_actors::Actor;
 use pyralog_actors::limits::HEARTBEAT_INTERVAL;
 use pyralog_engine::bridge::bounded;
@@ -31,7 +32,6 @@ use pyralog_engine::session::Session;
 use pyralog_http::ApiError;
 use pyralog_http::tls::{Peer, Stream};
 use serde::{Deserialize, Serialize};
-use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
@@ -122,9 +122,10 @@ async fn upgrade(member: &Member) -> io::Result<PeerConnection> {
     let stream = TcpStream::connect(&member.address).await?;
     stream.set_nodelay(true)?;
     // The network between two members can fail while both still reach the log server.
-    let probes =
-        TcpKeepalive::new().with_time(HEARTBEAT_INTERVAL).with_interval(HEARTBEAT_INTERVAL);
-    SockRef::from(&stream).set_tcp_keepalive(&probes)?;
+    let seconds = u32::try_from(HEARTBEAT_INTERVAL.as_secs()).map_err(io::Error::other)?;
+    setsockopt(&stream, sockopt::KeepAlive, &true)?;
+    setsockopt(&stream, sockopt::TcpKeepIdle, &seconds)?;
+    setsockopt(&stream, sockopt::TcpKeepInterval, &seconds)?;
     let stream: Box<dyn Stream> = match &member.certificate {
         Some(fingerprint) => Box::new(pinning::connect(stream, fingerprint).await?),
         None => Box::new(stream),
