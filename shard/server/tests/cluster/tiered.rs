@@ -131,7 +131,14 @@ fn a_node_without_the_object_store_leads_no_tiered_log_while_another_can() {
     let config = LogConfig { partitions: 6, is_tiered: true, ..LogConfig::default() };
     client(&servers[2]).create_log("a", config).unwrap();
     servers.remove(0).shutdown().unwrap();
-    let blind = start_with(&folder.path().join("0"), |config| config.tier = None);
+    let blind = start_with(&folder.path().join("0"), |config| {
+        (config.tier, config.node_name) = (None, "blind".into());
+    });
+    // The cluster learns the node's new name and its lack of a store from the same announcement.
+    for server in [&blind, &servers[1]] {
+        let members = || Some(client(server).describe_cluster().ok()?.members);
+        until(|| members()?.iter().any(|it| it.node.name == "blind").then_some(()));
+    }
     let leaders = || {
         let partitions = client(&blind).list_replicas("a").ok()?.partitions;
         partitions.iter().map(|it| it.leader).collect::<Option<BTreeSet<u64>>>()
