@@ -9,7 +9,7 @@
 //! ```
 //!
 //! `datafusion-distributed` splits a plan into *stages* at its shuffles. A stage runs as one task on every server, or as a single
-//! task on the coordinator. Rows pass between tasks over separate connections, see [`exchange`]. The query server supplies the
+//! task on the coordinator. Rows pass between tasks over separate connections, see `exchange`. The query server supplies the
 //! members and the authenticated connections as [`Peers`].
 //!
 //! `docs/operate/scaling-queries.md` is the manual, and `docs/internals/decisions/0049-distributed-queries.md` gives the reasons

@@ -1,4 +1,4 @@
-//! The direct connections between the members of a [flock](super::flock), which carry [distributed queries](pyralog_engine::distributed).
+//! The direct connections between the members of a [flock], which carry [distributed queries](pyralog_engine::distributed).
 //!
 //! ```text
 //! caller                                          listener
