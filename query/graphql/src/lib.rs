@@ -1,0 +1,1 @@
+//! GraphQL as a front end of the query engine.
