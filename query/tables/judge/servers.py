@@ -21,6 +21,8 @@ import psycopg
 Connection: TypeAlias = psycopg.Connection[tuple[Any, ...]]
 USER = "ann"
 WAIT_SECONDS = 60
+# The first port depends on the process, so that concurrent runs rarely compete for a port.
+PORTS = iter(range(10_000 + os.getpid() % 100 * 200, 32_000, 2))
 
 
 def wait(subject: str) -> Iterator[None]:
@@ -33,9 +35,17 @@ def wait(subject: str) -> Iterator[None]:
 
 
 def free_port() -> int:
-    """Return an unused port. A restarted server must keep its port, so it cannot listen on port 0."""
-    with socket.create_server(("127.0.0.1", 0)) as probe:
-        return int(probe.getsockname()[1])
+    """Return an unused port. A restarted server must keep its port, so it cannot listen on port 0.
+
+    The next port is also unused, because a node's first core listens there. Both are below the ephemeral range, where
+    an outgoing connection could occupy them, even for a minute after it has closed.
+    """
+    for port in PORTS:
+        with suppress(OSError), ExitStack() as stack:
+            for probed in (port, port + 1):
+                stack.enter_context(socket.create_server(("127.0.0.1", probed)))
+            return port
+    raise RuntimeError("no port is free")
 
 
 def postgres_program(name: str, installation: Path | None = None) -> str:
@@ -60,17 +70,17 @@ class Process:
     def start(self) -> None:
         log = self.directory / "output"
         environment = {"HOME": str(self.directory), "XDG_CACHE_HOME": str(self.directory / "cache")} | self.environment
-        for _ in wait(f"{self.command} to start"):
-            if not hasattr(self, "child") or self.child.returncode is not None:
-                with log.open("w") as out:
-                    self.child = subprocess.Popen(
-                        self.command, stdout=out, stderr=out, env=environment, user=self.user, cwd=self.directory
-                    )
-            if self.ready in (output := log.read_text()):
-                return
-            # An outgoing connection may hold the port for a moment.
-            if self.child.poll() is not None and "in use" not in log.read_text():
-                raise RuntimeError(f"{self.command} exited: {output}")
+        with log.open("w") as out:
+            self.child = subprocess.Popen(
+                self.command, stdout=out, stderr=out, env=environment, user=self.user, cwd=self.directory
+            )
+        with suppress(TimeoutError):
+            for _ in wait("a start"):
+                if self.ready in log.read_text():
+                    return
+                if self.child.poll() is not None:
+                    break
+        raise RuntimeError(f"{self.command} did not start: {log.read_text()[-2000:]}")
 
     def stop(self, how: signal.Signals = signal.SIGKILL) -> None:
         if hasattr(self, "child"):
