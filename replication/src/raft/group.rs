@@ -5,7 +5,7 @@
 //! therefore need not wait for the lease to expire. It can start an election as soon as the leader's process is known
 //! to be dead ([`Group::report_dead_node`]).
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::fmt;
 use std::marker::PhantomData;
@@ -46,6 +46,14 @@ const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(10);
 /// After the leader has died, the delay between the elections that two successive members start. It covers two fsyncs
 /// on a slow disk, so that one member is elected before the next one tries.
 const ELECTION_STAGGER: Duration = Duration::from_millis(50);
+
+/// The duration of a [`LeaderLease`]. A busy leader pays one round trip per lease, and a new leader waits for one lease.
+/// It is not a setting, because all members must use the same value.
+const LEASE: Duration = Duration::from_millis(100);
+
+/// The time that a new leader waits for the leases of earlier leaders to expire. It allows their clocks to run up to 10 %
+/// slower.
+const LEASE_EXPIRY_WAIT: Duration = Duration::from_millis(112);
 
 /// The backoff with which openraft retries an unreachable member.
 const BACKOFF: &str = "20ms 40ms 80ms ...500ms";
@@ -117,12 +125,12 @@ pub struct Host {
     pub timing: Timing,
 }
 
-/// A leader lease: the minimum time for which a node leads a Raft group.
+/// A leader lease: a period in which no later leader of a Raft group gets a lease.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LeaderLease {
     /// The Raft term, which increases with every election.
     pub term: u64,
-    /// No other node becomes the leader before this time.
+    /// The end of the period.
     pub until: Monotonic,
 }
 
@@ -175,8 +183,8 @@ struct Member {
     others: Network,
     /// The proposal timeout.
     proposal_timeout: Duration,
-    /// The time for which voters reject other candidates after a message from their leader.
-    lease: Duration,
+    /// The latest term in which this node was seen to lead, and the time from which it may have a lease in that term.
+    lease_start: Cell<(u64, Monotonic)>,
     /// The part of a snapshot that has been received from the leader so far.
     incoming: RefCell<Option<SnapshotChunk>>,
     changed: Event,
@@ -205,7 +213,7 @@ impl Member {
                 raft: building.await.map_err(GroupError::Failed)?,
                 others,
                 proposal_timeout: host.timing.election_timeout * PROPOSAL_TIMEOUT_FACTOR,
-                lease: host.timing.election_timeout / 2,
+                lease_start: Cell::default(),
                 incoming: RefCell::default(),
                 changed: Event::new(),
             })
@@ -354,19 +362,28 @@ impl<S: StateMachine> Group<S> {
         }
     }
 
-    /// Confirms that this node is the leader, and returns its lease. The lease holds because voters reject other
-    /// candidates for a while after a message from their leader. However, the lease depends on clocks, and an election
-    /// can happen before it expires if the voters restart or consider this process dead. Safety must therefore never
-    /// depend on the lease.
+    /// Confirms that this node is the leader, and returns its lease. The first calls of a term wait until the leases of
+    /// earlier terms have expired.
+    ///
+    /// A lease counts from before a quorum confirmed its term. One member of that quorum votes for any later leader, and
+    /// does so afterwards. Every earlier lease has therefore started before this node was elected, however the election
+    /// came about. The argument needs only clocks that run at about the same rate.
     ///
     /// # Errors
     /// Fails in the same cases as [`confirm`](Self::confirm).
     pub async fn confirm_lease(&self) -> Result<LeaderLease, ProposeError> {
-        let (asked, before) = (time::now(), self.status());
+        let before = self.status();
+        if before.is_leader {
+            if self.0.lease_start.get().0 != before.term {
+                self.0.lease_start.set((before.term, time::now() + LEASE_EXPIRY_WAIT));
+            }
+            time::sleep_until(self.0.lease_start.get().1).await;
+        }
+        let asked = time::now();
         self.confirm().await?;
         let GroupStatus { is_leader, leader, term, .. } = self.status();
         if is_leader && before.is_leader && term == before.term {
-            Ok(LeaderLease { term, until: asked + self.0.lease })
+            Ok(LeaderLease { term, until: asked + LEASE })
         } else {
             Err(ProposeError::NotLeader { leader })
         }
@@ -419,12 +436,9 @@ impl<S: StateMachine> Group<S> {
         self.await_write(self.0.raft.change_membership(change, true)).await.map(drop)
     }
 
-    /// Reports that the process of `node` is dead. If it was the leader, another member starts an election immediately
-    /// instead of waiting for the election timeout. Call this on all members.
-    ///
-    /// Such an election ends the leader's lease early, so a member skips its turn if `is_back` shows that the report was
-    /// false.
-    pub fn report_dead_node(&self, node: NodeId, is_back: impl Fn() -> bool + 'static) {
+    /// Reports that the process of `node` is certainly dead. If it was the leader, another member starts an election
+    /// immediately instead of waiting for the election timeout. Call this on all members.
+    pub fn report_dead_node(&self, node: NodeId) {
         let (leader, vote, voters) = {
             let metrics = self.0.raft.metrics();
             let metrics = metrics.borrow_watched();
@@ -442,14 +456,11 @@ impl<S: StateMachine> Group<S> {
             // The member with the highest node id starts its election first, because the higher id wins between two
             // candidates in the same term.
             time::sleep(steps(before)).await;
-            if is_back() {
-                return;
-            }
             group.start_election(LeaderTransfer::new(vote, group.0.node, None)).await;
             // The first candidate loses if it is missing entries. Because it has voted for itself, the other members
             // cannot win that term either. All members therefore try again, starting with the lowest id.
             time::sleep(steps(2 * (living - before) - 1)).await;
-            if group.status().leader.is_none_or(|leader| leader == node && !is_back()) {
+            if group.status().leader.is_none_or(|leader| leader == node) {
                 group.start_election(group.transfer_request(group.0.node)).await;
             }
         };

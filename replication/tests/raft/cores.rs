@@ -92,7 +92,7 @@ async fn live(dir: PathBuf) {
     assert_eq!(three.leader().await, away);
     three.members.remove(&away).unwrap().stop().await;
     for member in three.members.values() {
-        member.group.report_dead_node(away, || false);
+        member.group.report_dead_node(away);
     }
     three.propose(20).await;
     three.start(away.get()).await;

@@ -3,7 +3,7 @@
 
 use super::member::{Cluster, Member};
 use pyralog_replication::ids::NodeId;
-use pyralog_replication::raft::ProposeError;
+use pyralog_replication::raft::{LeaderLease, ProposeError};
 use pyralog_runtime::rng::{self, Rng};
 use pyralog_runtime::sim::{self, Crash, Simulation};
 use pyralog_runtime::{MachineConfig, spawn, time};
@@ -50,7 +50,7 @@ async fn client(member: Rc<Member>, orders: Rc<SimulationControl>, number: usize
         let dead = orders.dead.borrow()[buried..].to_vec();
         buried += dead.len();
         for node in dead {
-            member.group.report_dead_node(node, || false);
+            member.group.report_dead_node(node);
         }
         let status = member.group.status();
         if status.is_leader {
@@ -229,4 +229,38 @@ fn a_proposal_that_a_stop_cuts_short_may_still_be_done() {
     let is_lie =
         |(told, is_there): &_| *is_there && matches!(told, Some(Err(_))) && *told != unknown;
     assert!(!outcomes.iter().any(is_lie), "{outcomes:?}");
+}
+
+#[test]
+fn leases_do_not_overlap_when_a_running_leader_is_reported_dead() {
+    let (world, cluster) = (Simulation::new(1), Rc::new(Cluster::default()));
+    let (latest, terms) = (Rc::new(Cell::new(LeaderLease::default())), Rc::new(Cell::new(0)));
+    for node in (1..NODES).map(|node| world.add_node(&node.to_string())) {
+        let address = SocketAddr::new(world.address(node), 7500);
+        world.boot(node, &MachineConfig::default(), |_core| {
+            let (cluster, latest, terms) =
+                (Rc::clone(&cluster), Rc::clone(&latest), Rc::clone(&terms));
+            async move {
+                let member = Member::start(&cluster, id(node), Path::new("/raft"), address).await;
+                let group = &member.group;
+                group.initialize_with_voters((1..NODES).map(NodeId::new).collect()).await.unwrap();
+                for round in 1.. {
+                    time::sleep(Duration::from_millis(10)).await;
+                    let leader = group.status().leader.filter(|it| *it != id(node));
+                    if let Some(leader) = leader.filter(|_| round % 100 == 0) {
+                        group.report_dead_node(leader);
+                    }
+                    let Ok(lease) = group.confirm_lease().await else { continue };
+                    let previous = latest.replace(lease);
+                    if lease.term != previous.term {
+                        assert!(previous.until <= time::now(), "{previous:?}, then {lease:?}");
+                        terms.set(terms.get() + 1);
+                    }
+                }
+            }
+        });
+    }
+    world.run_for(Duration::from_secs(10));
+    assert_eq!(world.panics(), []);
+    assert!(terms.get() >= 5, "only {} leaders had a lease", terms.get());
 }

@@ -260,7 +260,7 @@ impl Cluster {
     /// Reacts to changes of the members and their health. Updates the addresses of the links and opens copysets. If the
     /// process of a Raft group's leader has exited, triggers an election in that group.
     async fn track_members(self: Rc<Self>) {
-        let (mut known, mut last_alive) = (None, BTreeMap::new());
+        let mut known = None;
         loop {
             let wakes = [self.changed.listen(), self.links.health_changed()];
             let addresses = self.addresses();
@@ -279,20 +279,12 @@ impl Cluster {
             let others: Vec<NodeId> =
                 self.shard.directory().members().by_slot().iter().map(|(node, _)| *node).collect();
             for node in others {
-                match self.links.health(node) {
-                    alive @ Health::Alive { .. } => {
-                        last_alive.insert(node, alive);
-                    }
-                    Health::Gone if !self.shard.directory().is_standby() => {
-                        // A restarted node has another incarnation, and no longer leads.
-                        let (links, alive) = (self.links.clone(), last_alive.get(&node).copied());
-                        let is_back = move || Some(links.health(node)) == alive;
-                        self.global.report_dead_node(node, is_back.clone());
-                        for copyset in self.copysets.borrow().values() {
-                            copyset.group.report_dead_node(node, is_back.clone());
-                        }
-                    }
-                    _ => {}
+                if self.links.health(node) == Health::Gone && !self.shard.directory().is_standby() {
+                    self.global.report_dead_node(node);
+                    self.copysets
+                        .borrow()
+                        .values()
+                        .for_each(|copyset| copyset.group.report_dead_node(node));
                 }
             }
             futures_util::future::select_all(wakes).await;

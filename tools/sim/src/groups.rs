@@ -236,7 +236,7 @@ impl RaftGroupSimulation {
             let dead = self.dead.borrow()[buried..].to_vec();
             buried += dead.len();
             for node in dead {
-                group.report_dead_node(node, || false);
+                group.report_dead_node(node);
             }
             let (status, all) = (group.status(), (0..self.members).map(id).collect());
             // Errors are expected under faults. Only the state that the Raft group agrees on is checked.

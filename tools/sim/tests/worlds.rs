@@ -96,7 +96,7 @@ const FORCED_CLUSTERS: [(u64, usize, ReplicationMode); 4] = [
     (1370, 3, ReplicationMode::Direct),
     // A counter was reopened before the release of its unused numbers was committed.
     (3_200_502, 3, ReplicationMode::Copysets),
-    // A leader that had been taken for dead was deposed after it had responded again, and issued numbers out of order.
+    // A running leader was taken for dead, and its successor issued numbers before its lease had expired.
     (5_100_102, 5, ReplicationMode::Chain),
     // A node applied two changes of the leader in the wrong order, and rejected counter requests from then on.
     (5_200_250, 5, ReplicationMode::Copysets),

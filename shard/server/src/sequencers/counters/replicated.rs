@@ -7,8 +7,7 @@
 //!   ([`pyralog_replication::counters`]). This holds unconditionally, even if a former leader was paused for hours.
 //! - **Numbers increase.** A core issues numbers only while its node holds the leader lease ([`LeaderLease`]). When the
 //!   lease expires, the core requests it from core 0 again. Before the core issues more numbers, it releases any
-//!   reservation left from an earlier term. This guarantee relies on clocks that run at about the same rate, and on
-//!   a running leader not refusing connections, which other nodes take for its death.
+//!   reservation left from an earlier term. This guarantee relies on clocks that run at about the same rate.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -100,9 +99,7 @@ impl Shard {
     /// Records which node, if any, now issues the numbers. If this node is not the issuer, resolves only after this
     /// core has released its reservations.
     pub(crate) async fn set_issuer(self: &Rc<Self>, leader: Option<NodeId>) {
-        // Invalidate the cached lease, because a leadership transfer ends it early. This node could become the leader
-        // again before the lease's original expiry. With the old lease still cached, it would miss the counter changes
-        // made in between.
+        // Invalidate the cached lease, so that a former leader stops issuing numbers before it releases its reservations.
         let lease = LeaderLease { until: Monotonic::ZERO, ..self.counters.issuer.get().lease };
         self.counters.issuer.set(Issuer { leader, lease });
         if self.counter_issuer_node() == ServingNode::Local {
@@ -130,8 +127,10 @@ impl Shard {
         if self.issues_numbers() {
             return Ok(());
         }
+        let arrived = time::now();
         let _turn = self.counters.issuer_check.take().await;
-        if self.issues_numbers() {
+        // The lease need only cover the request's arrival. Requests thus share a confirmation that outlasts the lease.
+        if arrived < self.counters.issuer.get().lease.until {
             return Ok(());
         }
         let known = self.counters.issuer.get().lease.term;
