@@ -45,7 +45,15 @@ impl Mover {
         let is_it = |it: &PartitionMove| it.name == *log && it.partition.get() == *partition;
         let to = if args.cancel {
             let moving = self.list(MoveSelection::InProgress)?.into_iter().find(is_it);
-            moving.ok_or_else(|| Failure::usage(format!("{log}/{partition} is not moving")))?.from
+            let PartitionMove { from, to, .. } =
+                moving.ok_or_else(|| Failure::usage(format!("{log}/{partition} is not moving")))?;
+            if from.len() != to.len() {
+                let text = format!("{log}/{partition} is changing its number of replicas");
+                let undo =
+                    format!("`pyralog log alter {log} --replicas {}` undoes that", from.len());
+                return Err(Failure::usage(text).hint(undo));
+            }
+            from
         } else {
             args.to.iter().map(|node| find(&self.cluster, node)).collect::<Result<_, _>>()?
         };

@@ -1,6 +1,7 @@
 //! Tests of cluster administration: join tokens, removing members, and describing partitions.
 
 mod modes;
+mod moves;
 mod ring;
 
 use std::path::PathBuf;

@@ -173,7 +173,9 @@ impl fmt::Display for Refusal {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Later { .. } => formatter.write_str("the server was busy"),
-            Self::Elsewhere => formatter.write_str("the owner of the partition was not found"),
+            Self::Elsewhere => formatter.write_str(
+                "the partition had no reachable leader, as when too many of its nodes are down",
+            ),
             Self::Gap { expected } => {
                 write!(formatter, "the server expected sequence number {expected}")
             }

@@ -432,7 +432,7 @@ impl ClientError {
                     "the record was not acknowledged within {after:?} (attempts: {attempts})"
                 )?;
                 if let Some(refusal) = refusal {
-                    write!(f, "; last error {refusal}")?;
+                    write!(f, "; last error: {refusal}")?;
                 }
                 f.write_str(if *maybe_appended {
                     "; it may be in the log"

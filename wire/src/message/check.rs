@@ -273,7 +273,8 @@ impl SetReplicas {
     fn check(&self) -> Result<(), ErrorReply> {
         name::check_existing(&self.name)?;
         in_range("replicas", self.replicas.into(), 1, REPLICAS_MAX.into())?;
-        in_range("quorum", self.quorum.into(), 0, self.replicas.into())
+        // A quorum of 0 selects the default, so the error does not offer it.
+        in_range("quorum", self.quorum.max(1).into(), 1, self.replicas.into())
     }
 }
 
