@@ -34,6 +34,7 @@ const ARROWS: [(&str, &[&str]); 34] = [
     (
         "pyralog-engine",
         &[
+            "pyralog-actors",
             "pyralog-state",
             "pyralog-formats",
             "pyralog-client",
