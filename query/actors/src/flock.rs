@@ -19,7 +19,7 @@ use crate::actor::Actor;
 use crate::limits::{HEARTBEAT_INTERVAL, MEMBER_TIMEOUT, MEMBERS_MAX, SESSIONS_WAITING_MAX};
 use crate::lock::Lock;
 use crate::mailbox::{ActorRef, Mailbox, mailbox};
-use crate::session::{Channel, Protocol, SessionError};
+use crate::session::{Channel, Protocol, Queues, SessionError};
 
 /// Numbers are not reused when a connection restarts, so a late frame cannot reach a new session.
 static NEXT_SESSION: AtomicU64 = AtomicU64::new(1);
@@ -243,7 +243,7 @@ impl Link {
         session: String,
         channel: Channel<P>,
     ) -> impl Future<Output = ()> + use<P> {
-        let Channel { outgoing, mut incoming, .. } = channel;
+        let Queues { outgoing, mut incoming } = channel.transport;
         self.sessions.with(|all| all.insert(session.clone(), outgoing));
         let registration = Registration(Arc::clone(self), session);
         async move {
@@ -349,7 +349,7 @@ mod tests {
     async fn a_message_of_the_wrong_type_closes_only_its_session() {
         let [(a, _), _] = flock(["a", "b"]).await;
         let remote = &a.members()["b"];
-        let mut wrong = remote.open().await.unwrap();
+        let mut wrong = remote.open().await.unwrap().transport;
         wrong.outgoing.send("seven".into()).await.unwrap();
         assert_eq!(wrong.incoming.recv().await, None);
         assert_eq!(add(remote.open().await.unwrap()).await.unwrap(), [7]);

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-/// Unread messages in each direction of a session. A protocol has no loops, so its longest run of sends must fit.
+/// Unread messages in each direction of a session. The longest run of sends to a remote actor must fit.
 pub const SESSION_MESSAGES_MAX: usize = 8;
 
 /// Sessions that wait to be opened on one remote member: one for each connection of a listener.

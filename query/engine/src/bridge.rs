@@ -28,7 +28,7 @@ pub(crate) mod channels {
 /// The byte streams between query servers.
 pub(crate) mod streams {
     pub(crate) use tokio::io::{
-        AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader, BufWriter, split,
+        AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader, BufWriter, split,
     };
 }
 

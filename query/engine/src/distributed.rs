@@ -10,7 +10,7 @@
 //!
 //! `datafusion-distributed` splits a plan into *stages* at its shuffles. A stage runs as one task on every server, or as a single
 //! task on the coordinator. Rows pass between tasks over separate connections, see `exchange`. The query server supplies the
-//! members and the authenticated connections as [`Peers`].
+//! members and the authenticated connections as [`Peers`]. The order of their messages is checked by the types in [`protocol`].
 //!
 //! `docs/operate/scaling-queries.md` is the manual, and `docs/internals/decisions/0049-distributed-queries.md` gives the reasons
 //! for the design.
@@ -21,6 +21,7 @@ mod coordinator;
 mod exchange;
 mod placement;
 mod planner;
+pub mod protocol;
 mod worker;
 
 use std::collections::BTreeMap;
@@ -100,4 +101,12 @@ pub fn is_owner<'a>(
 fn lost(member: &Member, reason: impl std::fmt::Display) -> Failure {
     let text = format!("the connection to the query server {} failed: {reason}", member.address);
     Failure::new(Status::Unavailable, text).hint("run the query again")
+}
+
+/// Returns the failure that a worker has reported, or else the loss of its connection.
+fn worker_failure(member: &Member, error: io::Error) -> Failure {
+    match error.downcast::<Failure>() {
+        Ok(reported) => reported.within(&member.address),
+        Err(error) => lost(member, error),
+    }
 }

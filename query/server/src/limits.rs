@@ -157,7 +157,7 @@ pub(crate) const PEER_CONNECTIONS_MAX: usize = 4096;
 /// The time for connecting to another query server, and for the handshakes. They take four round trips.
 pub(crate) const PEER_HANDSHAKE_MAX: Duration = Duration::from_secs(10);
 
-/// Bytes of a message of the handshake between query servers. It fits credentials whose every byte has a JSON escape.
+/// Bytes of a message of the handshake between query servers. It fits a password whose every byte has a JSON escape, in Base64.
 pub(crate) const PEER_HANDSHAKE_BYTES_MAX: usize = 8 * CREDENTIALS_BYTES_MAX;
 
 /// The time for which the system catalog caches the columns of a table. Tools send several catalog queries in a row.

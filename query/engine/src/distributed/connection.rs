@@ -1,18 +1,20 @@
 //! The messages between two query servers.
 //!
 //! ```text
-//! header length: u32 | body length: u32 | header: JSON | body: a plan, or rows in the Arrow IPC format
+//! header length: u32 | body length: u32 | header: JSON | body: empty, or rows in the Arrow IPC format
 //! ```
 //!
-//! Both servers run the same program, so the format has no version.
+//! Both servers run the same program, so the format has no version. In a [session](super::protocol), the header is a `Result`.
 
 use std::io;
 
-use serde::de::DeserializeOwned;
+use futures_util::FutureExt as _;
+use pyralog_actors::session::Transport;
+use serde::de::{DeserializeOwned, IgnoredAny};
 use serde::{Deserialize, Serialize};
 
 use crate::bridge::streams::{
-    AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, BufReader, BufWriter, split,
+    AsyncBufReadExt as _, AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, BufReader, BufWriter, split,
 };
 use crate::failure::{Failure, Status};
 use crate::limits::PEER_MESSAGE_BYTES_MAX;
@@ -23,7 +25,10 @@ pub struct PeerConnection {
     pub(super) writer: MessageWriter,
 }
 
-pub(super) struct MessageReader(BufReader<Box<dyn AsyncRead + Send + Unpin>>);
+pub(super) struct MessageReader {
+    stream: BufReader<Box<dyn AsyncRead + Send + Unpin>>,
+    bytes_max: usize,
+}
 
 pub(super) struct MessageWriter(BufWriter<Box<dyn AsyncWrite + Send + Unpin>>);
 
@@ -37,29 +42,50 @@ pub(super) struct RemoteFailure {
 }
 
 impl PeerConnection {
-    /// Wraps a stream.
-    pub fn new(stream: impl AsyncRead + AsyncWrite + Send + 'static) -> Self {
+    /// Wraps a stream whose messages have at most `bytes_max` bytes until the other server is authenticated.
+    pub fn new(stream: impl AsyncRead + AsyncWrite + Send + 'static, bytes_max: usize) -> Self {
         let (reader, writer) = split(stream);
         Self {
-            reader: MessageReader(BufReader::new(Box::new(reader))),
+            reader: MessageReader { stream: BufReader::new(Box::new(reader)), bytes_max },
             writer: MessageWriter(BufWriter::new(Box::new(writer))),
         }
     }
 
-    /// Sends a message of a handshake.
-    ///
-    /// # Errors
-    /// Fails if the connection is closed.
-    pub async fn send(&mut self, body: &[u8]) -> io::Result<()> {
-        self.writer.send(&(), body).await
+    /// Accepts plans and rows from now on.
+    #[must_use]
+    pub fn authenticated(mut self) -> Self {
+        self.reader.bytes_max = PEER_MESSAGE_BYTES_MAX;
+        self
     }
 
-    /// Receives a message of a handshake.
-    ///
-    /// # Errors
-    /// Fails if the connection is closed, or if the message has more than `bytes_max` bytes.
-    pub async fn receive(&mut self, bytes_max: usize) -> io::Result<Vec<u8>> {
-        self.reader.receive_within(bytes_max).await.map(|((), body)| body)
+    /// Fails the current step of the other server. Its error wraps `failure`.
+    pub async fn fail(mut self, failure: &Failure) {
+        // The other server closes the connection after this message. Unread data would reset it earlier.
+        if self.writer.send(&Err::<(), RemoteFailure>(failure.into()), &[]).await.is_ok() {
+            while self.reader.receive::<IgnoredAny>().await.is_ok() {}
+        }
+    }
+}
+
+impl Transport for PeerConnection {
+    type Error = io::Error;
+
+    async fn write<T: Serialize + Sync>(&mut self, message: &T) -> io::Result<()> {
+        self.writer.send(&Ok::<_, RemoteFailure>(message), &[]).await
+    }
+
+    async fn read<T: DeserializeOwned + Send>(&mut self) -> io::Result<T> {
+        let (message, _) = self.reader.receive::<Result<T, RemoteFailure>>().await?;
+        message.map_err(|remote| io::Error::other(Failure::from(remote)))
+    }
+
+    async fn closed(&mut self) -> io::Error {
+        // Only a failure can arrive in such a step. The call may be dropped, so it consumes nothing until it has a result.
+        let failure = match self.reader.stream.fill_buf().await {
+            Ok(_) => self.read::<IgnoredAny>().now_or_never().and_then(Result::err),
+            Err(error) => Some(error),
+        };
+        failure.unwrap_or_else(|| io::Error::other("it has ended its part of the query"))
     }
 }
 
@@ -78,18 +104,12 @@ impl MessageWriter {
 
 impl MessageReader {
     pub(super) async fn receive<T: DeserializeOwned>(&mut self) -> io::Result<(T, Vec<u8>)> {
-        self.receive_within(PEER_MESSAGE_BYTES_MAX).await
-    }
-
-    async fn receive_within<T: DeserializeOwned>(
-        &mut self,
-        bytes_max: usize,
-    ) -> io::Result<(T, Vec<u8>)> {
-        let lengths = [self.0.read_u32_le().await? as usize, self.0.read_u32_le().await? as usize];
-        check_length(lengths.iter().sum(), bytes_max)?;
+        let Self { stream, bytes_max } = self;
+        let lengths = [stream.read_u32_le().await? as usize, stream.read_u32_le().await? as usize];
+        check_length(lengths.iter().sum(), *bytes_max)?;
         let [mut header, mut body] = lengths.map(|length| vec![0; length]);
-        self.0.read_exact(&mut header).await?;
-        self.0.read_exact(&mut body).await?;
+        stream.read_exact(&mut header).await?;
+        stream.read_exact(&mut body).await?;
         Ok((serde_json::from_slice(&header)?, body))
     }
 }

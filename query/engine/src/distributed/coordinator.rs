@@ -20,14 +20,14 @@ use datafusion_distributed::{
 };
 use futures_util::future::{Either, join_all, select, select_all};
 use futures_util::{FutureExt as _, StreamExt as _, TryStreamExt as _};
+use pyralog_actors::session::Channel;
 
 use super::codec::PlanCodec;
-use super::connection::{MessageReader, MessageWriter, PeerConnection};
-use super::planner::{
-    CopiedLogs, HookExec, StagePlanner, is_indivisible, portable_scans, prepare_state,
-};
-use super::worker::{Join, Order, Participation, QueryPart, Reply, Report, TaskId, member_url};
-use super::{Distribution, Member, Purpose, lost};
+use super::connection::PeerConnection;
+use super::planner::{HookExec, StagePlanner, is_indivisible, portable_scans, prepare_state};
+use super::protocol::{Coordination, CopiedLogs, Delivery, Join, Report, Stage, TaskId};
+use super::worker::{Participation, QueryPart, member_url};
+use super::{Distribution, Member, Purpose, lost, worker_failure};
 use crate::bridge::channels::mpsc;
 use crate::bridge::within;
 use crate::failure::{Failure, Status};
@@ -37,6 +37,7 @@ use crate::scan::records_read;
 use crate::session::{Session, Sink};
 
 type Plan = Arc<dyn ExecutionPlan>;
+type Worker = Channel<Delivery, PeerConnection>;
 
 /// A query that may be distributed.
 pub(crate) struct Coordinator<'a> {
@@ -52,8 +53,8 @@ pub(crate) struct Coordinator<'a> {
 struct Team {
     participation: Participation,
     members: Vec<Member>,
-    /// The connections to the members that have joined, by their index.
-    workers: BTreeMap<usize, PeerConnection>,
+    /// The sessions with the members that have joined, by their index.
+    workers: BTreeMap<usize, Worker>,
 }
 
 /// The rows of a result that the sink has not received.
@@ -173,8 +174,8 @@ impl<'a> Coordinator<'a> {
         let (mut workers, mut servers) = (BTreeMap::new(), vec![participation.0.copied()]);
         for (index, response) in responses {
             match response {
-                Ok((connection, copied)) => {
-                    workers.insert(index, connection);
+                Ok((copied, worker)) => {
+                    workers.insert(index, worker);
                     servers.push(copied);
                 }
                 Err(failure) => {
@@ -205,15 +206,13 @@ impl<'a> Coordinator<'a> {
         })
     }
 
-    async fn invite(&self, join: Join) -> Result<(PeerConnection, CopiedLogs), Failure> {
+    async fn invite(&self, join: Join) -> Result<(CopiedLogs, Worker), Failure> {
         let member = &join.members[join.own];
-        let connected = self.distribution.peers.connect(member, Purpose::Work).await;
-        let mut connection = connected.map_err(|error| lost(member, error))?;
-        connection.writer.send(&join, &[]).await.map_err(|error| lost(member, error))?;
-        match reply(member, &mut connection.reader).await? {
-            Reply::Ready(copied) => Ok((connection, copied)),
-            _ => Err(unexpected(member)),
-        }
+        let joined = async {
+            let connection = self.distribution.peers.connect(member, Purpose::Work).await?;
+            Channel::<Coordination, _>::over(connection).send(&join).await?.receive().await
+        };
+        joined.await.map_err(|error| worker_failure(member, error))
     }
 }
 
@@ -240,26 +239,21 @@ impl Team {
             Ok(head.execute(partition, context)?.boxed())
         });
         let mut batches = DistributedExec::new(head).execute(0, part.context(config))?;
-        let (mut failures, mut writers) = (Vec::new(), BTreeMap::new());
-        for (index, PeerConnection { reader, writer }) in workers {
-            let member = &members[*index];
-            writers.insert(*index, (member, writer));
-            let failure = reply(member, reader).map(|it| it.err().unwrap_or(unexpected(member)));
+        let departures = workers.keys().map(|index| &members[*index]).map(|member| {
             let departure = distribution.peers.departure(member);
-            failures.push(failure.boxed());
-            failures.push(departure.map(|()| lost(member, "it has left the flock")).boxed());
-        }
-        let delivery = deliver(part, undelivered, writers);
+            departure.map(|()| lost(member, "it has left the flock"))
+        });
+        let departure = select_all(departures).map(|it| it.0);
+        let delivery = pin!(deliver(part, undelivered, members, workers));
+        let failure = select(departure, delivery).map(|it| it.factor_first().0);
         let rows = async {
             while let Some(batch) = batches.try_next().await? {
                 output(&batch)?;
             }
             Ok(())
         };
-        match select(select(select_all(failures), pin!(delivery)), pin!(rows)).await {
-            Either::Left((Either::Left(((failure, ..), _)) | Either::Right((failure, _)), _)) => {
-                Err(failure)
-            }
+        match select(failure, pin!(rows)).await {
+            Either::Left((failure, _)) => Err(failure),
             Either::Right((result, _)) => result,
         }
     }
@@ -267,13 +261,11 @@ impl Team {
     /// Returns the result of `EXPLAIN ANALYZE`: a summary, and the plan of each task.
     async fn report(&mut self, schema: &SchemaRef) -> Result<RecordBatch, Failure> {
         let mut reports = vec![(&self.members[0], self.participation.0.report())];
-        for (index, connection) in &mut self.workers {
-            let member = &self.members[*index];
-            connection.writer.send(&Order::Report, &[]).await.map_err(|it| lost(member, it))?;
-            match within(JOIN_WAIT, reply(member, &mut connection.reader)).await.transpose()? {
-                Some(Reply::Report(report)) => reports.push((member, report)),
-                _ => return Err(unexpected(member)),
-            }
+        for (index, worker) in std::mem::take(&mut self.workers) {
+            let member = &self.members[index];
+            let report = within(JOIN_WAIT, async { worker.finish().await?.receive().await }).await;
+            let report = report.ok_or_else(|| lost(member, "it has not responded in time"))?;
+            reports.push((member, report.map_err(|error| worker_failure(member, error))?.0));
         }
         let bytes: usize = reports.iter().map(|it| it.1.bytes).sum();
         let summary = format!("servers={}, bytes_shuffled={bytes}", reports.len());
@@ -293,41 +285,41 @@ impl Team {
     }
 }
 
-/// Gives each plan to its server. Resolves only with a failure.
+/// Gives each plan to its server, and watches the workers, of which there is at least one. Resolves only with a failure.
 async fn deliver(
     part: &Arc<QueryPart>,
     mut plans: mpsc::UnboundedReceiver<(usize, SetPlanRequest)>,
-    mut writers: BTreeMap<usize, (&Member, &mut MessageWriter)>,
+    members: &[Member],
+    workers: &mut BTreeMap<usize, Worker>,
 ) -> Failure {
-    while let Some((target, request)) = plans.recv().await {
+    loop {
+        let (target, request) = {
+            let closed = workers.iter_mut().map(|(index, worker)| {
+                Box::pin(worker.closed().map(|error| worker_failure(&members[*index], error)))
+            });
+            match select(select_all(closed), pin!(plans.recv())).await {
+                Either::Left(((failure, ..), _)) => return failure,
+                Either::Right((None, closed)) => return closed.await.0,
+                Either::Right((Some(next), _)) => next,
+            }
+        };
         let MaybeEncoded::Decoded(plan) = request.plan else {
             return Failure::new(Status::Failure, "the planner has encoded a plan");
         };
         let (key, count) = (request.task_key, request.task_count);
-        let id = TaskId { stage: key.stage_id, index: key.task_number, count };
+        let task = TaskId { stage: key.stage_id, index: key.task_number, count };
         let delivered = async {
-            let Some((member, writer)) = writers.get_mut(&target) else {
-                return Ok(part.add(id, plan).map(drop)?);
+            let Some(worker) = workers.remove(&target) else {
+                return Ok(part.add(task, plan).map(drop)?);
             };
-            let plan = part.codec.encode(&plan)?;
-            writer.send(&Order::Stage(id), &plan).await.map_err(|it| lost(member, it))
+            let sent = worker.send(&Stage { task, plan: part.codec.encode(&plan)? }).await;
+            workers.insert(target, sent.map_err(|error| lost(&members[target], error))?);
+            Ok(())
         };
         if let Err(failure) = delivered.await {
             return failure;
         }
     }
-    std::future::pending().await
-}
-
-async fn reply(member: &Member, reader: &mut MessageReader) -> Result<Reply, Failure> {
-    match reader.receive().await.map_err(|error| lost(member, error))?.0 {
-        Reply::Failed(failure) => Err(Failure::from(failure).within(&member.address)),
-        reply => Ok(reply),
-    }
-}
-
-fn unexpected(member: &Member) -> Failure {
-    lost(member, "it has not sent the expected message")
 }
 
 impl<S: Sink> HeldRows<'_, S> {

@@ -26,9 +26,10 @@ use super::connection::{MessageReader, PeerConnection, RemoteFailure};
 use super::planner::catch_panics;
 use super::{DistributedQueries, Member, lost};
 use crate::bridge::channels::{Semaphore, mpsc};
+use crate::bridge::within;
 use crate::error::external;
 use crate::failure::{Failure, explain};
-use crate::limits::EXCHANGE_BATCHES_MAX;
+use crate::limits::{EXCHANGE_BATCHES_MAX, JOIN_WAIT};
 
 pub(super) type Batches = BoxStream<'static, Result<RecordBatch>>;
 
@@ -134,7 +135,8 @@ impl DistributedQueries {
     /// Sends the rows that another server requests, until it closes the connection or the query ends.
     pub async fn serve_rows(&self, connection: PeerConnection) {
         let PeerConnection { mut reader, mut writer } = connection;
-        let Ok((request, _)) = reader.receive::<Fetch>().await else { return };
+        let request = within(JOIN_WAIT, reader.receive::<Fetch>()).await;
+        let Some(Ok((request, _))) = request else { return };
         let Some(part) = self.0.read(|all| all.get(&request.query).cloned()) else { return };
         let (messages, mut unsent) = mpsc::channel::<Message>(1);
         let write = async {

@@ -1,6 +1,5 @@
 //! Plans a query for several servers, and splits the plan into stages.
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
@@ -33,6 +32,7 @@ use url::Url;
 use super::codec::PlanCodec;
 use super::exchange::Batches;
 use super::placement::{CopiedChunks, place};
+use super::protocol::CopiedLogs;
 use crate::bridge::internal_error;
 use crate::error::external;
 use crate::log::{Log, PartitionRange};
@@ -40,9 +40,6 @@ use crate::scan::Scan;
 use crate::table::AllStreams;
 
 type Plan = Arc<dyn ExecutionPlan>;
-
-/// The copies that a server has, by the identity of their log.
-pub(super) type CopiedLogs = BTreeMap<String, CopiedChunks>;
 
 /// The input for splitting a plan.
 pub(super) struct StagePlanner {

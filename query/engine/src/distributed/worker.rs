@@ -23,74 +23,29 @@ use futures_util::StreamExt as _;
 use futures_util::future::{Either, select};
 use futures_util::stream::{self, BoxStream};
 use http::HeaderMap;
-use serde::{Deserialize, Serialize};
+use pyralog_actors::session::{self, Protocol, Repetition};
 use url::Url;
 
 use super::codec::PlanCodec;
-use super::connection::{PeerConnection, RemoteFailure};
+use super::connection::PeerConnection;
 use super::exchange::{Batches, Fetch, fetch};
-use super::planner::{CopiedLogs, guard_broadcast};
-use super::{Distribution, Member, Purpose, lost};
+use super::planner::guard_broadcast;
+use super::protocol::{Coordination, CopiedLogs, Delivery, Join, Report, TaskId};
+use super::{Distribution, Purpose, lost};
 use crate::bridge::channels::{mpsc, watch};
+use crate::bridge::within;
 use crate::error::external;
 use crate::execution::prepare;
 use crate::failure::{Failure, Status};
 use crate::found::ResolvedTable;
+use crate::limits::JOIN_WAIT;
 use crate::log::Log;
 use crate::session::Session;
 
 type Plan = Arc<dyn ExecutionPlan>;
 
-/// The first message of a coordinator.
-#[derive(Clone, Serialize, Deserialize)]
-pub(super) struct Join {
-    /// A random id. Only those who know it can fetch the rows of the query.
-    pub(super) query: String,
-    /// The invited servers. The coordinator is the first.
-    pub(super) members: Vec<Member>,
-    /// The index of the receiver in `members`.
-    pub(super) own: usize,
-    /// The `DataFusion` options of the session, such as its time zone.
-    pub(super) options: Vec<(String, String)>,
-    pub(super) memory: usize,
-    /// The names of the logs, by identity.
-    pub(super) logs: BTreeMap<String, String>,
-    /// The identities of the logs whose records can have columnar copies.
-    pub(super) copyable: Vec<String>,
-}
-
-/// The later messages of a coordinator.
-#[derive(Serialize, Deserialize)]
-pub(super) enum Order {
-    /// The body is the plan of this task.
-    Stage(TaskId),
-    Report,
-}
-
-#[derive(Clone, Copy, Serialize, Deserialize)]
-pub(super) struct TaskId {
-    pub(super) stage: usize,
-    pub(super) index: usize,
-    /// The number of tasks of the stage.
-    pub(super) count: usize,
-}
-
-/// The messages of a worker.
-#[derive(Serialize, Deserialize)]
-pub(super) enum Reply {
-    Ready(CopiedLogs),
-    Report(Report),
-    Failed(RemoteFailure),
-}
-
-/// The part of `EXPLAIN ANALYZE` that one server contributes.
-#[derive(Serialize, Deserialize)]
-pub(super) struct Report {
-    /// The plan of each stage, with its metrics.
-    pub(super) stages: BTreeMap<usize, String>,
-    /// The bytes of rows that the server has received from others.
-    pub(super) bytes: usize,
-}
+/// The end of a session that a worker has, given the steps of its coordinator.
+type WorkerEnd<'a, P> = session::Channel<<P as Protocol>::Dual, &'a mut PeerConnection>;
 
 /// The state of a query on one server.
 pub(super) struct QueryPart {
@@ -132,7 +87,9 @@ impl Session {
         connection: &mut PeerConnection,
         start: impl FnOnce(usize) -> Result<Self, Failure>,
     ) -> Result<(), Failure> {
-        let (join, _) = connection.reader.receive::<Join>().await?;
+        // The departure of a coordinator is noticed only after this message, which has its name.
+        let invited = within(JOIN_WAIT, WorkerEnd::<Coordination>::over(connection).receive());
+        let Some((join, channel)) = invited.await.transpose()? else { return Ok(()) };
         let mut session = start(join.memory)?;
         let (Some(distribution), true) =
             (session.distribution.clone(), join.own < join.members.len())
@@ -156,21 +113,11 @@ impl Session {
         let context = Arc::new(context.with_runtime(session.context().runtime_env()));
         let participation = Participation::start(join, distribution, PlanCodec { logs, context });
         let part = &participation.0;
-        connection.writer.send(&Reply::Ready(part.copied()), &[]).await?;
+        let channel = channel.send(&part.copied()).await?;
         let departure = part.distribution.peers.departure(&part.join.members[0]);
-        match select(pin!(part.obey(connection)), departure).await {
+        match select(pin!(part.receive_stages(channel)), departure).await {
             Either::Left((result, _)) => result.map(|()| part.copy_share(&session)),
             Either::Right(_) => Err(Failure::new(Status::Unavailable, "the coordinator has left")),
-        }
-    }
-}
-
-impl PeerConnection {
-    /// Reports to the coordinator why this server does not continue its query.
-    pub async fn fail(mut self, failure: &Failure) {
-        // The coordinator may have closed the connection. It does so after this message, and unread data would reset it earlier.
-        if self.writer.send(&Reply::Failed(failure.into()), &[]).await.is_ok() {
-            while self.reader.receive::<serde::de::IgnoredAny>().await.is_ok() {}
         }
     }
 }
@@ -194,14 +141,24 @@ impl Drop for Participation {
 }
 
 impl QueryPart {
-    async fn obey(self: &Arc<Self>, connection: &mut PeerConnection) -> Result<(), Failure> {
-        while let Ok((order, body)) = connection.reader.receive().await {
-            match order {
-                Order::Stage(task) => drop(self.add(task, self.codec.decode(&body)?)?),
-                Order::Report => connection.writer.send(&Reply::Report(self.report()), &[]).await?,
+    /// Adds tasks until the coordinator ends the query.
+    async fn receive_stages(
+        self: &Arc<Self>,
+        mut channel: WorkerEnd<'_, Delivery>,
+    ) -> Result<(), Failure> {
+        loop {
+            match channel.receive().await {
+                Ok(Repetition::Message(stage, rest)) => {
+                    self.add(stage.task, self.codec.decode(&stage.plan)?)?;
+                    channel = rest;
+                }
+                Ok(Repetition::Finished(rest)) => {
+                    rest.send(&self.report()).await?.close();
+                    return Ok(());
+                }
+                Err(_) => return Ok(()),
             }
         }
-        Ok(())
     }
 
     pub(super) fn copied(&self) -> CopiedLogs {

@@ -20,32 +20,35 @@ use async_trait::async_trait;
 use axum::extract::{Request, State};
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use nix::sys::socket::{setsockopt, sockopt};
 use pyralog_actors::Actor;
 use pyralog_actors::limits::HEARTBEAT_INTERVAL;
+use pyralog_actors::session::{Channel, Protocol};
 use pyralog_engine::bridge::bounded;
+use pyralog_engine::distributed::protocol::{Challenge, Handshake, SealedGreeting, SealedIntent};
 use pyralog_engine::distributed::{Distribution, Member, PeerConnection, Peers, Purpose};
 use pyralog_engine::failure::{Failure, Status};
 use pyralog_engine::session::Session;
 use pyralog_http::ApiError;
 use pyralog_http::tls::{Peer, Stream};
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 
 use super::Shared;
-use super::flock::key::random;
+use super::flock::key::{FlockKey, random};
 use super::flock::{self, Membership};
 use super::logins::Credentials;
 use super::user::User;
 use crate::limits::{PEER_HANDSHAKE_BYTES_MAX, PEER_HANDSHAKE_MAX};
 
 const PROTOCOL: &str = "pyralog-flock";
-
-type Challenge = [u8; 16];
 
 #[derive(Serialize, Deserialize)]
 struct Greeting {
@@ -93,17 +96,16 @@ impl Peers for UserPeers {
             Purpose::Exchange => Intent::Exchange,
         };
         let connect = async {
-            let (mut connection, challenge) = (upgrade(member).await?, random());
-            connection.send(&challenge).await?;
             let (key, build) = (&self.membership.key, self.membership.build().await?);
-            let greeting = connection.receive(PEER_HANDSHAKE_BYTES_MAX).await?;
-            let greeting = key.open::<Greeting>("greeting", &greeting).filter(|it| {
+            let (channel, challenge) = (Channel::<Handshake, _>::over(upgrade(member).await?), random());
+            let (greeting, channel) = channel.send(&challenge).await?.receive().await?;
+            let greeting = unseal::<Greeting>(key, "greeting", &greeting.0).filter(|it| {
                 (&it.name, &*it.build, it.response) == (&member.name, build, challenge)
             });
             let greeting =
                 greeting.ok_or_else(|| io::Error::other("another process has its address"))?;
-            connection.send(&key.seal("intent", &(greeting.challenge, intent))).await?;
-            Ok(connection)
+            let intent = SealedIntent(seal(key, "intent", &(greeting.challenge, intent)));
+            Ok(channel.send(&intent).await?.into_transport().authenticated())
         };
         timeout(PEER_HANDSHAKE_MAX, Box::pin(connect)).await?
     }
@@ -142,7 +144,7 @@ async fn upgrade(member: &Member) -> io::Result<PeerConnection> {
         return Err(io::Error::other(format!("it has responded with {status:?}")));
     }
     while lines.next_line().await?.is_some_and(|line| !line.is_empty()) {}
-    Ok(PeerConnection::new(stream))
+    Ok(PeerConnection::new(stream, PEER_HANDSHAKE_BYTES_MAX))
 }
 
 /// `GET /flock`: accepts the connection of another member.
@@ -186,17 +188,27 @@ async fn greet(
     membership: &Membership,
     upgrade: OnUpgrade,
 ) -> Option<(PeerConnection, Intent)> {
-    let mut connection = PeerConnection::new(TokioIo::new(upgrade.await.ok()?));
+    let connection = PeerConnection::new(TokioIo::new(upgrade.await.ok()?), PEER_HANDSHAKE_BYTES_MAX);
+    let channel = Channel::<<Handshake as Protocol>::Dual, _>::over(connection);
+    let (response, channel) = channel.receive().await.ok()?;
     let greeting = Greeting {
         name: shared.flock.name().to_owned(),
         build: membership.build().await.ok()?.to_owned(),
-        response: connection.receive(PEER_HANDSHAKE_BYTES_MAX).await.ok()?.try_into().ok()?,
+        response,
         challenge: random(),
     };
-    connection.send(&membership.key.seal("greeting", &greeting)).await.ok()?;
-    let sealed = connection.receive(PEER_HANDSHAKE_BYTES_MAX).await.ok()?;
-    let (response, intent): (Challenge, Intent) = membership.key.open("intent", &sealed)?;
-    (response == greeting.challenge).then_some((connection, intent))
+    let sealed = SealedGreeting(seal(&membership.key, "greeting", &greeting));
+    let (sealed, channel) = channel.send(&sealed).await.ok()?.receive().await.ok()?;
+    let (response, intent): (Challenge, Intent) = unseal(&membership.key, "intent", &sealed.0)?;
+    (response == greeting.challenge).then(|| (channel.into_transport().authenticated(), intent))
+}
+
+fn seal(key: &FlockKey, kind: &str, message: &impl Serialize) -> String {
+    STANDARD.encode(key.seal(kind, message))
+}
+
+fn unseal<T: DeserializeOwned>(key: &FlockKey, kind: &str, text: &str) -> Option<T> {
+    key.open(kind, &STANDARD.decode(text).ok()?)
 }
 
 /// Takes part in a query of another server, under the same checks and limits as a query of this one.

@@ -183,11 +183,14 @@ fn members_need_the_secret_and_work_as_the_user_over_tls() {
     // A caller without the secret receives a sealed greeting, and is then disconnected.
     let mut stream = TcpStream::connect(program.address()).unwrap();
     let head = "GET /flock HTTP/1.1\r\nHost: localhost\r\nConnection: upgrade\r\nUpgrade: pyralog-flock\r\n\r\n";
-    let message = [&[4, 0, 0, 0, 16, 0, 0, 0][..], b"null", &[0; 16]].concat();
-    stream.write_all(&[head.as_bytes(), &message, &message].concat()).unwrap();
+    let [challenge, intent] = [json!(vec![0; 16]), json!("A".repeat(64))].map(|message| {
+        let text = json!({ "Ok": message }).to_string();
+        [&(text.len() as u64).to_le_bytes(), text.as_bytes()].concat()
+    });
+    stream.write_all(&[head.as_bytes(), &challenge, &intent].concat()).unwrap();
     let mut response = Vec::new();
     stream.read_to_end(&mut response).unwrap();
-    assert!(response.starts_with(b"HTTP/1.1 101"));
+    assert!(response.starts_with(b"HTTP/1.1 101") && response.ends_with(b"\"}"));
 }
 
 #[test]
