@@ -6,10 +6,11 @@ use std::sync::{Arc, OnceLock};
 
 use crate::bridge::SharedCell;
 use crate::copied::Footers;
-use crate::derived::DerivedRoot;
+use crate::derived::{DerivedRoot, SharedCache};
 use crate::inference::LogSchema;
 use crate::limits::CACHED_SCHEMAS_MAX;
 use crate::search::log_index::OpenIndexes;
+use crate::settings::Settings;
 
 /// The schemas of logs, the footers of their columnar copies, and their open indexes. Clones share their content.
 #[derive(Clone, Debug, Default)]
@@ -20,9 +21,16 @@ pub struct QueryCache {
     pub(crate) indexes: OpenIndexes,
     /// The directory for the derived files of encrypted logs, once one has been read. It is `None` if it is not writable.
     encrypted: Arc<OnceLock<Option<Arc<DerivedRoot>>>>,
+    shared: Arc<OnceLock<Arc<SharedCache>>>,
 }
 
 impl QueryCache {
+    /// Returns the client for the shared cache, if the settings name one.
+    pub(crate) fn shared(&self, settings: &Settings) -> Option<Arc<SharedCache>> {
+        let url = settings.shared_cache.as_ref()?;
+        Some(Arc::clone(self.shared.get_or_init(|| Arc::new(SharedCache::new(url)))))
+    }
+
     /// Returns the directory for the derived files of encrypted logs, and creates it in `cache` on first use.
     pub(crate) fn encrypted_root(&self, cache: &Path) -> Option<Arc<DerivedRoot>> {
         self.encrypted.get_or_init(|| DerivedRoot::encrypted(cache).ok()).clone()

@@ -159,7 +159,7 @@ impl Session {
             for log in logs.iter().filter(|log| folder.join(identity(log)).exists()) {
                 let log = Log::open(&client, &log.name).await.map_err(refused)?;
                 let log =
-                    log.with_derived_files(cache.as_deref(), &self.cache).await.map_err(refused)?;
+                    log.with_derived_files(self.settings(), &self.cache).await.map_err(refused)?;
                 if let Some(mut copies) = log.copies {
                     copies.clean(&log.snapshot);
                     alive.insert(log.identity);
@@ -187,7 +187,12 @@ impl Session {
         };
         let has_indexes = Box::pin(self.update_indexes(&log)).await?;
         self.clean_copies().await?;
-        match write_copies(log, copies, self.single_stream_state(), self.settings().threads).await {
+        let (name, threads) = (log.name.clone(), self.settings().threads);
+        let written = write_copies(log, copies, self.single_stream_state(), threads).await;
+        if let Err(failure) = self.clean_shared_cache(Some(&name)).await {
+            self.warn(failure.to_string());
+        }
+        match written {
             // A log of plain text has indexes, but no copies.
             Err(DataFusionError::Plan(_)) if has_indexes => write_count(sink, 0),
             written => write_count(sink, written.map_err(|error| explain(&error))?),
@@ -234,7 +239,7 @@ impl Session {
     }
 }
 
-/// Writes the missing copies of a log, unless others are being written. Returns the number of copied records.
+/// Writes the missing copies of a log, unless others are being written. Returns the number of records that were converted.
 async fn write_copies(
     log: Log,
     mut copies: Copies,
@@ -244,7 +249,8 @@ async fn write_copies(
     let Some(all) = lock(&copies.root.path.join(FOLDER))? else { return Ok(0) };
     let locks = Arc::new((all, lock(&copies.files.folder)?));
     copies.files.reload();
-    let (missing, log) = (copies.missing(&log.snapshot), Log { copies: None, ..log });
+    let missing = copies.files.in_build_order(copies.missing(&log.snapshot));
+    let log = Log { copies: None, ..log };
     let chunks =
         stream::iter(missing).take_while(|_| ready(copies.files.room() > 0)).map(|chunk| {
             let (log, state, file) = (log.clone(), state.clone(), copies.files.file(chunk));
@@ -261,14 +267,17 @@ async fn write_copies(
     Ok(records)
 }
 
-/// Writes the copy of a chunk, with the schema of exactly its records, and returns their number. `state` must plan a
-/// single stream.
+/// Writes the copy of a chunk, with the schema of exactly its records, and returns their number, or 0 for a
+/// download. `state` must plan a single stream.
 async fn copy_chunk(
     mut log: Log,
     chunk: Span,
     state: &SessionState,
     file: &DerivedFile,
 ) -> Result<u64, DataFusionError> {
+    if Box::pin(file.download()).await.is_some() {
+        return Ok(0);
+    }
     let (partition, offsets) = chunk.range().numbers();
     log.snapshot.fill(0..0);
     log.snapshot[partition as usize] = offsets;
@@ -294,6 +303,7 @@ async fn copy_chunk(
     let json = serde_json::to_string(&schema).map_err(external)?;
     writer.append_key_value_metadata(KeyValue::new(SCHEMA_KEY.to_owned(), json));
     writer.into_inner()?.commit()?;
+    Box::pin(file.upload()).await;
     Ok(records)
 }
 
@@ -354,6 +364,7 @@ mod tests {
             root: DerivedRoot::shared("none".as_ref()),
             log: "log".into(),
             segments: None,
+            shared: None,
         };
         let mut copies = Copies::open(&source, Footers::default());
         for (partition, number) in [(0, 1), (0, 4), (1, 2)] {

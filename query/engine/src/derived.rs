@@ -9,7 +9,10 @@
 //! which determines how the file is computed, and of the segments that hold the span in a compacted log. Compaction
 //! replaces a segment whenever it removes a record, so a file with a removed record is never found again. Records that
 //! retention has removed are outside a query's snapshot.
+//!
+//! The files are local to a host. Hosts can exchange them through a [shared cache](shared).
 
+mod shared;
 mod storage;
 
 use std::collections::BTreeSet;
@@ -20,11 +23,12 @@ use std::sync::Arc;
 
 use crate::limits::{SPAN_LEVEL_MAX, SPAN_PARTS, SPAN_RECORDS};
 use crate::log::PartitionRange;
+pub(crate) use shared::{SharedCache, SharedLog};
 pub use storage::remove_encrypted_files;
 pub(crate) use storage::{DerivedFile, DerivedReader, DerivedRoot, lock, remove_folders};
 
 /// A range of offsets that may have a file.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(crate) struct Span {
     partition: u32,
     level: u32,
@@ -72,6 +76,15 @@ impl Span {
     }
 }
 
+/// Returns the span in the name of a file.
+fn parse_span(name: &str) -> Option<Span> {
+    let mut numbers = name.split('-').map(str::parse::<u64>);
+    let mut next = || numbers.next()?.ok();
+    let (partition, start, end) = (next()?.try_into().ok()?, next()?, next()?);
+    let level = (0..=SPAN_LEVEL_MAX).find(|it| end.checked_sub(start) == Some(length(*it)))?;
+    Some(Span::at(partition, level, start))
+}
+
 /// The offsets of a segment of a log, and an id of its contents.
 pub(crate) type SegmentVersion = (Range<u64>, u64);
 
@@ -83,6 +96,8 @@ pub(crate) struct DerivedSource {
     pub(crate) log: String,
     /// The known segments of each partition, in order and without gaps, or `None` if the log has never been compacted.
     pub(crate) segments: Option<Arc<[Vec<SegmentVersion>]>>,
+    /// The log's part of the shared cache, if its files may leave this host.
+    pub(crate) shared: Option<Arc<SharedLog>>,
 }
 
 /// The files that one recipe derives from a log.
@@ -120,12 +135,7 @@ impl DerivedFiles {
     /// Lists the files again.
     pub(crate) fn reload(&mut self) {
         let spans = storage::entries(&self.folder).filter_map(|path| {
-            let mut numbers = path.file_name()?.to_str()?.split('-').map(str::parse::<u64>);
-            let mut next = || numbers.next()?.ok();
-            let (partition, start, end) = (next()?.try_into().ok()?, next()?, next()?);
-            let level =
-                (0..=SPAN_LEVEL_MAX).find(|it| end.checked_sub(start) == Some(length(*it)))?;
-            let span = Span::at(partition, level, start);
+            let span = parse_span(path.file_name()?.to_str()?)?;
             (self.can_store(span) && self.file(span).path == path).then_some(span)
         });
         self.stored = spans.collect();
@@ -150,7 +160,17 @@ impl DerivedFiles {
         let (version, (partition, Range { start, end })) =
             (hash((self.recipe, ids)), span.range().numbers());
         let name = format!("{partition}-{start}-{end}-{version:016x}.{}", self.extension);
-        DerivedFile { path: self.folder.join(name), root: Arc::clone(&self.source.root) }
+        let shared = self.source.shared.clone().filter(|_| span.level == 1);
+        DerivedFile { path: self.folder.join(name), root: Arc::clone(&self.source.root), shared }
+    }
+
+    /// Returns spans in the order in which this process builds their files. With a shared cache, each process has a different order.
+    /// Processes that need the same files at the same time then each build some, and download the others.
+    pub(crate) fn in_build_order(&self, mut spans: Vec<Span>) -> Vec<Span> {
+        if let Some(log) = &self.source.shared {
+            spans.sort_by_cached_key(|span| hash((log.cache.seed, span)));
+        }
+        spans
     }
 
     pub(crate) fn has(&self, span: Span) -> bool {
@@ -277,7 +297,7 @@ mod tests {
     fn open(cache: &Path, segments: Option<Vec<SegmentVersion>>) -> DerivedFiles {
         let segments = segments.map(|it| [it].into());
         let source =
-            DerivedSource { root: DerivedRoot::shared(cache), log: "log".into(), segments };
+            DerivedSource { root: DerivedRoot::shared(cache), log: "log".into(), segments, shared: None };
         DerivedFiles::open(&source, "", "arrow", 7)
     }
 

@@ -174,6 +174,16 @@ pub const FOOTERS_MAX: usize = 4096;
 /// The total size of all copies at which no more are written: a tenth of a small disk.
 pub const COPIES_BYTES_MAX: u64 = 8 << 30;
 
+/// The maximum size of an object in the shared cache, which passes through memory. It fits a copy of records of 2 KiB.
+pub const SHARED_FILE_BYTES_MAX: u64 = 128 << 20;
+
+/// The time limit of a request to the shared cache. The largest object needs 4.5 MB/s.
+pub const SHARED_REQUEST_WAIT: Duration = Duration::from_secs(30);
+
+/// The time between two cleanups of the shared cache, and for which a process avoids it after a failure. Builds then spend at most a
+/// tenth of their time waiting for an unresponsive store.
+pub const SHARED_CACHE_PAUSE: Duration = Duration::from_mins(5);
+
 /// The number of records that the smallest state of a materialized view covers. A query reads fewer than this many of
 /// each partition's newest records from the log, which takes a few milliseconds.
 pub const SPAN_RECORDS: u64 = 1 << 12;

@@ -2,14 +2,13 @@
 
 use std::fmt;
 use std::ops::Range;
-use std::path::Path;
 use std::sync::Arc;
 
 use async_trait::async_trait;
 use datafusion::common::{DataFusionError, Result};
 use futures_util::stream::{self, BoxStream, StreamExt as _, TryStreamExt as _};
 use pyralog_client::{
-    Client, ClientError, Consumer, ConsumerConfig, Durability, FileReader, LogId, LogStorage,
+    Client, ClientError, Consumer, ConsumerConfig, Durability, FileReader, LogDescription, LogId, LogStorage,
     Offset, PartitionId, StartFrom, Stop, Timestamp,
 };
 
@@ -28,6 +27,7 @@ use crate::moment::{self, Moment};
 use crate::records::{Batch, Part, ScanTask};
 use crate::registry::Registry;
 use crate::search::log_index::LogIndexes;
+use crate::settings::Settings;
 use crate::table::RecordSource;
 
 /// A log and the snapshot of it that a query reads.
@@ -56,6 +56,12 @@ pub(crate) struct Log {
 /// Returns the globally unique id of a log, which is also used as a directory name.
 pub(crate) fn identity(cluster: u64, log: LogId) -> String {
     format!("{cluster:x}-{log}")
+}
+
+/// Returns whether compaction has removed records of a log, or may do so.
+pub(crate) fn may_be_compacted(log: &LogDescription) -> bool {
+    let has_run = log.partitions.iter().any(|it| it.compaction.ran != Timestamp::default());
+    has_run || log.config.compaction.is_on
 }
 
 /// A range of offsets of a partition.
@@ -117,16 +123,16 @@ impl Log {
         })
     }
 
-    /// Attaches the log's derived files in the cache directory `folder`.
+    /// Attaches the log's derived files in the cache directory of `settings`.
     ///
     /// # Errors
     /// Fails with a connection, timeout or server error.
     pub(crate) async fn with_derived_files(
         mut self,
-        folder: Option<&Path>,
+        settings: &Settings,
         cache: &QueryCache,
     ) -> Result<Self, ClientError> {
-        let root = folder.filter(|_| self.has_stable_offsets).and_then(|folder| {
+        let root = settings.cache.as_deref().filter(|_| self.has_stable_offsets).and_then(|folder| {
             if self.is_encrypted {
                 cache.encrypted_root(folder)
             } else {
@@ -134,11 +140,10 @@ impl Log {
             }
         });
         let Some(root) = root else { return Ok(self) };
-        let source = DerivedSource {
-            root,
-            log: self.identity.clone(),
-            segments: self.compacted_segments().await?,
-        };
+        let segments = self.compacted_segments().await?;
+        let shared = cache.shared(settings).filter(|_| !self.is_encrypted && segments.is_none());
+        let shared = shared.map(|it| it.log(self.client.server().cluster, &self.name, &self.identity));
+        let source = DerivedSource { root, log: self.identity.clone(), segments, shared };
         self.copies = Some(Copies::open(&source, cache.footers.clone()));
         Ok(Self { derived: Some(source), ..self })
     }
@@ -148,9 +153,7 @@ impl Log {
         if self.snapshot.iter().all(|offsets| offsets.end < SPAN_RECORDS) {
             return Ok(Some(Arc::default())); // No span is complete.
         }
-        let now = self.client.describe_log(&self.name).await?;
-        let has_run = now.partitions.iter().any(|it| it.compaction.ran != Timestamp::default());
-        if !has_run && !now.config.compaction.is_on {
+        if !may_be_compacted(&self.client.describe_log(&self.name).await?) {
             return Ok(None);
         }
         let mut partitions = Vec::new();

@@ -71,7 +71,7 @@ pub(crate) fn quoted(name: &str) -> String {
 }
 
 /// Returns the prefix of the directory names that belong to the client's cluster.
-fn prefix(client: &Client) -> String {
+pub(crate) fn prefix(client: &Client) -> String {
     format!("{:x}-", client.server().cluster)
 }
 

@@ -31,6 +31,8 @@ pub struct Settings {
     pub threads: usize,
     /// The cache directory for columnar copies and view states, or `None` to store neither.
     pub cache: Option<PathBuf>,
+    /// The URL of the directory or object store through which hosts exchange the files of their caches.
+    pub shared_cache: Option<String>,
 }
 
 /// The operator's restrictions on Iceberg tables.

@@ -5,7 +5,7 @@
 use std::fs::OpenOptions;
 use std::io::{self, IsTerminal as _, Read as _};
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::{Parser, ValueEnum};
@@ -214,6 +214,7 @@ impl Args {
             time: time.filter(|time| !time.is_zero()),
             rows: rows.filter(|rows| *rows > 0),
             cache: folder("XDG_CACHE_HOME", ".cache"),
+            shared_cache: shared_cache()?,
             files: true,
             file_roots: file_roots()?.into(),
             iceberg: iceberg()?,
@@ -310,6 +311,25 @@ fn iceberg() -> Result<IcebergSettings, Failure> {
     let roots = list("query.iceberg_roots").into_iter().map(|it| location_url(&it));
     let roots = roots.collect::<Result<_, _>>().map_err(|it| it.within("query.iceberg_roots"))?;
     Ok(IcebergSettings { roots, sources: list("query.iceberg_sources").into() })
+}
+
+fn shared_cache() -> Result<Option<String>, Failure> {
+    let Some(cache) = setting(None, "query.shared_cache").filter(|it| !it.1.is_empty()) else {
+        return Ok(None);
+    };
+    let url = location_url(&cache.1).map_err(|_| invalid(&cache, "plain absolute path or URL"))?;
+    // The cache has the records of all logs, and users read these roots without a permission on any log.
+    for key in ["query.file_roots", "query.iceberg_roots"] {
+        let is_within = |inner: &str, outer: &str| Path::new(inner).starts_with(outer);
+        let overlaps = |root: &String| {
+            let root = if root.starts_with('/') { format!("file://{root}") } else { root.clone() };
+            is_within(&url, &root) || is_within(&root, &url)
+        };
+        if list(key).iter().any(overlaps) {
+            return Err(Failure::usage(format!("query.shared_cache must not overlap with {key}")));
+        }
+    }
+    Ok(Some(url))
 }
 
 fn list(key: &str) -> Vec<String> {

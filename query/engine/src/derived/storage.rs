@@ -15,6 +15,7 @@ use datafusion::parquet::errors::ParquetError;
 use datafusion::parquet::file::reader::{ChunkReader, Length};
 use ring::aead::{Aad, LessSafeKey, MAX_TAG_LEN, NONCE_LEN, Nonce};
 
+use super::SharedLog;
 use crate::bridge::SharedCell;
 use crate::limits::COPIES_BYTES_MAX;
 use crate::spill::random_key;
@@ -77,6 +78,7 @@ impl Drop for DerivedRoot {
 pub(crate) struct DerivedFile {
     pub(crate) path: PathBuf,
     pub(super) root: Arc<DerivedRoot>,
+    pub(super) shared: Option<Arc<SharedLog>>,
 }
 
 impl DerivedFile {
@@ -241,7 +243,7 @@ mod tests {
     fn an_encrypted_file_has_no_plaintext_and_lasts_as_long_as_its_key() {
         let cache = tempfile::tempdir().unwrap();
         let root = DerivedRoot::encrypted(cache.path()).unwrap();
-        let file = DerivedFile { path: root.path.join("a"), root };
+        let file = DerivedFile { path: root.path.join("a"), root, shared: None };
         for len in [0, FRAME_BYTES, 3 * FRAME_BYTES + 5] {
             let text = &"secret ".repeat(len).into_bytes()[..len];
             let mut writer = file.create().unwrap();

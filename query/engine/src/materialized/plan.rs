@@ -106,7 +106,8 @@ impl MaterializedPlan {
             else {
                 return Ok(TreeNodeRecursion::Continue);
             };
-            let program = (env!("CARGO_PKG_VERSION"), datafusion::DATAFUSION_VERSION);
+            // Some states contain hashes, which may depend on the processor.
+            let program = (env!("CARGO_PKG_VERSION"), datafusion::DATAFUSION_VERSION, std::env::consts::ARCH);
             let types = aggregate.schema().to_string();
             let recipe = (program, definition, parts.len(), scan.fingerprint(), types);
             let states = DerivedFiles::open(source, folder, "arrow", recipe);
@@ -255,7 +256,7 @@ impl Part {
         context: &Arc<TaskContext>,
         tasks: usize,
     ) -> Result<Vec<Span>> {
-        let states = stream::iter(spans).map(async |span| {
+        let states = stream::iter(self.states.in_build_order(spans)).map(async |span| {
             let plan = self.partial(vec![span.range()])?;
             let stored_bytes = store_state(plan, Arc::clone(context), self.states.file(span));
             let stored_bytes =
@@ -299,9 +300,13 @@ async fn store_state(
     context: Arc<TaskContext>,
     file: DerivedFile,
 ) -> Result<Option<u64>> {
+    if let Some(bytes) = Box::pin(file.download()).await {
+        return Ok(Some(bytes));
+    }
     let schema = plan.schema();
-    let rows = collect(plan, context).await?;
-    Ok(write(&schema, &rows, &file).ok())
+    let bytes = write(&schema, &collect(plan, context).await?, &file).ok();
+    Box::pin(file.upload()).await;
+    Ok(bytes)
 }
 
 fn write(schema: &SchemaRef, rows: &[RecordBatch], file: &DerivedFile) -> Result<u64, ArrowError> {

@@ -57,6 +57,7 @@ fn evaluate(expr: &str, parameters: Vec<ScalarValue>) -> Result<String, Failure>
             iceberg: crate::settings::IcebergSettings::default(),
             threads: 1,
             cache: None,
+            shared_cache: None,
         })?;
         session.bind(parameters);
         let (statements, mut values) = (parse(&sql)?, FirstColumn(Vec::new()));

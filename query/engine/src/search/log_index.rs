@@ -81,7 +81,7 @@ enum OpenIndex {
 
 impl IndexDefinition {
     /// Returns the name of the index's directory. Indexes with the same content share it.
-    fn folder(&self, identity: &str) -> String {
+    pub(crate) fn folder(&self, identity: &str) -> String {
         format!("{identity}-{:016x}", hash((&self.field, self.method)))
     }
 

@@ -138,7 +138,7 @@ impl Session {
         moment: Option<&str>,
     ) -> Result<Option<ResolvedTable>, Failure> {
         let Some(log) = self.open_log(name, Permission::Read).await? else { return Ok(None) };
-        let log = log.with_derived_files(self.settings.cache.as_deref(), &self.cache).await;
+        let log = log.with_derived_files(&self.settings, &self.cache).await;
         let mut log = log.map_err(|error| explain(&external(error)))?;
         if let Some(text) = moment {
             log = log.at(self.moment(text).await?).await?;

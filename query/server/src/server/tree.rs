@@ -161,6 +161,11 @@ async fn refresh(shared: Arc<Shared>, derived: Derived) {
                 };
                 refreshed.ok(); // The next query on the log or view reports the error.
                 has_warned = false;
+                if derived == Derived::Copies
+                    && let Err(failure) = Box::pin(session.clean_shared_cache(None)).await
+                {
+                    eprintln!("warning: {}", plain(failure.message()));
+                }
             }
             Err(failure) if failure.is_refusal() && derived == Derived::Views && !has_warned => {
                 let text = failure.message();

@@ -91,7 +91,13 @@ impl World {
 
     /// Starts a further query server, which runs as `who`.
     pub(crate) fn start_another(&self, who: Who, arguments: &[&str]) -> Program {
-        Program::start_with(&self.served, arguments, &variables(self.folder.path(), who))
+        self.start_with(who, arguments, &[])
+    }
+
+    /// Like [`World::start_another`], with further environment variables.
+    pub(crate) fn start_with(&self, who: Who, arguments: &[&str], more: &[(&str, PathBuf)]) -> Program {
+        let all = [&variables(self.folder.path(), who)[..], more].concat();
+        Program::start_with(&self.served, arguments, &all)
     }
 
     pub(crate) fn client(&self, who: Who) -> Client {

@@ -28,7 +28,7 @@ fn analyze(program: &Program, who: Who, query: &str) -> String {
     sql(program, who, &format!("EXPLAIN ANALYZE {query}")).body
 }
 
-fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
+pub(crate) fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
     let start = Instant::now();
     while !condition() {
         assert!(start.elapsed() < Duration::from_mins(2), "{what}");

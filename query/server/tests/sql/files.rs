@@ -48,6 +48,7 @@ impl Local {
             iceberg: pyralog_engine::settings::IcebergSettings::default(),
             threads: 2,
             cache: None,
+            shared_cache: None,
         };
         let (session, folder) = (Session::new(settings).unwrap(), tempfile::tempdir().unwrap());
         Self { session, bridge: Bridge::start(2).unwrap(), folder }

@@ -33,6 +33,7 @@ mod rewrites;
 mod rpc;
 mod schemas;
 mod server;
+mod shared_cache;
 mod short;
 mod tensors;
 mod text_indexes;

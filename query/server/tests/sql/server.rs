@@ -112,6 +112,7 @@ impl Served {
             iceberg: pyralog_engine::settings::IcebergSettings::default(),
             threads: 2,
             cache,
+            shared_cache: None,
         };
         (Session::new(settings.clone()).unwrap(), settings)
     }

@@ -226,6 +226,8 @@ keys! {
     "query.iceberg_roots" = "", Kind::List { items_min: 0, items_max: 256 };
     /// Logs and DATABASE/TABLE names that a query server with an account may export to Iceberg.
     "query.iceberg_sources" = "", Kind::List { items_min: 0, items_max: 256 };
+    /// Absolute path or object store URL through which query servers share their cache files.
+    "query.shared_cache" = "", Kind::Url;
     /// File with the secret that the query servers of a flock share. Required with accounts.
     "query.flock_secret" = "", Kind::File;
     /// A flock distributes a query that reads at least this many records of one log.

@@ -62,7 +62,7 @@ impl IndexFiles {
             if room == 0 && !missing.is_empty() {
                 return Err(no_room());
             }
-            let builds = stream::iter(missing).map(|span| {
+            let builds = stream::iter(planned.files.in_build_order(missing)).map(|span| {
                 let (log, definition, lock) =
                     (log.clone(), planned.definition.clone(), Arc::clone(&lock));
                 let files = [&planned.files, &planned.oversized].map(|it| it.file(span));
@@ -99,6 +99,9 @@ async fn build_span(
     span: Span,
     [file, oversized]: [DerivedFile; 2],
 ) -> Result<u64> {
+    if let Some(bytes) = Box::pin(file.download()).await {
+        return Ok(bytes);
+    }
     // The types of a log widen over time, so the index reads its field in the widest one.
     let (source, data_type) = match &definition.field[..] {
         [] => (Source::Value, DataType::BinaryView),
@@ -126,12 +129,14 @@ async fn build_span(
         return exec_err!("{reason}");
     }
     let len = usize::try_from(span.range().len()).map_err(external)?;
-    run_blocking(|| {
+    let bytes = run_blocking(|| -> Result<u64> {
         let content = builder.finish(len).map_err(failure)?;
         let mut writer = file.create()?;
         writer.write_all(&content)?;
         Ok(writer.commit()?)
-    })
+    })?;
+    Box::pin(file.upload()).await;
+    Ok(bytes)
 }
 
 impl Builder {
