@@ -16,6 +16,7 @@ use tokio::task::spawn_blocking;
 pub(crate) use tokio::time::Instant;
 use tokio::time::{sleep, timeout_at};
 
+use crate::error::external;
 use crate::failure::{Failure, Status};
 use crate::limits::STACK_BYTES;
 use crate::settings::Settings;
@@ -124,6 +125,11 @@ pub(crate) async fn within<T>(limit: Duration, work: impl Future<Output = T>) ->
 /// The error message for a panic. The standard library has already printed the details.
 const PANIC_MESSAGE: &str = "the query failed with an internal error";
 
+tokio::task_local! {
+    /// The start and the time limit of the query that [`bounded`] is polling.
+    static TIME_LIMIT: Option<(Instant, Duration)>;
+}
+
 /// The thread pool that runs queries.
 #[derive(Debug)]
 pub struct Bridge {
@@ -202,7 +208,15 @@ pub async fn bounded(
         biased;
         failure = stopped => Err(failure),
         () = limit => Err(timed_out(longest.unwrap_or_default())),
-        done = query => done,
+        done = TIME_LIMIT.scope(longest.map(|it| (Instant::now(), it)), query) => done,
+    }
+}
+
+/// Fails if the current query has exceeded its time limit. Work that never yields must call this, because no timer can stop it.
+pub(crate) fn check_time_limit() -> datafusion::common::Result<()> {
+    match TIME_LIMIT.try_get() {
+        Ok(Some((start, limit))) if start.elapsed() >= limit => Err(external(timed_out(limit))),
+        _ => Ok(()),
     }
 }
 

@@ -50,6 +50,7 @@ mod table_functions;
 #[cfg(test)]
 mod tests;
 mod text_operands;
+mod time_limit;
 mod unnest;
 mod using;
 mod values;
@@ -76,6 +77,7 @@ use datafusion::optimizer::analyzer::resolve_grouping_function::ResolveGroupingF
 use datafusion::optimizer::simplify_expressions::ExprSimplifier;
 use datafusion::sql::parser::Statement;
 
+use crate::bridge::check_time_limit;
 use crate::statement::{try_visit, visit};
 
 pub(crate) use aggregates::CorrectAggregates;
@@ -106,6 +108,7 @@ pub(crate) use sets::correct_set_operations;
 pub(crate) use statistics::statistics;
 pub(crate) use sum::sum_placeholders;
 pub(crate) use table_functions::NameTableFunctions;
+pub(crate) use time_limit::optimizer_rules;
 pub(crate) use using::merge_using_columns;
 pub use whole_row::{MATCHED, add_matched_columns, table_name};
 pub use with::{free_names, is_volatile};
@@ -187,7 +190,8 @@ struct Rule(&'static str, fn(LogicalPlan) -> Result<LogicalPlan>);
 
 impl AnalyzerRule for Rule {
     fn analyze(&self, plan: LogicalPlan, _: &ConfigOptions) -> Result<LogicalPlan> {
-        Ok(plan.transform_up_with_subqueries(|node| self.1(node).map(Transformed::yes))?.data)
+        let rewrite = |node| check_time_limit().and_then(|()| self.1(node)).map(Transformed::yes);
+        Ok(plan.transform_up_with_subqueries(rewrite)?.data)
     }
 
     fn name(&self) -> &str {

@@ -183,6 +183,7 @@ impl Session {
             .build_arc();
         let mut state = SessionStateBuilder::new()
             .with_analyzer_rules(rules::all())
+            .with_optimizer_rules(rules::optimizer_rules())
             .with_physical_optimizer_rules(rules::physical_rules())
             .with_query_planner(Arc::new(crate::repeated::RepeatedPlanner::default()))
             .with_relation_planners(vec![

@@ -13,6 +13,7 @@ use datafusion::physical_plan::filter::FilterExec;
 use datafusion::physical_plan::projection::ProjectionExec;
 use datafusion::physical_plan::{ExecutionPlan, replace_children_if_necessary};
 
+use super::time_limit::TimeLimited;
 use crate::joins::{OpaqueExec, hide_optional_constants};
 
 type Plan = Arc<dyn ExecutionPlan>;
@@ -27,7 +28,7 @@ pub(crate) fn physical_rules() -> Vec<Arc<dyn PhysicalOptimizerRule + Send + Syn
     rules.insert(0, Arc::new(Rule("filter_volatile_values", filter_volatile_values)));
     rules.insert(0, Arc::new(crate::file::RemoveFloatExtremes));
     rules.push(Arc::new(Rule("remove_unusable_limit", remove_unusable_limit)));
-    rules
+    rules.into_iter().map(|it| Arc::new(TimeLimited(it)) as _).collect()
 }
 
 /// A name, and a function that rewrites one node after its inputs.

@@ -10,6 +10,8 @@ use datafusion::logical_expr::planner::{
 use datafusion::logical_expr::{LogicalPlan, LogicalPlanBuilder};
 use datafusion::sql::sqlparser::ast::{Ident, TableAlias, TableFactor};
 
+use crate::bridge::check_time_limit;
+
 const UNNAMED: MarkerAlias = MarkerAlias("$call");
 
 /// The alias with which a relation planner passes a table to the other planners, so that it does not plan that table again.
@@ -36,6 +38,8 @@ impl RelationPlanner for NameTableFunctions {
         mut table: TableFactor,
         context: &mut dyn RelationPlannerContext,
     ) -> Result<RelationPlanning> {
+        // Every table of a statement passes through this planner.
+        check_time_limit()?;
         let alias = match &mut table {
             TableFactor::Table { args: Some(_), alias, .. }
             | TableFactor::Function { alias, .. }

@@ -14,6 +14,7 @@ use datafusion::sql::sqlparser::ast;
 use super::pitfalls::Pitfalls;
 use super::time_zone::{self, IMPLIED_ZONE};
 use super::{Session, StatementRewrite};
+use crate::bridge::check_time_limit;
 use crate::file::zarr::push_down_slices;
 use crate::limits::NAMES_MAX;
 use crate::rules;
@@ -30,6 +31,8 @@ impl Session {
         Box::pin(self.convert_changed_tables(&statement)).await?;
         let pitfalls = Pitfalls::of(&mut statement, &self.parameters);
         let mut plan = Box::pin(self.plan_in(state, statement, rewrite)).await?;
+        // The limit may have failed a step whose errors are ignored.
+        check_time_limit()?;
         if let Some(zone) = self.explicit_time_zone() {
             plan = rules::ZonedTables(zone).convert_copied(plan)?;
         }
