@@ -307,6 +307,12 @@ impl Dialect for SqlDialect {
         }
     }
 
+    /// The parser would make `user` a function, which the rewrites of column names skip. As in `DuckDB`, it can be a column.
+    fn parse_prefix(&self, parser: &mut Parser<'_>) -> Option<Result<Expr, ParserError>> {
+        let is_user = keyword(parser.peek_token_ref()) == Keyword::USER;
+        is_user.then(|| parser.parse_identifier().map(Expr::Identifier))
+    }
+
     /// The parser lacks `@` and `BETWEEN SYMMETRIC`, and would take everything after `IS DISTINCT FROM` as its operand, even `AND` and `OR`.
     fn parse_infix(
         &self,

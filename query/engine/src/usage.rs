@@ -204,6 +204,9 @@ impl VisitorMut for Usage {
                 self.mark_textual(text);
             }
             Expr::Function(call) => {
+                // Without such a function, the planner takes `current_user`, `session_user` and `current_catalog` for columns.
+                self.reads_inferred_column |= call.args == FunctionArguments::None
+                    && ["user", "catalog"].iter().any(|it| dotted(&call.name).ends_with(it));
                 if let FunctionArguments::List(list) = &call.args
                     && let [FunctionArg::Unnamed(FunctionArgExpr::Expr(first)), ..] = &list.args[..]
                 {

@@ -359,7 +359,7 @@ fn session_functions(user: &User, connection: &ConnectionSession) -> [ScalarUDF;
         Ok(get(&writer, &name.to_string()))
     };
     [
-        function("session_user", Volatility::Stable, move |_| Ok(account.clone())),
+        function("session_user", Volatility::Stable, move |_| Ok(account.clone())).with_aliases(["user"]),
         function("current_setting", Volatility::Stable, move |arguments| {
             Ok(arguments.first().and_then(|name| get(&reader, &name.to_string())))
         }),
@@ -404,9 +404,16 @@ fn name_user_columns(statement: &mut Sql) {
     let Sql::Query(query) = statement else { return };
     let SetExpr::Select(select) = &mut *query.body else { return };
     for item in &mut select.projection {
+        // Without a table, `user` cannot be a column.
+        if let SelectItem::UnnamedExpr(expr) | SelectItem::ExprWithAlias { expr, .. } = item
+            && select.from.is_empty()
+            && expr.to_string().eq_ignore_ascii_case("user")
+        {
+            *expr = pyralog_engine::statement::call("user", Vec::new());
+        }
         if let SelectItem::UnnamedExpr(expr @ Expr::Function(_)) = item
             && let Some(
-                name @ ("current_user" | "session_user" | "version" | "pg_get_serial_sequence"),
+                name @ ("user" | "current_user" | "session_user" | "version" | "pg_get_serial_sequence"),
             ) = expr.to_string().to_lowercase().split('(').next()
         {
             *item = SelectItem::ExprWithAlias {

@@ -520,6 +520,8 @@ fn session_views_grant_no_access() {
     let (ann, root) =
         [ANN, ROOT].map(|who| Postgres::connect(&world.postgres, who).unwrap()).into();
     assert_eq!(ann.ask("SELECT current_user").unwrap(), "ann ");
+    assert_eq!(ann.ask("SELECT user").unwrap(), "ann ");
+    assert_eq!(ann.ask("SELECT user FROM (SELECT 'bob' AS user)").unwrap(), "bob ");
     ann.ask(&format!("CREATE VIEW mine AS {ORDERS}")).unwrap();
     assert!(ann.ask("SELECT * FROM mine").unwrap().contains("tea"));
     world.grant(&["read:query"]);
