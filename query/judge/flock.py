@@ -40,15 +40,17 @@ def main(program: str, scale: str = "0.01", seed: str = "1") -> int:
         duck, server = duckdb.connect(), stack.enter_context(log_server(program, folder))
         load(program, server, folder, duck)
         flock = Flock(stack, program, server)
-        client, timed = flock.start_all(3), []
+        client, timed, shuffled = flock.start_all(3), [], 0
         for number, sql in enumerate(queries(), 1):
             start = perf_counter()
-            is_wrong = differs(client.fetch(sql), reference(duck, sql))
+            result, warnings = client.fetch(sql), client.warnings
             timed.append((number, sql, perf_counter() - start))
-            warnings = client.warnings
+            is_wrong = differs(result, reference(duck, sql))
             summary = client.fetch(f"EXPLAIN ANALYZE {sql}")[0][1].splitlines()[0]
             failures += is_wrong or bool(warnings) or not re.match("servers=3,", summary)
             print(f"query {number}: {'WRONG' if is_wrong else 'equal'}, {timed[-1][2]:.2f} s, {summary:.80} {warnings}")
+            shuffled += sum(map(int, re.findall(r"bytes_shuffled=(\d+)", summary)))
+        print(f"total: {sum(it[2] for it in timed):.2f} s, {shuffled / 1e6:.1f} MB shuffled", flush=True)
         for number, sql, seconds in random.sample(timed, KILLS):
             victim = flock.processes.pop(random.randrange(1, len(flock.processes)))
             killer = Timer(random.uniform(0, seconds), victim.kill)
