@@ -138,7 +138,8 @@ impl<'a> Coordinator<'a> {
         }
         let part = Arc::clone(&team.participation.0);
         let records_min = self.distribution.records_min.min(CHUNK_RECORDS);
-        let planner = StagePlanner { codec: Arc::clone(&part.codec), servers, records_min };
+        let (codec, threads) = (Arc::clone(&part.codec), self.session.settings().threads);
+        let planner = StagePlanner { codec, servers, records_min, threads };
         let Some(head) = planner.split(Arc::clone(&plan), &self.query).await? else {
             return Ok(None);
         };

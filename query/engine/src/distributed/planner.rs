@@ -48,6 +48,8 @@ pub(super) struct StagePlanner {
     pub(super) servers: Vec<CopiedLogs>,
     /// The number of records from which a scan is divided.
     pub(super) records_min: u64,
+    /// The threads of a server. More streams with records would only multiply the partial aggregates that are shuffled.
+    pub(super) threads: usize,
 }
 
 /// Changes a state so that its plans have a shuffle or a merge wherever the rows of different streams must meet.
@@ -100,6 +102,8 @@ impl StagePlanner {
         );
         config.set_distributed_scale_up_leaf_node_handler(
             move |event: ScaleUpLeafNodeEvent<'_>| {
+                // A stage with any other number of tasks would omit the parts of some servers.
+                assert!([1, planner.servers.len()].contains(&event.task_count), "{} tasks", event.task_count);
                 let divided = (event.task_count > 1).then(|| planner.divide(event.plan))??;
                 Some(divided.map(ScaleUpLeafNodeEventResponse::new))
             },
@@ -131,7 +135,7 @@ impl StagePlanner {
         let ((log, ranges), empty) = (scan.portable()?, CopiedChunks::new());
         let copied = self.servers.iter().map(|it| it.get(&log.identity).unwrap_or(&empty));
         let parts = place(&ranges, &copied.collect::<Vec<_>>()).into_iter();
-        let parts = parts.map(|ranges| Arc::new(scan.of_ranges(log, ranges)) as Plan);
+        let parts = parts.map(|ranges| Arc::new(scan.of_ranges(log, ranges, self.threads)) as Plan);
         Some(DistributedLeafExec::try_new(Arc::clone(node), parts).map(|it| Arc::new(it) as _))
     }
 }

@@ -50,9 +50,9 @@ impl Scan {
         Some((self.log.as_ref()?, pieces.cloned().collect()))
     }
 
-    /// Returns a scan of other ranges of `log`, with the same number of streams.
-    pub(crate) fn of_ranges(&self, log: &Log, ranges: Vec<PartitionRange>) -> Self {
-        let mut tasks = log.tasks_for(ranges, self.tasks.len());
+    /// Returns a scan of other ranges of `log`, with the same number of streams. At most `threads` of them read records.
+    pub(crate) fn of_ranges(&self, log: &Log, ranges: Vec<PartitionRange>, threads: usize) -> Self {
+        let mut tasks = log.tasks_for(ranges, self.tasks.len().min(threads));
         tasks.resize_with(self.tasks.len(), || Arc::new(log.task(Vec::new())));
         Self { tasks, metrics: ExecutionPlanMetricsSet::new(), ..self.clone() }
     }

@@ -14,7 +14,7 @@ use std::{fmt, io};
 use pyralog_actors::limits::HEARTBEAT_INTERVAL;
 use pyralog_actors::{ActorRef, ChildSpec, Frame, Mailbox, mailbox};
 use pyralog_client::{
-    Client, ClientError, Consumer, ConsumerConfig, ErrorCode, LogChanges, LogOptions, PartitionId,
+    Client, ClientError, Consumer, ConsumerConfig, ErrorCode, Grant, LogChanges, LogOptions, PartitionId,
     Producer, ProducerConfig, Record, StartFrom, Stop,
 };
 use pyralog_engine::distributed::{DistributedQueries, Member, is_owner};
@@ -65,7 +65,7 @@ pub(super) struct Description {
     pub(super) member: Member,
     /// See [`Membership::build`].
     build: String,
-    /// A hash of the settings that decide which Iceberg tables the member can maintain.
+    /// A hash of the settings and grants that decide which Iceberg tables the member can maintain.
     iceberg: String,
 }
 
@@ -149,22 +149,22 @@ pub(super) fn member(shared: &Arc<Shared>, membership: Arc<Membership>) -> Child
 async fn connect(shared: Arc<Shared>, membership: Arc<Membership>) -> Result<(), Failure> {
     let client = shared.logins.own().await?.0.client.clone();
     membership.check_secret(&client).await?;
-    let build = membership.build().await?;
+    let (build, grants) = (membership.build().await?, rights(&client).await?.grants);
     let log = format!("_flock.{}", membership.settings.name);
     let (consumer, producer) = open(&client, &log).await.map_err(refused)?;
     let ((outgoing, unsent), (received, incoming)) =
         (mailbox(FLOCK_FRAMES_MAX), mailbox(FLOCK_FRAMES_MAX));
     tokio::select! {
         biased;
-        () = describe(&shared, build) => Ok(()),
+        () = describe(&shared, &client, build, grants) => Ok(()),
         () = shared.flock.connect(outgoing, incoming) => Ok(()),
         result = write(producer, unsent, &membership.key) => result.map_err(refused),
         result = read((&client, consumer), received, &membership) => result,
     }
 }
 
-/// Keeps the description of this member current, because its certificate can be renewed.
-async fn describe(shared: &Shared, build: &str) {
+/// Keeps the description of this member current, because its certificate and its grants can change.
+async fn describe(shared: &Shared, client: &Client, build: &str, mut grants: Vec<Grant>) {
     let listener: SocketAddr = shared.access.address;
     let address = if listener.ip().is_unspecified() {
         let host = shared.access.names.first().cloned().unwrap_or_else(host_name);
@@ -172,17 +172,21 @@ async fn describe(shared: &Shared, build: &str) {
     } else {
         listener.to_string()
     };
-    let iceberg = blake3::hash(format!("{:?}", shared.settings.iceberg).as_bytes()).to_string();
     loop {
+        let iceberg = format!("{:?} {grants:?}", shared.settings.iceberg);
+        let iceberg = blake3::hash(iceberg.as_bytes()).to_string();
         let certificate = shared.certificates.current().map(|it| fingerprint(&it));
         let member =
             Member { name: shared.flock.name().to_owned(), address: address.clone(), certificate };
         shared.flock.describe(json!(Description {
             member,
             build: build.to_owned(),
-            iceberg: iceberg.clone()
+            iceberg
         }));
         sleep(HEARTBEAT_INTERVAL).await;
+        if let Ok(current) = rights(client).await {
+            grants = current.grants;
+        }
     }
 }
 

@@ -200,10 +200,10 @@ fn decoding_values_requires_access_to_the_schemas() {
 }
 
 /// A driver's connection.
-struct Postgres(tokio_postgres::Client, tokio::runtime::Runtime);
+pub(crate) struct Postgres(tokio_postgres::Client, tokio::runtime::Runtime);
 
 impl Postgres {
-    fn connect(address: &str, who: Who) -> Result<Self, (String, String)> {
+    pub(crate) fn connect(address: &str, who: Who) -> Result<Self, (String, String)> {
         let (host, port) = address.split_once(':').unwrap();
         let (name, password) = who.unwrap_or(("nobody", ""));
         let mut config = tokio_postgres::Config::new();
@@ -215,7 +215,7 @@ impl Postgres {
         Ok(Self(client, runtime))
     }
 
-    fn ask(&self, sql: &str) -> Outcome {
+    pub(crate) fn ask(&self, sql: &str) -> Outcome {
         let answer = self.1.block_on(self.0.simple_query(sql));
         let mut text = String::new();
         for message in answer.map_err(|error| Self::refusal(&error))? {

@@ -7,7 +7,7 @@ use std::time::Duration;
 use pyralog_engine::limits::CHUNK_RECORDS;
 use pyralog_shard::DataConfig;
 use rustix::process::Signal;
-use serde_json::{Value, json};
+use serde_json::json;
 use tokio::time::Instant;
 
 use crate::accounts::{ANN, ROOT, Who, World, header};
@@ -40,10 +40,28 @@ fn wait_for_servers(program: &Program, who: Who, log: &str) {
     wait_until("two servers", || analyze(program, who, &query).contains("servers=2,"));
 }
 
-fn actors(program: &Program, who: Who, name: &str) -> Vec<Value> {
-    let all = program.ask("GET /actors", &header(who), "").json();
-    let own = all["actors"].as_array().unwrap().iter().filter(|it| it["server"] == all["server"]);
-    own.filter(|it| it["name"] == name).cloned().collect()
+fn has_actor(program: &Program, name: &str) -> bool {
+    let all = program.ask("GET /actors", "", "").json();
+    all["actors"].as_array().unwrap().iter().any(|it| it["server"] == all["server"] && it["name"] == name)
+}
+
+/// Waits until a server lists the actors of this many members.
+pub(crate) fn wait_for_members(program: &Program, who: Who, count: usize) {
+    let query = "SELECT count(DISTINCT server) FROM _pyralog.actors";
+    wait_until("the members", || sql(program, who, query).json()["rows"] == json!([[count]]));
+}
+
+/// Starts a query that never ends, and waits until the worker sends rows for it.
+fn start_endless(program: &Program, worker: &Program) -> TcpStream {
+    wait_for_servers(program, None, "events");
+    wait_until_idle(worker);
+    let stream = program.send("POST /sql", "Content-Type: application/sql\r\n", ENDLESS);
+    wait_until("an exchange", || has_actor(worker, "exchange"));
+    stream
+}
+
+fn wait_until_idle(worker: &Program) {
+    wait_until("no connection", || !has_actor(worker, "peer"));
 }
 
 fn fill(served: &Served, count: u64) {
@@ -97,16 +115,97 @@ fn cancellation_reaches_a_worker_and_queries_outlive_it() {
     let served = Served::start();
     fill(&served, 2000);
     let [program, worker] = [(); 2].map(|()| Program::start(&served, &FLOCK));
-    wait_for_servers(&program, None, "events");
-    wait_until("no worker", || actors(&worker, None, "peer").is_empty());
-    let _stream = program.send("POST /sql", "Content-Type: application/sql\r\n", ENDLESS);
-    wait_until("an exchange", || !actors(&worker, None, "exchange").is_empty());
+    let _stream = start_endless(&program, &worker);
     let id = program.wait_for_queries(1)[0]["id"].take();
     assert_eq!(program.ask(&format!("DELETE /queries/{id}"), "", "").status, 200);
-    wait_until("no connection", || actors(&worker, None, "peer").is_empty());
+    wait_until_idle(&worker);
     worker.signal(Signal::KILL);
     let found = sql(&program, None, "SELECT count(*) FROM events");
     assert_eq!(found.json()["rows"], json!([[2000]]));
+}
+
+#[test]
+fn the_limits_of_a_query_apply_on_its_workers() {
+    let served = Served::start();
+    fill(&served, 2000);
+    let start = |limit: [&str; 2]| Program::start(&served, &[&FLOCK[..], &limit].concat());
+    let (hurried, worker) = (start(["--max-time", "3s"]), start(["--max-queries", "1"]));
+    let mut response = String::new();
+    start_endless(&hurried, &worker).read_to_string(&mut response).unwrap();
+    assert!(response.contains("ended after 3s"), "{response}");
+    wait_until_idle(&worker);
+
+    // Only the second half of the log has large rows, and the worker scans that half.
+    let wide = |n| format!(r#"{{"n":{n},"len":{}}}"#, if n < 1000 { 1 } else { 100_000 });
+    served.fill("wide", 1, (0..2000).map(wide).collect::<Vec<_>>().iter().map(String::as_str));
+    let small = Program::start(&served, &[&FLOCK[..], &["--max-memory", "64MiB"]].concat());
+    drop(hurried);
+    wait_for_servers(&small, None, "events");
+    wait_until_idle(&worker);
+    let query = "SELECT count(DISTINCT concat(n, repeat('x', len))), count(*) FROM wide";
+    let head = sql(&small, None, query).head;
+    let expected = format!("{}: the query exceeded its memory limit", worker.address());
+    assert!(head.contains(&expected), "{head}");
+
+    let _stream = start_endless(&small, &worker);
+    let found = sql(&small, None, "SELECT count(*) FROM events");
+    assert_eq!(found.json()["rows"], json!([[2000]]));
+    assert!(found.head.contains("query.max_queries"), "{}", found.head);
+}
+
+#[test]
+fn a_stopped_worker_is_left_out_and_later_rejoins() {
+    let served = Served::start();
+    fill(&served, 2000);
+    let [program, worker] = [(); 2].map(|()| Program::start(&served, &FLOCK));
+    wait_for_servers(&program, None, "events");
+    // The worker's part of the result exceeds the buffers of the connections, so it cannot end before it is read.
+    let query = "SELECT repeat(a.user, 30), b.n FROM events a, events b";
+    let mut begun = program.send("POST /sql", "Content-Type: application/sql\r\n", query);
+    begun.read_exact(&mut [0]).unwrap();
+    worker.signal(Signal::STOP);
+    let found = sql(&program, None, "SELECT count(*) FROM events");
+    assert_eq!(found.json()["rows"], json!([[2000]]));
+    assert!(found.head.contains("not responded in time"), "{}", found.head);
+    let mut response = String::new();
+    begun.read_to_string(&mut response).unwrap();
+    assert!(response.lines().last().unwrap().contains("it has left the flock"));
+    worker.signal(Signal::CONT);
+    wait_for_servers(&program, None, "events");
+    wait_until_idle(&worker);
+}
+
+#[test]
+fn a_worker_ends_the_query_of_a_killed_or_stopped_coordinator() {
+    let served = Served::start();
+    fill(&served, 2000);
+    let worker = Program::start(&served, &FLOCK);
+    for signal in [Signal::KILL, Signal::STOP] {
+        let program = Program::start(&served, &FLOCK);
+        let _stream = start_endless(&program, &worker);
+        program.signal(signal);
+        wait_until_idle(&worker);
+    }
+    assert_eq!(sql(&worker, None, "SELECT count(*) FROM events").json()["rows"], json!([[2000]]));
+}
+
+#[test]
+fn a_server_with_another_program_file_is_not_a_worker() {
+    let (served, folder) = (Served::start(), tempfile::tempdir().unwrap());
+    fill(&served, 100);
+    // Another process writes the file. A descriptor of this one could be inherited by a concurrent test, and block the start.
+    let file = folder.path().join("other");
+    let mut copy = std::process::Command::new("sh");
+    copy.args(["-c", r#"cp "$0" "$1" && echo >> "$1""#, env!("CARGO_BIN_EXE_pyralog-query")]);
+    assert!(copy.arg(&file).status().unwrap().success());
+    let other = Program::start_file(&file, &served, &FLOCK, &[]);
+    let [program, _worker] = [(); 2].map(|()| Program::start(&served, &FLOCK));
+    for (server, is_distributed) in [(&program, true), (&other, false)] {
+        wait_for_members(server, None, 3);
+        let found = sql(server, None, "EXPLAIN ANALYZE SELECT count(*) FROM events");
+        assert_eq!(found.body.contains("servers=2,"), is_distributed, "{}", found.body);
+        assert!(!found.body.contains(other.address()) && !found.head.contains("the query ran"));
+    }
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::TcpStream;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdout, Command, Stdio};
 
 use rustix::process::{Pid, Signal, kill_process};
@@ -52,7 +52,17 @@ impl Program {
         arguments: &[&str],
         variables: &[(&str, PathBuf)],
     ) -> Self {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_pyralog-query"));
+        Self::start_file(env!("CARGO_BIN_EXE_pyralog-query").as_ref(), served, arguments, variables)
+    }
+
+    /// Starts another program file.
+    pub(crate) fn start_file(
+        file: &Path,
+        served: &Served,
+        arguments: &[&str],
+        variables: &[(&str, PathBuf)],
+    ) -> Self {
+        let mut command = Command::new(file);
         command.args(["--serve", "--server", &served.address()]).args(arguments);
         command.args((!arguments.contains(&"--listen")).then_some("--listen=127.0.0.1:0"));
         command.env_clear().envs(variables.iter().cloned());

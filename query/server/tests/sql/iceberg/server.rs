@@ -2,11 +2,15 @@
 
 use std::fs;
 
+use pyralog_actors::limits::MEMBER_TIMEOUT;
 use pyralog_client::{ProducerConfig, Record, VIEWS_LOG};
+use pyralog_engine::distributed::{Member, is_owner};
+use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use super::{Lake, ROOTS};
-use crate::accounts::{ANN, Protocol, ROOT, World, assert_refused};
+use crate::accounts::{ANN, Postgres, Protocol, ROOT, World, assert_refused};
+use crate::distributed::{wait_for_members, wait_until};
 use crate::http::Program;
 use crate::rpc::Rpc;
 
@@ -48,6 +52,53 @@ fn two_servers_maintain_a_table_and_report_failures() {
     let _server = serve(&lake);
     wait_for_status(&lake, |it| it["rows"] == 10 && it["error"].is_null());
     assert_eq!(lake.numbers(), (0..10).collect::<Vec<_>>());
+}
+
+#[test]
+fn one_member_of_a_flock_maintains_a_table_and_another_takes_over() {
+    let lake = Lake::new();
+    lake.append(1, 0..2);
+    let variables = [(ROOTS, lake.root.path().into())];
+    let start = |variables| Program::start_with(&lake.shop.served, &["--flock", "one"], variables);
+    // The first member has no roots, so it must own no table.
+    let [_bystander, first, second] = [&[][..], &variables, &variables].map(start);
+    let member = |program: &Program| {
+        wait_for_members(program, None, 3);
+        let name = program.ask("GET /actors", "", "").json()["server"].as_str().unwrap().to_owned();
+        Member { name, address: program.address().to_owned(), certificate: None }
+    };
+    let is_first = is_owner(&[member(&first), member(&second)], "t");
+    let (owner, _other) = if is_first { (first, second) } else { (second, first) };
+    lake.create("a", "WITH (commit_interval = '100ms')");
+    lake.append(1, 2..4);
+    wait_for_status(&lake, |it| it["rows"] == 4);
+    let stopped = tokio::time::Instant::now();
+    owner.signal(Signal::STOP);
+    lake.append(1, 4..6);
+    wait_until("the takeover", || lake.status()["rows"] == 6);
+    // The other member has left the table alone until the owner was removed.
+    assert!(stopped.elapsed() > MEMBER_TIMEOUT / 2);
+    assert_eq!(lake.numbers(), (0..6).collect::<Vec<_>>());
+}
+
+#[test]
+fn a_member_without_the_grants_owns_no_table() {
+    let (world, folder) = (World::new(), tempfile::tempdir().unwrap());
+    let secret = folder.path().join("secret");
+    fs::write(&secret, "a".repeat(32)).unwrap();
+    world.grant(&["manage:log:_flock.one"]);
+    // The world's own server has another root.
+    let (flock, root) = (["--flock", "one", "--flock-secret", secret.to_str().unwrap()], folder.path().join("lake"));
+    let [mut capable, _other] = [ROOT, ANN].map(|who| {
+        world.start_with(who, &[&flock[..], &["--postgres", "127.0.0.1:0"]].concat(), &[(ROOTS, root.clone())])
+    });
+    wait_for_members(&capable, ROOT, 2);
+    let mut postgres = Postgres::connect(&capable.postgres(), ROOT).unwrap();
+    for number in 0..8 {
+        postgres.ask(&format!("CREATE ICEBERG TABLE t{number} FROM orders")).unwrap();
+    }
+    let is_exported = |number| root.join(format!("t{number}/metadata/v2.metadata.json")).exists();
+    wait_until("all tables", || (0..8).all(is_exported));
 }
 
 #[test]
