@@ -29,7 +29,8 @@ pub(crate) mod channels {
 /// The byte streams between query servers.
 pub(crate) mod streams {
     pub(crate) use tokio::io::{
-        AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader, BufWriter, split,
+        AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader, BufWriter,
+        split,
     };
 }
 

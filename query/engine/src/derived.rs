@@ -296,8 +296,12 @@ mod tests {
 
     fn open(cache: &Path, segments: Option<Vec<SegmentVersion>>) -> DerivedFiles {
         let segments = segments.map(|it| [it].into());
-        let source =
-            DerivedSource { root: DerivedRoot::shared(cache), log: "log".into(), segments, shared: None };
+        let source = DerivedSource {
+            root: DerivedRoot::shared(cache),
+            log: "log".into(),
+            segments,
+            shared: None,
+        };
         DerivedFiles::open(&source, "", "arrow", 7)
     }
 

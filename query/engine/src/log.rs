@@ -8,8 +8,8 @@ use async_trait::async_trait;
 use datafusion::common::{DataFusionError, Result};
 use futures_util::stream::{self, BoxStream, StreamExt as _, TryStreamExt as _};
 use pyralog_client::{
-    Client, ClientError, Consumer, ConsumerConfig, Durability, FileReader, LogDescription, LogId, LogStorage,
-    Offset, PartitionId, StartFrom, Stop, Timestamp,
+    Client, ClientError, Consumer, ConsumerConfig, Durability, FileReader, LogDescription, LogId,
+    LogStorage, Offset, PartitionId, StartFrom, Stop, Timestamp,
 };
 
 use crate::bounds::ScanBounds;
@@ -132,17 +132,19 @@ impl Log {
         settings: &Settings,
         cache: &QueryCache,
     ) -> Result<Self, ClientError> {
-        let root = settings.cache.as_deref().filter(|_| self.has_stable_offsets).and_then(|folder| {
-            if self.is_encrypted {
-                cache.encrypted_root(folder)
-            } else {
-                Some(DerivedRoot::shared(folder))
-            }
-        });
+        let root =
+            settings.cache.as_deref().filter(|_| self.has_stable_offsets).and_then(|folder| {
+                if self.is_encrypted {
+                    cache.encrypted_root(folder)
+                } else {
+                    Some(DerivedRoot::shared(folder))
+                }
+            });
         let Some(root) = root else { return Ok(self) };
         let segments = self.compacted_segments().await?;
         let shared = cache.shared(settings).filter(|_| !self.is_encrypted && segments.is_none());
-        let shared = shared.map(|it| it.log(self.client.server().cluster, &self.name, &self.identity));
+        let shared =
+            shared.map(|it| it.log(self.client.server().cluster, &self.name, &self.identity));
         let source = DerivedSource { root, log: self.identity.clone(), segments, shared };
         self.copies = Some(Copies::open(&source, cache.footers.clone()));
         Ok(Self { derived: Some(source), ..self })

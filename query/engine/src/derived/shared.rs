@@ -140,7 +140,8 @@ impl DerivedFile {
         let upload = async {
             let (cache, name) = self.object()?;
             let file = self.open().ok().filter(|it| it.len() < SHARED_FILE_BYTES_MAX - 32)?;
-            let (store, content) = (cache.store()?, file.get_bytes(0, file.len().try_into().ok()?).ok()?);
+            let (store, content) =
+                (cache.store()?, file.get_bytes(0, file.len().try_into().ok()?).ok()?);
             let trailer = checksum(&name, &content).to_vec();
             cache.request(store.put(&name, PutPayload::from_iter([content, trailer.into()]))).await
         };
@@ -201,7 +202,8 @@ impl Session {
                 logs.insert(name.to_owned(), described);
             }
             let current = logs[name].as_ref().filter(|it| identity(cluster, it.id) == stored);
-            let is_defined = kind == "copies" || defined.as_ref().is_none_or(|it| it.contains(folder));
+            let is_defined =
+                kind == "copies" || defined.as_ref().is_none_or(|it| it.contains(folder));
             if !(is_defined && current.is_some_and(|it| has_records(it, file))) {
                 cache.request(store.delete(&object.location)).await;
             }
@@ -211,9 +213,12 @@ impl Session {
 
     /// Returns the directory names of all views and indexes as the store spells them, if the session may read the catalog.
     async fn defined_folders(&mut self) -> Result<Option<BTreeSet<String>>, Failure> {
-        let Some((client, _)) = self.catalog_client(Permission::Read).await? else { return Ok(None) };
+        let Some((client, _)) = self.catalog_client(Permission::Read).await? else {
+            return Ok(None);
+        };
         let catalog = Catalog::read(&client).await?;
-        let mut names: Vec<_> = catalog.definitions().keys().map(|it| prefix(&client) + it).collect();
+        let mut names: Vec<_> =
+            catalog.definitions().keys().map(|it| prefix(&client) + it).collect();
         for (log, indexes) in catalog.indexes() {
             names.extend(indexes.iter().map(|it| it.folder(log)));
         }
@@ -225,7 +230,9 @@ impl Session {
 fn has_records(log: &LogDescription, file: &str) -> bool {
     let is_deleted = parse_span(file).is_some_and(|span| {
         let range = span.range();
-        log.partitions.iter().any(|it| it.partition == range.partition && it.low > range.offsets.start)
+        log.partitions
+            .iter()
+            .any(|it| it.partition == range.partition && it.low > range.offsets.start)
     });
     !is_deleted && !may_be_compacted(log)
 }

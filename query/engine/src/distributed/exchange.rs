@@ -112,7 +112,9 @@ impl Partition {
     async fn next(mut self) -> Result<Option<(RecordBatch, Self)>> {
         match self.messages.recv().await {
             None => Err(external(lost(&self.producer, "it closed before the last row"))),
-            Some(((_, Item::Failed(failure)), _)) => Err(external(Failure::from(failure).within(&self.producer.address))),
+            Some(((_, Item::Failed(failure)), _)) => {
+                Err(external(Failure::from(failure).within(&self.producer.address)))
+            }
             Some(((_, Item::End), _)) => Ok(None),
             Some(((_, Item::Rows), body)) => {
                 // If the connection has closed, the next call reports that.

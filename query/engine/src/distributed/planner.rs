@@ -103,7 +103,11 @@ impl StagePlanner {
         config.set_distributed_scale_up_leaf_node_handler(
             move |event: ScaleUpLeafNodeEvent<'_>| {
                 // A stage with any other number of tasks would omit the parts of some servers.
-                assert!([1, planner.servers.len()].contains(&event.task_count), "{} tasks", event.task_count);
+                assert!(
+                    [1, planner.servers.len()].contains(&event.task_count),
+                    "{} tasks",
+                    event.task_count
+                );
                 let divided = (event.task_count > 1).then(|| planner.divide(event.plan))??;
                 Some(divided.map(ScaleUpLeafNodeEventResponse::new))
             },

@@ -107,7 +107,8 @@ impl MaterializedPlan {
                 return Ok(TreeNodeRecursion::Continue);
             };
             // Some states contain hashes, which may depend on the processor.
-            let program = (env!("CARGO_PKG_VERSION"), datafusion::DATAFUSION_VERSION, std::env::consts::ARCH);
+            let program =
+                (env!("CARGO_PKG_VERSION"), datafusion::DATAFUSION_VERSION, std::env::consts::ARCH);
             let types = aggregate.schema().to_string();
             let recipe = (program, definition, parts.len(), scan.fingerprint(), types);
             let states = DerivedFiles::open(source, folder, "arrow", recipe);

@@ -14,8 +14,8 @@ use std::{fmt, io};
 use pyralog_actors::limits::HEARTBEAT_INTERVAL;
 use pyralog_actors::{ActorRef, ChildSpec, Frame, Mailbox, mailbox};
 use pyralog_client::{
-    Client, ClientError, Consumer, ConsumerConfig, ErrorCode, Grant, LogChanges, LogOptions, PartitionId,
-    Producer, ProducerConfig, Record, StartFrom, Stop,
+    Client, ClientError, Consumer, ConsumerConfig, ErrorCode, Grant, LogChanges, LogOptions,
+    PartitionId, Producer, ProducerConfig, Record, StartFrom, Stop,
 };
 use pyralog_engine::distributed::{DistributedQueries, Member, is_owner};
 use pyralog_engine::failure::{Failure, Status, refused};
@@ -178,11 +178,7 @@ async fn describe(shared: &Shared, client: &Client, build: &str, mut grants: Vec
         let certificate = shared.certificates.current().map(|it| fingerprint(&it));
         let member =
             Member { name: shared.flock.name().to_owned(), address: address.clone(), certificate };
-        shared.flock.describe(json!(Description {
-            member,
-            build: build.to_owned(),
-            iceberg
-        }));
+        shared.flock.describe(json!(Description { member, build: build.to_owned(), iceberg }));
         sleep(HEARTBEAT_INTERVAL).await;
         if let Ok(current) = rights(client).await {
             grants = current.grants;

@@ -97,7 +97,8 @@ impl Peers for UserPeers {
         };
         let connect = async {
             let (key, build) = (&self.membership.key, self.membership.build().await?);
-            let (channel, challenge) = (Channel::<Handshake, _>::over(upgrade(member).await?), random());
+            let (channel, challenge) =
+                (Channel::<Handshake, _>::over(upgrade(member).await?), random());
             let (greeting, channel) = channel.send(&challenge).await?.receive().await?;
             let greeting = unseal::<Greeting>(key, "greeting", &greeting.0).filter(|it| {
                 (&it.name, &*it.build, it.response) == (&member.name, build, challenge)
@@ -188,7 +189,8 @@ async fn greet(
     membership: &Membership,
     upgrade: OnUpgrade,
 ) -> Option<(PeerConnection, Intent)> {
-    let connection = PeerConnection::new(TokioIo::new(upgrade.await.ok()?), PEER_HANDSHAKE_BYTES_MAX);
+    let connection =
+        PeerConnection::new(TokioIo::new(upgrade.await.ok()?), PEER_HANDSHAKE_BYTES_MAX);
     let channel = Channel::<<Handshake as Protocol>::Dual, _>::over(connection);
     let (response, channel) = channel.receive().await.ok()?;
     let greeting = Greeting {

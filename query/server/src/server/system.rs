@@ -359,7 +359,8 @@ fn session_functions(user: &User, connection: &ConnectionSession) -> [ScalarUDF;
         Ok(get(&writer, &name.to_string()))
     };
     [
-        function("session_user", Volatility::Stable, move |_| Ok(account.clone())).with_aliases(["user"]),
+        function("session_user", Volatility::Stable, move |_| Ok(account.clone()))
+            .with_aliases(["user"]),
         function("current_setting", Volatility::Stable, move |arguments| {
             Ok(arguments.first().and_then(|name| get(&reader, &name.to_string())))
         }),
@@ -413,7 +414,11 @@ fn name_user_columns(statement: &mut Sql) {
         }
         if let SelectItem::UnnamedExpr(expr @ Expr::Function(_)) = item
             && let Some(
-                name @ ("user" | "current_user" | "session_user" | "version" | "pg_get_serial_sequence"),
+                name @ ("user"
+                | "current_user"
+                | "session_user"
+                | "version"
+                | "pg_get_serial_sequence"),
             ) = expr.to_string().to_lowercase().split('(').next()
         {
             *item = SelectItem::ExprWithAlias {

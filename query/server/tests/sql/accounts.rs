@@ -95,7 +95,12 @@ impl World {
     }
 
     /// Like [`World::start_another`], with further environment variables.
-    pub(crate) fn start_with(&self, who: Who, arguments: &[&str], more: &[(&str, PathBuf)]) -> Program {
+    pub(crate) fn start_with(
+        &self,
+        who: Who,
+        arguments: &[&str],
+        more: &[(&str, PathBuf)],
+    ) -> Program {
         let all = [&variables(self.folder.path(), who)[..], more].concat();
         Program::start_with(&self.served, arguments, &all)
     }

@@ -42,7 +42,11 @@ fn wait_for_servers(program: &Program, who: Who, log: &str) {
 
 fn has_actor(program: &Program, name: &str) -> bool {
     let all = program.ask("GET /actors", "", "").json();
-    all["actors"].as_array().unwrap().iter().any(|it| it["server"] == all["server"] && it["name"] == name)
+    all["actors"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .any(|it| it["server"] == all["server"] && it["name"] == name)
 }
 
 /// Waits until a server lists the actors of this many members.
@@ -135,17 +139,16 @@ fn the_limits_of_a_query_apply_on_its_workers() {
     assert!(response.contains("ended after 3s"), "{response}");
     wait_until_idle(&worker);
 
-    // Only the second half of the log has large rows, and the worker scans that half.
-    let wide = |n| format!(r#"{{"n":{n},"len":{}}}"#, if n < 1000 { 1 } else { 100_000 });
-    served.fill("wide", 1, (0..2000).map(wide).collect::<Vec<_>>().iter().map(String::as_str));
     let small = Program::start(&served, &[&FLOCK[..], &["--max-memory", "64MiB"]].concat());
     drop(hurried);
     wait_for_servers(&small, None, "events");
     wait_until_idle(&worker);
-    let query = "SELECT count(DISTINCT concat(n, repeat('x', len))), count(*) FROM wide";
-    let head = sql(&small, None, query).head;
-    let expected = format!("{}: the query exceeded its memory limit", worker.address());
-    assert!(head.contains(&expected), "{head}");
+    // Each server sorts 90 MB, which the worker's own limit would allow in memory.
+    let query = "SELECT concat(a.n, repeat('x', 300)) FROM events a, events b WHERE a.n < 300 ORDER BY a.n + b.n";
+    let rows = sql(&small, None, &format!("EXPLAIN ANALYZE {query}")).json()["rows"].take();
+    let sort = rows.as_array().unwrap().last().unwrap().to_string();
+    assert!(sort.contains(worker.address()) && sort.contains("spill_count="), "{rows}");
+    assert!(!sort.contains("spill_count=0"), "{sort}");
 
     let _stream = start_endless(&small, &worker);
     let found = sql(&small, None, "SELECT count(*) FROM events");

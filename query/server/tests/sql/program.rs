@@ -111,7 +111,8 @@ fn limits_are_enforced_and_named_in_errors() {
 fn the_time_limit_applies_to_planning() {
     // Each query doubles the size of the plan, so its optimization would take days.
     let doubled = (1..=30).map(|it| format!(", t{it} AS (FROM t{0} UNION ALL FROM t{0})", it - 1));
-    let sql = format!("WITH t0 AS (SELECT 1){} SELECT * FROM t30", doubled.collect::<Vec<_>>().concat());
+    let sql =
+        format!("WITH t0 AS (SELECT 1){} SELECT * FROM t30", doubled.collect::<Vec<_>>().concat());
     let stderr = failed(&run(&[&sql, "--max-time", "200ms"]), 1);
     assert!(stderr.contains("query.max_time"), "{stderr}");
 }

@@ -40,7 +40,8 @@ impl Hosts {
     }
 
     fn variables(&self, host: &str) -> [(&str, PathBuf); 2] {
-        [("XDG_CACHE_HOME", host), (SHARED, "shared")].map(|it| (it.0, self.folder.path().join(it.1)))
+        [("XDG_CACHE_HOME", host), (SHARED, "shared")]
+            .map(|it| (it.0, self.folder.path().join(it.1)))
     }
 
     /// Returns the last row of the result, followed by the warnings and errors.
@@ -48,7 +49,8 @@ impl Hosts {
         let mut command = Command::new(env!("CARGO_BIN_EXE_pyralog-query"));
         command.args([sql, "--format", "csv", "--server", &self.served.address()]);
         let output = command.env_clear().envs(self.variables(host)).output().unwrap();
-        let [rows, errors] = [output.stdout, output.stderr].map(|it| String::from_utf8(it).unwrap());
+        let [rows, errors] =
+            [output.stdout, output.stderr].map(|it| String::from_utf8(it).unwrap());
         rows.lines().last().unwrap_or_default().to_owned() + &errors
     }
 
@@ -129,7 +131,8 @@ fn a_missing_store_is_a_warning_and_a_readable_one_is_an_error() {
     fs::remove_dir(hosts.folder.path().join("shared")).unwrap();
     let found = hosts.run("one", "ANALYZE a");
     assert!(found.starts_with("65536warning: cannot use the shared cache"), "{found}");
-    for (key, root) in [("FILE_ROOTS", "/"), ("FILE_ROOTS", "/srv/c/1"), ("ICEBERG_ROOTS", "/srv")] {
+    for (key, root) in [("FILE_ROOTS", "/"), ("FILE_ROOTS", "/srv/c/1"), ("ICEBERG_ROOTS", "/srv")]
+    {
         let mut command = Command::new(env!("CARGO_BIN_EXE_pyralog-query"));
         command.arg("SELECT 1").env_clear().env(SHARED, "/srv/c");
         let output = command.env(format!("PYRALOG__QUERY__{key}"), root).output().unwrap();
@@ -144,7 +147,8 @@ fn a_cleanup_keeps_the_objects_of_logs_that_its_account_cannot_see() {
     let cluster = world.client(ROOT).server().cluster;
     // Neither log exists.
     let [hidden, visible] = ["hidden", "zero"].map(|log| {
-        let path = folder.path().join(format!("{cluster:x}/{log}/id/copies/id/0-0-65536-0.parquet"));
+        let path =
+            folder.path().join(format!("{cluster:x}/{log}/id/copies/id/0-0-65536-0.parquet"));
         fs::create_dir_all(path.parent().unwrap()).unwrap();
         fs::write(&path, "").unwrap();
         path

@@ -88,9 +88,16 @@ fn a_member_without_the_grants_owns_no_table() {
     fs::write(&secret, "a".repeat(32)).unwrap();
     world.grant(&["manage:log:_flock.one"]);
     // The world's own server has another root.
-    let (flock, root) = (["--flock", "one", "--flock-secret", secret.to_str().unwrap()], folder.path().join("lake"));
+    let (flock, root) = (
+        ["--flock", "one", "--flock-secret", secret.to_str().unwrap()],
+        folder.path().join("lake"),
+    );
     let [mut capable, _other] = [ROOT, ANN].map(|who| {
-        world.start_with(who, &[&flock[..], &["--postgres", "127.0.0.1:0"]].concat(), &[(ROOTS, root.clone())])
+        world.start_with(
+            who,
+            &[&flock[..], &["--postgres", "127.0.0.1:0"]].concat(),
+            &[(ROOTS, root.clone())],
+        )
     });
     wait_for_members(&capable, ROOT, 2);
     let mut postgres = Postgres::connect(&capable.postgres(), ROOT).unwrap();
