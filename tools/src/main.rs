@@ -79,7 +79,7 @@ fn run(command: Command, global: &GlobalArgs, mut session: Session) -> Result<()
         Command::Produce(args) => produce::run(&session, &args),
         Command::Consume(args) => consume::run(&session, args),
         Command::Sql(args) => sql::run(&session, global, args),
-        Command::Batuta(args) => sql::batuta(args),
+        Command::Batuta(args) => sql::batuta(&session, args),
         Command::Search(args) => sql::run(&session, global, args.into()),
         Command::Example(args) => sql::run(&session, global, args.into()),
         Command::Model(command) => model::run(&session, &command),

@@ -26,6 +26,18 @@ const PROGRAM: &str = "pyralog-query";
 /// # Errors
 /// Fails if the settings are invalid or the query program is not found.
 pub(crate) fn run(session: &Session, global: &GlobalArgs, args: SqlArgs) -> Result<(), Failure> {
+    let mut command = query_program(session, &args.words)?;
+    command.args(global.json.then_some("--json"));
+    command.args(match global.color {
+        ColorWhen::Auto => None,
+        ColorWhen::Always => Some("--color=always"),
+        ColorWhen::Never => Some("--color=never"),
+    });
+    Err(replace_process(command.args(args.words)))
+}
+
+/// Returns the query program with the settings and the saved login in its environment. `words` are its arguments.
+fn query_program(session: &Session, words: &[OsString]) -> Result<Command, Failure> {
     let settings = session.settings()?;
     let mut command = Command::new(find()?);
     command
@@ -56,29 +68,21 @@ pub(crate) fn run(session: &Session, global: &GlobalArgs, args: SqlArgs) -> Resu
     ];
     command.env("PYRALOG__CLIENT__TLS", client.is_enabled.to_string());
     command.envs(files.into_iter().filter_map(|(variable, path)| Some((variable, path?))));
-    if let Some(Credentials { user, password }) =
-        Credentials::find(&servers(&settings, &args.words))?
-    {
+    if let Some(Credentials { user, password }) = Credentials::find(&servers(&settings, words))? {
         command
             .env("PYRALOG_USER", user)
             .env("PYRALOG_PASSWORD", password)
             .env_remove("PYRALOG_TOKEN");
     }
-    command.args(global.json.then_some("--json"));
-    command.args(match global.color {
-        ColorWhen::Auto => None,
-        ColorWhen::Always => Some("--color=always"),
-        ColorWhen::Never => Some("--color=never"),
-    });
-    Err(replace_process(command.args(args.words)))
+    Ok(command)
 }
 
 /// Replaces this process with Batuta's command line in the query program. Returns only on failure.
 ///
 /// # Errors
-/// Fails if the query program is not found.
-pub(crate) fn batuta(args: BatutaArgs) -> Result<(), Failure> {
-    Err(replace_process(Command::new(find()?).arg("--batuta").args(args.words)))
+/// Fails if the settings are invalid or the query program is not found.
+pub(crate) fn batuta(session: &Session, args: BatutaArgs) -> Result<(), Failure> {
+    Err(replace_process(query_program(session, &args.words)?.arg("--batuta").args(args.words)))
 }
 
 fn replace_process(command: &mut Command) -> Failure {

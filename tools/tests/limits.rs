@@ -168,7 +168,7 @@ const SECTIONS: [Section; 9] = [
 ];
 
 /// The description, value and unit of the limits of databases.
-const DATABASES: [(&str, u64, &str); 61] = [
+const DATABASES: [(&str, u64, &str); 66] = [
     ("Row", tables::ROW_BYTES_MAX as u64, "bytes"),
     ("Primary key or index entry", tables::KEY_BYTES_MAX as u64, "bytes"),
     ("Name of a table, column or constraint", tables::NAME_BYTES_MAX as u64, "bytes"),
@@ -229,6 +229,11 @@ const DATABASES: [(&str, u64, &str); 61] = [
     ("Codecs of a Zarr array", zarr::CODECS_MAX as u64, ""),
     ("Files of a Zarr store that `COPY` writes", zarr::WRITTEN_FILES_MAX as u64, ""),
     ("Referenced content of a batch of rows", engine::FILE_CONTENT_BYTES_MAX as u64, "bytes"),
+    ("Modules of a database", tables::MODULES_MAX as u64, ""),
+    ("Source of a module", tables::MODULE_BYTES_MAX as u64, "bytes"),
+    ("Jobs, transforms and actors of a database", tables::BACKGROUND_ROUTINES_MAX as u64, ""),
+    ("Rounds of triggers of a statement", tables::TRIGGER_ROUNDS_MAX as u64, ""),
+    ("Changed rows of a round of triggers", tables::TRIGGER_BYTES_MAX as u64, "bytes"),
     ("Iceberg tables of a cluster", iceberg::TABLES_MAX as u64, ""),
     ("Name of an Iceberg table", iceberg::NAME_BYTES_MAX as u64, "bytes"),
     ("Location of an Iceberg table", iceberg::LOCATION_BYTES_MAX as u64, "bytes"),

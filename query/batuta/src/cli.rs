@@ -9,10 +9,10 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
-use clap::{Args, Parser, Subcommand};
+use clap::{Args, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
 use crate::error::{Error, Result, Source, error};
-use crate::{Host, Interpreter, Limits, Meter, Value};
+use crate::{Host, Interpreter, Limits, Meter, NoHost, Value};
 
 /// The extension of source files.
 const EXTENSION: &str = "ba";
@@ -86,27 +86,57 @@ struct LimitArgs {
     depth: usize,
 }
 
+#[derive(Args)]
+struct NoOptions {}
+
+/// The host functions that another program adds to the command.
+pub trait Extension: Host {
+    /// Discards the unfinished work of an input or a test that has failed.
+    fn recover(&mut self) {}
+
+    /// Runs before the command exits.
+    ///
+    /// # Errors
+    /// An error makes the command fail.
+    fn finish(&mut self) -> Result<()> {
+        Ok(())
+    }
+}
+
+impl Extension for NoHost {}
+
 /// Runs the command. The first argument is the name of the program.
 ///
 /// The exit code is 0 after success, 1 if a program or a test fails, and 2 for invalid arguments.
 pub fn main(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
-    let Cli { command, limits } = Cli::parse_from(arguments);
+    main_with(arguments, |NoOptions {}, limits| (Interpreter::new(limits), Box::new(NoHost)))
+}
+
+/// Runs the command like [`main`], with further options. `start` returns the interpreter and its further host functions.
+pub fn main_with<Options: Args>(
+    arguments: impl IntoIterator<Item = OsString>,
+    start: impl FnOnce(Options, Limits) -> (Interpreter, Box<dyn Extension>),
+) -> ExitCode {
+    let matches = Options::augment_args(Cli::command()).get_matches_from(arguments);
+    let Cli { command, limits } = Cli::from_arg_matches(&matches).unwrap_or_else(|it| it.exit());
+    let options = Options::from_arg_matches(&matches).unwrap_or_else(|it| it.exit());
     let limits = Limits {
         steps: limits.steps.unwrap_or(u64::MAX),
         memory_bytes: limits.memory_mib.saturating_mul(1 << 20),
         depth: limits.depth,
         time: limits.time.unwrap_or(Duration::MAX),
     };
-    let mut interpreter = Interpreter::new(limits);
+    let (mut interpreter, extension) = start(options, limits);
     interpreter.declare("read-line");
     interpreter.define("*command-line-args*", Value::Nil);
-    let mut session = Session { interpreter, limits, console: Console::new() };
+    let mut session = Session { interpreter, limits, console: Console::new(extension) };
     let outcome = match command {
         Command::Run(args) => session.run(args),
         Command::Repl => repl::run(&mut session),
         Command::Test { files } => session.test(&files),
     };
-    match outcome.and_then(|()| session.console.flush()) {
+    let finished = session.console.extension.finish();
+    match outcome.and(finished).and_then(|()| session.console.flush()) {
         Ok(()) => ExitCode::SUCCESS,
         // The reader of the output has exited, as `head` does.
         Err(_) if session.console.is_closed => ExitCode::SUCCESS,
@@ -176,6 +206,9 @@ impl Session {
                 let Some(test) = name.strip_prefix(TEST_PREFIX) else { continue };
                 let function = interpreter.get(&name).unwrap_or_default();
                 let outcome = interpreter.task().call(&function, [], &mut self.console);
+                if outcome.is_err() {
+                    self.console.extension.recover();
+                }
                 *if outcome.is_ok() { &mut passed } else { &mut failed } += 1;
                 self.console.write(&match outcome {
                     Ok(_) => format!("ok {test}\n"),
@@ -212,13 +245,21 @@ struct Console {
     is_terminal: bool,
     is_closed: bool,
     modules: PathBuf,
+    extension: Box<dyn Extension>,
 }
 
 impl Console {
-    fn new() -> Self {
+    fn new(extension: Box<dyn Extension>) -> Self {
         let (output, is_terminal) =
             (BufWriter::new(io::stdout().lock()), io::stdout().is_terminal());
-        Self { input: None, output, is_terminal, is_closed: false, modules: PathBuf::new() }
+        Self {
+            input: None,
+            output,
+            is_terminal,
+            is_closed: false,
+            modules: PathBuf::new(),
+            extension,
+        }
     }
 
     /// Reads a program, and makes its directory the root of modules.
@@ -246,6 +287,7 @@ impl Console {
     }
 
     fn report(&mut self, error: &Error) {
+        self.extension.recover();
         self.flush().ok(); // The error that is being reported matters more.
         eprintln!("error: {error}");
     }
@@ -257,11 +299,14 @@ impl Console {
 }
 
 impl Host for Console {
-    fn call(&mut self, name: &str, arguments: &[Value], _: &mut Meter) -> Result<Value> {
+    fn call(&mut self, name: &str, arguments: &[Value], meter: &mut Meter) -> Result<Value> {
         match (name, arguments) {
             ("io/write", [text]) => self.write(text.as_text()?).map(|()| Value::Nil),
             ("read-line", []) => Ok(self.read_line()?.map_or(Value::Nil, Value::from)),
-            _ => Err(error!(Host, "{name} is not available here with these arguments")),
+            ("io/write" | "read-line", _) => {
+                Err(error!(Host, "{name} is not available here with these arguments"))
+            }
+            _ => self.extension.call(name, arguments, meter),
         }
     }
 

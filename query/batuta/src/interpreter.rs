@@ -35,20 +35,27 @@ static LIBRARY: LazyLock<Namespaces> = LazyLock::new(|| {
     for builtin in builtins::all() {
         namespaces.bind(&builtin.name.into(), Binding::Constant(Value::Builtin(builtin)));
     }
-    for name in ["gensym", "io/write"] {
+    add_library(namespaces, &["gensym", "io/write"], &PRELUDE)
+        .expect("the standard library is valid")
+});
+
+fn add_library(
+    mut namespaces: Namespaces,
+    host_functions: &[&str],
+    texts: &[&str],
+) -> Result<Namespaces> {
+    for &name in host_functions {
         namespaces.bind(&name.into(), Binding::Constant(Value::HostFunction(name.into())));
     }
     let meter = Meter::new(Limits { time: std::time::Duration::MAX, ..Limits::default() });
     let mut evaluation =
         Evaluation { namespaces: &mut namespaces, host: &mut NoHost, meter, loading: Vec::new() };
-    for text in PRELUDE {
-        let reader = Reader::without_locations(Source::new("", text));
-        evaluation.source(reader).expect("the standard library is valid");
+    for text in texts {
+        evaluation.source(Reader::without_locations(Source::new("", *text)))?;
     }
     namespaces.seal();
-    namespaces.enter(&"user".into()).expect("the standard library has no namespace `user`");
-    namespaces
-});
+    Ok(namespaces)
+}
 
 /// A set of definitions, and the means to evaluate source text in it.
 ///
@@ -65,6 +72,24 @@ impl Interpreter {
     #[must_use]
     pub fn new(limits: Limits) -> Self {
         Self { namespaces: LIBRARY.clone(), limits, cancellation: Cancellation::default() }
+    }
+
+    /// Creates an interpreter whose standard library also has these host functions and the definitions in `texts`. The first text
+    /// starts in the namespace `batuta`, whose names are visible everywhere.
+    ///
+    /// # Errors
+    /// Fails if a text does.
+    pub fn with_library(host_functions: &[&str], texts: &[&str]) -> Result<Self> {
+        let mut interpreter = Self::new(Limits::default());
+        interpreter.namespaces.unseal();
+        interpreter.namespaces = add_library(interpreter.namespaces, host_functions, texts)?;
+        Ok(interpreter)
+    }
+
+    /// Returns a clone that has other limits and another cancellation flag.
+    #[must_use]
+    pub fn fork(&self, limits: Limits, cancellation: Cancellation) -> Self {
+        Self { namespaces: self.namespaces.clone(), limits, cancellation }
     }
 
     /// Reads, compiles and runs all forms of a source, and returns the value of the last one.

@@ -55,6 +55,12 @@ impl Cancellation {
         self.0.store(true, Ordering::Relaxed);
     }
 
+    /// Returns whether the flag is set. A host function that waits should check it.
+    #[must_use]
+    pub fn is_cancelled(&self) -> bool {
+        self.0.load(Ordering::Relaxed)
+    }
+
     /// Lets programs run again.
     pub fn reset(&self) {
         self.0.store(false, Ordering::Relaxed);
@@ -140,7 +146,7 @@ impl Meter {
         self.steps = self.steps.saturating_add(std::mem::take(&mut self.unchecked_steps) as u64);
         self.should_pause |= self.steps / STEPS_PER_SLICE != slice;
         let Limits { steps, time, .. } = self.limits;
-        if self.cancellation.0.load(Ordering::Relaxed) {
+        if self.cancellation.is_cancelled() {
             Err(error!(Cancelled, "the program was cancelled"))
         } else if self.steps > steps {
             Err(error!(Steps, "the program needs more than {steps} steps"))

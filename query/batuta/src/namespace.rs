@@ -13,6 +13,9 @@ use crate::value::{Text, Value};
 /// The namespace whose public names are visible everywhere.
 pub(crate) const STANDARD: &str = "batuta";
 
+/// The namespace in which a program starts.
+const USER: &str = "user";
+
 /// The estimated bytes of the tables of a namespace.
 const NAMESPACE_BYTES: usize = 2048;
 
@@ -121,9 +124,17 @@ impl Namespaces {
         self.spaces.remove(namespace);
     }
 
-    /// Protects all existing namespaces from changes by programs.
+    /// Protects all existing namespaces from changes by programs, and enters a new namespace `user`.
     pub(crate) fn seal(&mut self) {
         self.spaces.values_mut().for_each(|space| Arc::make_mut(space).is_sealed = true);
+        self.enter(&USER.into()).expect("the standard library has no namespace `user`");
+    }
+
+    /// Undoes [`Self::seal`].
+    pub(crate) fn unseal(&mut self) {
+        self.remove(USER);
+        self.spaces.values_mut().for_each(|space| Arc::make_mut(space).is_sealed = false);
+        self.current = STANDARD.into();
     }
 
     /// Binds a name, which is in the current namespace unless it is qualified.

@@ -25,6 +25,36 @@ pub struct Rational {
     _charge: Charge,
 }
 
+impl Value {
+    /// Converts a decimal number such as `-1.50` to an integer or a ratio with the same value.
+    ///
+    /// # Errors
+    /// Fails for any other text, or at a limit of `meter`.
+    pub fn from_decimal(text: &str, meter: &mut Meter) -> Result<Self> {
+        let (whole, fraction) = text.split_once('.').unwrap_or((text, ""));
+        let mut parse = |digits: String| {
+            let integer = parse_integer(&digits, 10, meter)?;
+            integer.ok_or_else(|| error!(Syntax, "{text:.80} is not a decimal number"))
+        };
+        let digits = parse([whole, fraction].concat())?;
+        let scale = parse(format!("1{}", "0".repeat(fraction.len())))?;
+        divide(&digits, &scale, meter)
+    }
+
+    /// Returns the decimal digits of a ratio or a large integer, if `places_max` places after the point represent it exactly.
+    #[must_use]
+    pub fn to_decimal(&self, places_max: u32) -> Option<String> {
+        let Self::Rational(exact) = self else { return None };
+        let scale = BigInt::from(10).pow(places_max);
+        let factor =
+            scale.is_multiple_of(&exact.denominator).then(|| &scale / &exact.denominator)?;
+        let (whole, fraction) = (exact.numerator.abs() * factor).div_rem(&scale);
+        let sign = if exact.numerator.is_negative() { "-" } else { "" };
+        let text = format!("{sign}{whole}.{}", &(scale + fraction).to_string()[1..]);
+        Some(text.trim_end_matches('0').trim_end_matches('.').to_owned())
+    }
+}
+
 impl Rational {
     pub(crate) fn is_integer(&self) -> bool {
         self.denominator.is_one()

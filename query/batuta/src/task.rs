@@ -96,6 +96,13 @@ impl Task {
         self.meter.cancellation.clone()
     }
 
+    /// Replaces the flag that stops this task.
+    #[must_use]
+    pub fn with_cancellation(mut self, cancellation: Cancellation) -> Self {
+        self.meter.cancellation = cancellation;
+        self
+    }
+
     /// Calls a function and blocks until it returns.
     ///
     /// # Errors

@@ -13,6 +13,7 @@
 pub mod limits;
 pub mod prql;
 
+pub mod arguments;
 mod bounds;
 pub mod bridge;
 pub mod cache;

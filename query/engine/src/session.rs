@@ -27,7 +27,7 @@ use datafusion::prelude::{SessionConfig, SessionContext};
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::Ident;
 use futures_util::StreamExt as _;
-use pyralog_client::{Client, ClientError};
+use pyralog_client::{Client, ClientError, ErrorCode, ErrorReply, Rights};
 
 use crate::bridge;
 use crate::cache::QueryCache;
@@ -111,6 +111,8 @@ pub struct Session {
     client: Option<Client>,
     /// The query server's own account, if this session belongs to a user of a query server.
     server_account: Option<Arc<dyn ServerAccount>>,
+    /// The rights of a session that has no client; see [`Session::confined`].
+    confinement: Option<Rights>,
     /// The other query servers, if this session may use them.
     pub(crate) distribution: Option<Distribution>,
     /// The values of the placeholders `$1`, `$2` and so on.
@@ -206,6 +208,7 @@ impl Session {
             settings,
             client: None,
             server_account: None,
+            confinement: None,
             distribution: None,
             parameters: Vec::new(),
             field_names: BTreeSet::new(),
@@ -399,6 +402,10 @@ impl Session {
 
     /// Returns the client, and connects on first use.
     pub(crate) async fn client(&mut self) -> Result<&Client, ClientError> {
+        if self.confinement.is_some() {
+            let text = "code on the server can use only the tables of its database";
+            return Err(ClientError::Server(ErrorReply::new(ErrorCode::Denied, text)));
+        }
         if self.client.is_none() {
             self.client = Some(bridge::connect(&self.settings, &self.settings.security).await?);
         }

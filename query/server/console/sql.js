@@ -1,6 +1,7 @@
 // The SQL page: the tree of tables, the editor, and the result as a table and a chart or graph.
 
 import { ApiError, download, query } from "./api.js";
+import { runText, statement } from "./batuta.js";
 import { Catalog, tableTree } from "./catalog.js";
 import { chart, isNumber } from "./chart.js";
 import { count, duration, element } from "./dom.js";
@@ -43,7 +44,7 @@ export function showSql(page, signal) {
   page.append(element("h1", { class: "hidden" }, "SQL"), element("div", { class: "workbench" },
     element("div", { class: "output" }, editor.element,
       element("div", { class: "bar" }, button, status, element("span", { class: "space" }),
-        element("div", { class: "bar" }, databases, recent, saveMenu((format) => download(editor.value, format, database()), editor, status, output))), output),
+        element("div", { class: "bar" }, databases, recent, saveMenu((format) => download(statement(editor.value), format, database()), editor, status, output))), output),
     tableTree(catalog, (text) => editor.insert(text))));
   editor.value = linked || readHistory()[0] || "";
   editor.input.focus();
@@ -60,7 +61,7 @@ export function showSql(page, signal) {
     addToHistory(sql);
     drawHistory(recent);
     try {
-      const result = await query(sql, AbortSignal.any([signal, running.signal]), [], database());
+      const result = await runText(sql, AbortSignal.any([signal, running.signal]), database());
       const rows = result.rows.length === 1 ? "1 row" : `${count(result.rows.length)} rows`;
       status.textContent = `${result.isTruncated ? "The first " : ""}${rows} in ${duration(performance.now() - started)}`;
       output.replaceChildren(...showResult(result));

@@ -130,6 +130,9 @@ pub(crate) struct ServerArgs {
     /// Distribute queries that read this many records of a log [default: setting query.distribute_records]
     #[arg(long, value_name = "RECORDS", requires = "flock")]
     distribute_records: Option<String>,
+    /// Logs that Batuta transforms and actors may use if accounts exist; a final * matches any rest
+    #[arg(long, value_name = "LOGS", requires = "serve", value_delimiter = ',')]
+    transform_logs: Vec<String>,
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
@@ -237,6 +240,7 @@ impl ServerArgs {
         Ok(ServerSettings {
             listen: self.listen,
             flock: self.flock.clone().map(|name| self.flock(name)).transpose()?,
+            transform_logs: self.transform_logs.clone(),
             postgres: self.postgres,
             postgres_scram: self.postgres_scram,
             insecure: self.insecure,

@@ -40,6 +40,7 @@ impl LocalSession {
             Arc::new(UserAccount(settings.clone())),
             bridge.handle(),
         );
+        databases.set_language(&pyralog_routines::Batuta);
         Ok(Self {
             engine,
             connection: Connection::new(Arc::clone(&databases), Interface::CommandLine, database),

@@ -4,8 +4,9 @@
 pub mod limits;
 pub mod output;
 
-mod arguments;
 mod server;
+
+use pyralog_engine::arguments;
 
 pub use pyralog_engine::bridge::Bridge;
 pub use pyralog_engine::failure::{Failure, Status};

@@ -2,6 +2,7 @@
 #![forbid(unsafe_code)]
 
 mod args;
+mod batuta;
 mod client;
 mod example;
 mod progress;
@@ -37,12 +38,11 @@ const TERMINATED: i32 = 128 + 15;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
-    // `pyralog batuta` passes this flag first. The command has its own arguments, and needs neither settings nor threads.
-    if std::env::args_os().nth(1).is_some_and(|first| first == "--batuta") {
-        return pyralog_batuta::cli::main(std::env::args_os().skip(1));
-    }
+    // `pyralog batuta` passes this flag first. The command has its own arguments.
+    let is_batuta = std::env::args_os().nth(1).is_some_and(|first| first == "--batuta");
+    let command: fn() -> ExitCode = if is_batuta { batuta::main } else { run_and_report };
     // Statements are parsed and planned on the calling thread, and the stack of the main thread is too small for that.
-    let thread = std::thread::Builder::new().stack_size(STACK_BYTES).spawn(run_and_report);
+    let thread = std::thread::Builder::new().stack_size(STACK_BYTES).spawn(command);
     thread.ok().and_then(|it| it.join().ok()).unwrap_or(ExitCode::FAILURE)
 }
 

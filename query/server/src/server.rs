@@ -97,6 +97,8 @@ pub struct ServerSettings {
     pub bytes: Option<u64>,
     /// The flock of query servers to join, if any.
     pub flock: Option<FlockSettings>,
+    /// The logs that transforms and actors may use if the log server has accounts. A final `*` matches any rest.
+    pub transform_logs: Vec<String>,
 }
 
 impl ServerSettings {
@@ -230,6 +232,7 @@ pub async fn serve(
     let settings = Settings { files: false, ..settings };
     let logins = Logins::new(settings.clone(), server.trust)?;
     let databases = Databases::new(settings.clone(), Arc::clone(&logins) as _, Handle::current());
+    databases.set_language(&pyralog_routines::Batuta);
     let (inspector, inspections) = mailbox(CONNECTIONS_MAX);
     let shared = Arc::new(Shared {
         flock: Flock::new(flock::member_name(console.port())?, inspector),
@@ -248,6 +251,7 @@ pub async fn serve(
     });
     let mut children = vec![
         tree::maintenance(&shared),
+        tree::routines(&shared, server.transform_logs),
         ChildSpec::task("inspector", move || actors::inspector(inspections.clone())),
     ];
     children.extend(shared.membership.clone().map(|it| flock::member(&shared, it)));
@@ -325,6 +329,7 @@ mod tests {
             queries: 1,
             bytes: None,
             flock: None,
+            transform_logs: Vec::new(),
         };
         for (address, is_open) in
             [("0.0.0.0:0", true), ("10.0.0.7:7490", true), ("[::]:7490", true), ("[::1]:0", false)]

@@ -16,12 +16,14 @@ use crate::column_type::ColumnType;
 use crate::dialect;
 use crate::error::{Result, fail};
 use crate::graph::{Graph, missing_graph};
+use crate::module::{Module, Modules, Trigger};
 use crate::rules::RowRules;
 use crate::storage::Transaction;
 
 const TABLE_KIND: &str = "table";
 const CATEGORY_KIND: &str = "category";
 const GRAPH_KIND: &str = "graph";
+const MODULE_KIND: &str = "module";
 
 /// The definitions in one state of a database.
 #[derive(Clone, Debug, Default)]
@@ -32,6 +34,7 @@ pub struct Catalog {
     pub(crate) categories: BTreeMap<String, Arc<Category>>,
     /// The graphs, by name.
     pub(crate) graphs: BTreeMap<String, Arc<Graph>>,
+    pub(crate) modules: Arc<Modules>,
 }
 
 /// The data model of a table.
@@ -87,6 +90,9 @@ pub struct Table {
     /// The names of the sequences of identity columns, by slot.
     #[serde(default)]
     pub(crate) sequence_names: BTreeMap<usize, String>,
+    /// The triggers, in the order in which they run.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) triggers: Vec<Trigger>,
     #[serde(skip)]
     pub(crate) rules: SharedCell<Option<Arc<RowRules>>>,
 }
@@ -256,7 +262,7 @@ fn key(kind: &str, name: &str) -> Vec<u8> {
 
 impl Catalog {
     pub(crate) fn load(entries: impl Iterator<Item = Result<(Bytes, Bytes)>>) -> Result<Self> {
-        let mut catalog = Self::default();
+        let (mut catalog, mut modules) = (Self::default(), BTreeMap::new());
         for entry in entries {
             let (key, json) = entry?;
             let unreadable = |error| {
@@ -272,9 +278,12 @@ impl Catalog {
             } else if cell::bytes(cell::cell(&key, 1)).as_deref() == Some(GRAPH_KIND.as_bytes()) {
                 let graph: Graph = serde_json::from_slice(&json).map_err(unreadable)?;
                 catalog.graphs.insert(graph.name.clone(), Arc::new(graph));
+            } else if cell::bytes(cell::cell(&key, 1)).as_deref() == Some(MODULE_KIND.as_bytes()) {
+                let module: Module = serde_json::from_slice(&json).map_err(unreadable)?;
+                modules.insert(module.name.clone(), module);
             }
         }
-        Ok(catalog)
+        Ok(Self { modules: Modules::new(modules), ..catalog })
     }
 
     /// Returns the table with this name, or else with the name in lower case.
@@ -347,6 +356,13 @@ impl Transaction {
     pub(crate) fn remove_graph(&mut self, name: &str) -> Result<()> {
         Arc::make_mut(&mut self.catalog).graphs.remove(name);
         self.delete(&key(GRAPH_KIND, name))
+    }
+
+    /// Replaces all modules. Only the one with this name may differ.
+    pub(crate) fn save_module(&mut self, name: &str, modules: Arc<Modules>) -> Result<()> {
+        let json = modules.all.get(name).map(|it| serde_json::to_vec(it).expect("it has no maps"));
+        Arc::make_mut(&mut self.catalog).modules = modules;
+        self.put(&key(MODULE_KIND, name), json.unwrap_or_default().into())
     }
 
     pub(crate) fn remove_table(&mut self, name: &str) -> Result<()> {

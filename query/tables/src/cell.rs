@@ -66,6 +66,8 @@ impl StorageId {
     pub(crate) const OUTBOX: Self = Self(3);
     /// Change events of an open transaction. Its commit moves them to [`Self::OUTBOX`].
     pub(crate) const NEW_EVENTS: Self = Self(4);
+    /// For each scheduled job, the time up to which it has run.
+    pub(crate) const JOBS: Self = Self(5);
     /// The lowest id of a table or index.
     pub(crate) const FIRST_TABLE: Self = Self(16);
     /// Local only: the previous values of changed keys, by storage id and offset. Local ids are the highest, so that a sorted

@@ -6,10 +6,12 @@ mod control;
 mod graph;
 mod iceberg;
 mod log_index;
+mod modules;
 mod online;
 mod point_cypher;
 mod rdf;
 mod read;
+mod routines;
 mod run_point;
 mod schema;
 mod short;
@@ -66,6 +68,8 @@ struct State {
     defaults: Modes,
     open: Option<OpenTransaction>,
     last_values: crate::sequence::LastValues,
+    /// Whether the statements are those of triggers. The triggers that they cause wait for the next round.
+    is_trigger: bool,
 }
 
 /// A transaction and its database.
@@ -160,6 +164,9 @@ impl Connection {
             }
             Command::Graph(command) => return self.graph_command(session, command, &rights).await,
             Command::Iceberg(command) => return self.iceberg_command(session, command).await,
+            Command::Module(command) => {
+                return self.module_command(session, command, &rights).await;
+            }
             Command::CreateVectorExtension => return Ok(Outcome::done("CREATE EXTENSION")),
             Command::ShowDatabases => {
                 let names = self

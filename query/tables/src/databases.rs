@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use pyralog_client::{
@@ -23,6 +23,7 @@ use crate::error::{Result, fail};
 use crate::expression::Planner;
 use crate::images::ImageCache;
 use crate::limits::{BLOCK_CACHE_DIVISOR, HISTORY_DEFAULT, PLANNERS_MAX};
+use crate::module::Language;
 use crate::point::PlanCache;
 use crate::rdf::cache::Demand;
 use crate::search::SearchFiles;
@@ -48,6 +49,7 @@ pub struct Databases {
     planners: SharedCell<BTreeMap<Arc<str>, Arc<Planner>>>,
     /// Signals a commit with change events.
     pub(crate) events: Notify,
+    language: OnceLock<&'static dyn Language>,
 }
 
 /// A database and its caches.
@@ -128,8 +130,17 @@ impl Databases {
     /// Creates the registry without connecting. `runtime` must have several threads.
     #[must_use]
     pub fn new(settings: Settings, account: Arc<dyn ServerAccount>, runtime: Handle) -> Arc<Self> {
-        let (open, opening, planners, events) = Default::default();
-        Arc::new(Self { settings, account, runtime, open, opening, planners, events })
+        let (open, opening, planners, events, language) = Default::default();
+        Arc::new(Self { settings, account, runtime, open, opening, planners, events, language })
+    }
+
+    /// Sets the language of modules. Until then, every statement that needs a routine fails. Only the first call has an effect.
+    pub fn set_language(&self, language: &'static dyn Language) {
+        self.language.get_or_init(|| language);
+    }
+
+    pub(crate) fn language(&self) -> Result<&'static dyn Language> {
+        self.language.get().copied().ok_or_else(|| fail("0A000", "this program runs no modules"))
     }
 
     pub(crate) fn planner(&self, time_zone: &Arc<str>) -> Result<Arc<Planner>> {

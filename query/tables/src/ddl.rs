@@ -290,6 +290,14 @@ impl<'a> Ddl<'a> {
                     tables.push(child);
                 }
             }
+            if old
+                .triggers
+                .iter()
+                .any(|it| it.operations.contains(&crate::module::Operation::Delete))
+            {
+                let text = format!("truncating `{}`, which has a delete trigger,", old.name);
+                return Err(unsupported(text).hint("use DELETE"));
+            }
             let mut table = (*self.transaction.table(&old.name)?).clone();
             for index in &mut table.indexes {
                 self.discard(std::mem::replace(&mut index.id, self.new_id()?))?;

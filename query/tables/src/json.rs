@@ -79,7 +79,8 @@ pub(crate) fn canonical(texts: &ArrayRef) -> Result<ArrayRef> {
 }
 
 /// Returns whether a field has the type `json`. A cast to text keeps the tag, but changes the Arrow type.
-pub(crate) fn is_json(field: &Field) -> bool {
+#[must_use]
+pub fn is_json(field: &Field) -> bool {
     *field.data_type() == DataType::Utf8
         && field.metadata().get(TYPE_KEY).is_some_and(|it| it == "json")
 }

@@ -10,6 +10,7 @@
 
 pub mod catalog;
 pub mod limits;
+pub mod module;
 pub mod uuid;
 
 mod access;
@@ -74,7 +75,7 @@ pub use execution::Outcome;
 pub use graph::syntax::GraphCommand;
 pub use iceberg::IcebergCatalog;
 pub use iceberg::syntax::IcebergCommand;
-pub use json::JSONB;
+pub use json::{JSONB, is_json};
 pub use point::Shape;
 pub use pyralog_engine::padded::TYPE_KEY;
 pub use rdf::NOT_ACCEPTABLE;

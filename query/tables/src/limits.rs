@@ -310,6 +310,25 @@ pub const ICEBERG_EXPORTS_MAX: usize = 4;
 /// The attempts of `REFRESH ICEBERG TABLE`. Each failed attempt means that another process has committed.
 pub const ICEBERG_ATTEMPTS_MAX: usize = 16;
 
+/// The modules of a database. A process compiles all of them together, after each change of the catalog.
+pub const MODULES_MAX: usize = 100;
+
+/// The bytes of a module's source: about 5,000 lines. The catalog entry holds two versions, as JSON.
+pub const MODULE_BYTES_MAX: usize = 256 << 10;
+
+/// The jobs, transforms and actors of a database. Each can occupy a thread of a query server.
+pub const BACKGROUND_ROUTINES_MAX: usize = 32;
+
+/// The rounds of triggers of one statement. Each round handles the changes of the previous one, so this stops endless recursion.
+pub const TRIGGER_ROUNDS_MAX: usize = 16;
+
+/// The bytes of the old and new rows that wait in memory for one round of triggers.
+pub const TRIGGER_BYTES_MAX: usize = 64 << 20;
+
+/// The time for all triggers of one statement. A point statement has no other time limit.
+pub const TRIGGER_TIME_MAX: Duration = Duration::from_mins(1);
+
+const _: () = assert!(2 * 6 * MODULE_BYTES_MAX < ROW_BYTES_MAX);
 const _: () = assert!(SHORT_ROWS_MAX < COLUMNAR_ROWS_MIN);
 const _: () =
     assert!(STAGING_BYTES + ((ROW_BYTES_MAX + 2 * KEY_BYTES_MAX) as u64) < APPEND_BYTES_MAX);

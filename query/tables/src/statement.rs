@@ -6,7 +6,8 @@ use std::time::Duration;
 use datafusion::arrow::datatypes::SchemaRef;
 use datafusion::sql::parser::{DFParser, Statement as EngineStatement};
 use datafusion::sql::sqlparser::ast::{
-    CreateTable, Ident, ObjectName, ObjectType, SetExpr, Statement as Sql, Value, visit_expressions,
+    CreateTable, Expr, Ident, ObjectName, ObjectType, SetExpr, Statement as Sql, Value,
+    visit_expressions,
 };
 use datafusion::sql::sqlparser::dialect::PostgreSqlDialect;
 use datafusion::sql::sqlparser::keywords::Keyword;
@@ -21,10 +22,12 @@ use crate::category::syntax::{self, SchemaCommand};
 use crate::connection::{RdfAction, RdfCommand};
 use crate::copy::{CopyFrom, syntax::copy_from};
 use crate::databases::DatabaseOptions;
-use crate::dialect::{name, quoted};
+use crate::dialect::{last_name, name, quoted};
 use crate::error::{Result, unsupported};
+use crate::file_reference::NAMES;
 use crate::graph::{self, syntax::GraphCommand};
 use crate::iceberg::{self, syntax::IcebergCommand};
+use crate::module::{self, syntax::ModuleCommand};
 use crate::sequence;
 
 /// A statement.
@@ -73,6 +76,8 @@ pub enum Command {
     Graph(GraphCommand),
     /// A statement for Iceberg tables.
     Iceberg(IcebergCommand),
+    /// A statement for modules, or a program.
+    Module(ModuleCommand),
 }
 
 /// A form of `ALTER` that the engine's grammar lacks.
@@ -110,7 +115,7 @@ pub enum IdentityChange {
 
 /// The first words of the statements of `PostgreSQL` that have no counterpart.
 const UNSUPPORTED_COMMANDS: &str =
-    "CALL CHECKPOINT CLUSTER COMMENT DO LISTEN LOCK MERGE NOTIFY REASSIGN REINDEX";
+    "CHECKPOINT CLUSTER COMMENT DO LISTEN LOCK MERGE NOTIFY REASSIGN REINDEX";
 /// The kinds of objects that `CREATE`, `ALTER` and `DROP` do not support, apart from [`Alteration`].
 const UNSUPPORTED_OBJECTS: &str = "AGGREGATE CAST COLLATION DOMAIN EXTENSION FUNCTION OPERATOR POLICY PROCEDURE PUBLICATION \
                                    ROLE RULE SCHEMA SEQUENCE SERVER STATISTICS SUBSCRIPTION TABLESPACE TRIGGER TYPE USER";
@@ -131,6 +136,9 @@ pub fn parse(sql: &str) -> Result<Vec<Statement>> {
         }
         if let Some(command) = iceberg::syntax::parse(&mut parser.parser)? {
             return Ok(Statement::Command(Box::new(Command::Iceberg(command))));
+        }
+        if let Some(command) = module::syntax::parse(&mut parser.parser)? {
+            return Ok(Statement::Command(Box::new(Command::Module(command))));
         }
         if let Some(command) = command(&mut parser.parser)? {
             return Ok(Statement::Command(Box::new(command)));
@@ -162,6 +170,7 @@ impl Statement {
                 Command::Schema(command) => command.is_write(),
                 Command::Rdf(command) => command.is_write(),
                 Command::Iceberg(command) => !matches!(command, IcebergCommand::Show),
+                Command::Module(command) => command.columns().is_none(),
                 command => !matches!(command, Command::ShowDatabases),
             },
             (_, Some(Sql::Drop { object_type, .. })) => {
@@ -185,9 +194,20 @@ impl Statement {
                     | Sql::Grant(_)
                     | Sql::Revoke(_)
                     | Sql::Analyze(_)
+                    | Sql::Call(_)
             ),
             _ => false,
         }
+    }
+
+    /// Returns whether the statement calls a function that reads referenced files.
+    #[must_use]
+    pub fn reads_referenced_files(&self) -> bool {
+        let find = |expr: &Expr| match expr {
+            Expr::Function(it) if NAMES.contains(&&*last_name(&it.name)) => ControlFlow::Break(()),
+            _ => ControlFlow::Continue(()),
+        };
+        self.standard().is_some_and(|sql| visit_expressions(sql, find).is_break())
     }
 
     /// Returns whether [`controls_transaction`] holds for the statement.
@@ -225,6 +245,10 @@ impl Statement {
             Self::Command(command) if let Command::Iceberg(IcebergCommand::Show) = &**command => {
                 Some(iceberg::status_columns())
             }
+            Self::Command(command) if let Command::Module(command) = &**command => {
+                command.columns()
+            }
+            _ if matches!(self.standard(), Some(Sql::Call(_))) => Some(module::result_columns()),
             _ => None,
         }
     }
@@ -395,10 +419,7 @@ fn set_constraints(parser: &mut Parser<'_>) -> Parsed<Command> {
         parser.parse_comma_separated(|it| it.parse_object_name(false))?
     };
     let mode = parser.expect_one_of_keywords(&[Keyword::IMMEDIATE, Keyword::DEFERRED])?;
-    Ok(Command::SetConstraints(
-        names.iter().map(crate::dialect::last_name).collect(),
-        mode == Keyword::IMMEDIATE,
-    ))
+    Ok(Command::SetConstraints(names.iter().map(last_name).collect(), mode == Keyword::IMMEDIATE))
 }
 
 fn alteration(parser: &mut Parser<'_>) -> Parsed<Alteration> {
@@ -486,7 +507,7 @@ fn create_model(parser: &mut Parser<'_>, mut model: Model) -> Parsed<Command> {
         format!("{id}, doc XML NOT NULL")
     } else if words(parser, "SCHEMA") {
         let schema = Value::SingleQuotedString(parser.parse_literal_string()?);
-        let constraint = quoted(&format!("{}_schema", crate::dialect::last_name(&table)));
+        let constraint = quoted(&format!("{}_schema", last_name(&table)));
         format!(
             "{id}, doc JSON NOT NULL CONSTRAINT {constraint} CHECK (json_matches_schema({schema}, doc))"
         )

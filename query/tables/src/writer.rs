@@ -148,6 +148,7 @@ impl<'a> Writer<'a> {
             return rows.iter().try_for_each(|row| self.replace(table, None, Some(row)));
         }
         self.store_new(table, rows)?;
+        rows.iter().try_for_each(|row| self.transaction.triggered.push(table, None, Some(row)))?;
         let Some(log) = &table.feed else { return Ok(()) };
         rows.iter().try_for_each(|row| {
             self.transaction.publish(feed::event(log, table, [None, Some(row)])?)
@@ -260,6 +261,10 @@ impl<'a> Writer<'a> {
         self.store(table, old, new)?;
         if let Some(old) = old {
             self.find_orphans(table, old, new)?;
+        }
+        // A key has vanished when it expired, so its removal is no change.
+        if new.is_some() || !old.is_some_and(|it| table.has_expired(it, self.transaction.time_us)) {
+            self.transaction.triggered.push(table, old, new)?;
         }
         let Some(log) = &table.feed else { return Ok(()) };
         feed::changes(table, [old, new])

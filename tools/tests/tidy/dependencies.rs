@@ -7,7 +7,7 @@ use crate::tree::{File, cargo_metadata, root, sources};
 
 /// The workspace packages that each package may depend on (the second table of the design document). Development
 /// dependencies are unrestricted, because a test may use anything.
-const ARROWS: [(&str, &[&str]); 34] = [
+const ARROWS: [(&str, &[&str]); 35] = [
     ("pyralog-runtime", &[]),
     ("pyralog-formats", &[]),
     ("pyralog-seq", &["pyralog-runtime", "pyralog-formats"]),
@@ -72,6 +72,10 @@ const ARROWS: [(&str, &[&str]); 34] = [
             "pyralog-wire",
         ],
     ),
+    (
+        "pyralog-routines",
+        &["pyralog-actors", "pyralog-batuta", "pyralog-client", "pyralog-engine", "pyralog-tables"],
+    ),
     // The query program. Nothing depends on it, because it takes longer to build than all other packages together.
     (
         "pyralog-query",
@@ -80,6 +84,7 @@ const ARROWS: [(&str, &[&str]); 34] = [
             "pyralog-batuta",
             "pyralog-engine",
             "pyralog-rdf",
+            "pyralog-routines",
             "pyralog-tables",
             "pyralog-tensor",
             "pyralog-auth",
@@ -167,6 +172,7 @@ const GUARDED: [(&str, &str, &[&str]); 7] = [
             "pyralog-http",
             "pyralog-python",
             "pyralog-query",
+            "pyralog-routines",
             "pyralog-tables",
             "pyralog-shard",
             "pyralog-store",
@@ -181,6 +187,7 @@ const GUARDED: [(&str, &str, &[&str]); 7] = [
             "pyralog-engine",
             "pyralog-graph",
             "pyralog-query",
+            "pyralog-routines",
             "pyralog-tables",
         ],
     ),

@@ -20,6 +20,7 @@ use crate::materialized::definitions::Definition;
 use crate::moment;
 use crate::registry::Registry;
 use crate::search::log_index::LogIndexes;
+use crate::settings::Settings;
 
 /// The account of a query server, which reads the catalog on behalf of users who may not read all of it.
 #[async_trait]
@@ -58,6 +59,16 @@ pub(crate) async fn catalog_client(
 }
 
 impl Session {
+    /// Creates a session that has these rights, but can reach neither the log server nor any file. Its statements can read only the
+    /// tables that a data model adds.
+    ///
+    /// # Errors
+    /// Fails like [`Session::new`].
+    pub fn confined(settings: Settings, rights: Rights) -> Result<Self, Failure> {
+        let settings = Settings { files: false, file_roots: [].into(), cache: None, ..settings };
+        Ok(Self { confinement: Some(rights), ..Self::new(settings)? })
+    }
+
     /// Attaches the query server's account, which reads view definitions on behalf of users who may not read the
     /// catalog.
     #[must_use]
@@ -81,6 +92,10 @@ impl Session {
         name: &str,
         permission: Permission,
     ) -> Result<Option<Log>, Failure> {
+        if self.confinement.is_some() {
+            let failure = Failure::usage(format!("there is no table `{name}`"));
+            return Err(failure.hint("code on the server cannot read logs").with_sqlstate("42P01"));
+        }
         let rights = self.rights().await?;
         let client = self.client().await.map_err(refused)?;
         let mut opened = None;
@@ -163,6 +178,9 @@ impl Session {
     /// # Errors
     /// Fails with a connection, timeout or server error.
     pub async fn rights(&mut self) -> Result<Rights, Failure> {
+        if let Some(rights) = &self.confinement {
+            return Ok(rights.clone());
+        }
         rights(self.client().await.map_err(refused)?).await.map_err(refused)
     }
 }

@@ -272,6 +272,12 @@ test("consumer groups show their lag", async () => {
   await page.getByRole("row", { name: "workers jobs 2" }).waitFor();
 });
 
+test("the editor runs Batuta, and shows maps as rows", async () => {
+  await runQuery("(for [n '(6 7)] {:square (* n n)})");
+  await page.getByRole("columnheader", { name: "square" }).waitFor();
+  assert.equal(await page.getByRole("cell", { name: "49" }).count(), 1);
+});
+
 test("an error is marked in the query, and a long query can be cancelled", async () => {
   await runQuery("SELECT n,\n  stats FROM access");
   assert.equal(await page.locator("mark").textContent(), "stats");

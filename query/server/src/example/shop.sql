@@ -118,4 +118,31 @@ SPARQL ontology $$
     }
 $$;
 
+-- `CALL checkout(1, '{"p2": 2}')` places an order. Setting the status of an order to `returned` puts its items back in stock.
+CREATE MODULE sales AS $$
+(defn one [query] (first (execute query)))
+
+(defn add-stock [product quantity]
+  (let [entry (some-> (one (from :stock (where (= :key product)))) :value json/parse)
+        available (+ (get entry :available 0) quantity)]
+    (if (neg? available)
+      (error (str product " is out of stock"))
+      (ok (upsert! :stock [:key] {:key product :value (assoc entry :available available)})))))
+
+(defproc checkout [user-id cart :: String]
+  (let [address (one (from :addresses (where (= :user_id user-id)) (order-by :id) (limit 1)))
+        id (inc (or (:id (one (from :orders (aggregate {:id (max :id)})))) 0))]
+    (insert! :orders {:id id :user_id user-id :address_id (:id address)})
+    (doseq [[line [product quantity]] (map-indexed vector (json/parse cart))]
+      (? (add-stock (name product) (- quantity)))
+      (insert! :order_items {:order_id id :line (inc line) :product_id product :quantity quantity
+                             :price (-> (one (from :products (where (= :id product)))) :doc :price)}))
+    (one (from :order_items (where (= :order_id id)) (aggregate {:order (max :order_id) :total (sum (* :quantity :price))})))))
+
+(deftrigger restock {:on :orders :when [:update]} [old new]
+  (when (and (= "returned" (:status new)) (not= "returned" (:status old)))
+    (doseq [item (execute (from :order_items (where (= :order_id (:id new)))))]
+      (? (add-stock (:product_id item) (:quantity item))))))
+$$;
+
 COMMIT;

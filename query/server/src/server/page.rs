@@ -32,6 +32,7 @@ const FILES: &[(&str, &str, &str)] = files! {
     "accounts.js": SCRIPT,
     "actors.js": SCRIPT,
     "api.js": SCRIPT,
+    "batuta.js": SCRIPT,
     "catalog.js": SCRIPT,
     "chart.js": SCRIPT,
     "cluster.js": SCRIPT,

@@ -5,6 +5,7 @@
 //!   maintenance
 //!     builds          one child for each index or columnar copy that a statement has requested
 //!     views, indexes, copies, databases, feeds, iceberg, logins
+//!   routines          one child for each job, transform and actor of a module
 //!   inspector         one child for each request that lists or kills actors
 //!   flock             a proxy for each other query server, and a relay for each session with one
 //!   postgres
@@ -31,6 +32,7 @@ use pyralog_client::{Permission, Scope, VIEWS_LOG};
 use pyralog_engine::bridge::{self, Build};
 use pyralog_engine::failure::Failure;
 use pyralog_engine::session::Session;
+use pyralog_routines::Background;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio::time::sleep;
@@ -94,6 +96,18 @@ pub(super) fn maintenance(shared: &Arc<Shared>) -> ChildSpec {
         ChildSpec::task("logins", move || close_idle_logins(Arc::clone(&logins))),
     ];
     ChildSpec::supervisor("maintenance", supervisor(children)).on(&shared.runtimes.analytical)
+}
+
+/// Returns the actor that runs the jobs, transforms and actors of all databases, at low priority.
+pub(super) fn routines(shared: &Shared, allowed_logs: Vec<String>) -> ChildSpec {
+    let background = Arc::new(Background {
+        databases: Arc::clone(&shared.databases),
+        account: Arc::clone(&shared.logins) as _,
+        allowed_logs,
+        warn: |text| eprintln!("warning: {}", plain(text)),
+    });
+    ChildSpec::task("routines", move || Arc::clone(&background).run())
+        .on(&shared.runtimes.analytical)
 }
 
 /// Returns an actor that serves each connection in a child. Its socket stays open while it restarts.

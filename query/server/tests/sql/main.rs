@@ -30,6 +30,7 @@ mod prql;
 mod rdf;
 mod registry;
 mod rewrites;
+mod routines;
 mod rpc;
 mod schemas;
 mod server;

@@ -34,6 +34,9 @@ fn rerun(text: &str) -> String {
     while let (Some(block), Some(between)) = (fences.next(), fences.next()) {
         let (language, body) = block.split_once('\n').unwrap();
         match (language, asked.take()) {
+            ("text", Some(code)) if code.starts_with('(') && text.contains("```clojure") => {
+                write!(now, "```text\n{}```", batuta(&served, folder, &code)).unwrap();
+            }
             ("text", Some(sql)) if is_shop => {
                 write!(now, "```text\n{}```", program(&["--database", "shop", &sql])).unwrap();
             }
@@ -43,7 +46,7 @@ fn rerun(text: &str) -> String {
             }
             _ => write!(now, "```{block}```").unwrap(),
         }
-        if language == "sql" {
+        if language == "sql" || language == "clojure" {
             asked = Some(body.to_owned());
         }
         if language == "sh" {
@@ -55,6 +58,20 @@ fn rerun(text: &str) -> String {
         now += between;
     }
     now
+}
+
+/// Returns the output of a Batuta program on the database `shop`.
+fn batuta(served: &Served, cache: &str, code: &str) -> String {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_pyralog-query"));
+    command.env_clear().env("XDG_CACHE_HOME", cache).args(["--batuta", "run", "-e", code]);
+    let output =
+        command.args(["--server", &served.address(), "--database", "shop"]).output().unwrap();
+    String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
+}
+
+#[test]
+fn every_example_of_routines_works() {
+    check("clients/routines.md");
 }
 
 #[test]

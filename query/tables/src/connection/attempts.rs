@@ -53,8 +53,15 @@ impl<'a> Attempts<'a> {
         Ok(view)
     }
 
-    /// Ends an attempt. Returns `None` if the statement must run again.
-    pub(super) async fn end<T>(&mut self, view: View, result: Result<T>) -> Result<Option<T>> {
+    /// Runs the triggers of an attempt, and ends it. Returns `None` if the statement must run again.
+    pub(super) async fn end<T>(
+        &mut self,
+        mut view: View,
+        mut result: Result<T>,
+    ) -> Result<Option<T>> {
+        if result.is_ok() && !self.state.is_trigger && !view.transaction.triggered.is_empty() {
+            result = Box::pin(self.connection.run_triggers(&mut view)).await.and(result);
+        }
         if let Some(open) = &mut self.state.open {
             open.has_failed = result.as_ref().is_err_and(|failure| !is_not_short(failure));
             open.view = Some(view);

@@ -57,7 +57,7 @@ impl Modes {
 }
 
 impl OpenTransaction {
-    fn new(modes: Modes, is_implicit: bool) -> Self {
+    pub(super) fn new(modes: Modes, is_implicit: bool) -> Self {
         Self {
             modes,
             is_implicit,

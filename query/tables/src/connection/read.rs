@@ -211,11 +211,18 @@ impl Connection {
     /// Fails if a name is invalid, or if the query reads the time of a transaction whose database is unavailable.
     pub async fn prepare_for_catalog(
         &self,
-        session: &Session,
+        session: &mut Session,
         statement: &mut EngineStatement,
     ) -> Result<()> {
         json::enable(session, statement);
         if has_no_tables(&session.referenced(statement)?) {
+            let view =
+                self.view_for_functions(session, statement, &mut *self.state.lock().await).await?;
+            if let Some(view) = view {
+                for function in self.stored_functions(session, statement, &view).await? {
+                    session.context().register_udf(function);
+                }
+            }
             visit(statement, &mut ArrayLiterals);
             series::name_used_columns(statement);
             if self.has_own_database().await {
@@ -287,7 +294,8 @@ impl Connection {
         let references = session.referenced(statement)?;
         let needs_tables = lists_tables(statement, &references)
             || !has_no_tables(&references)
-                && !references.iter().all(|name| session.has_table(name));
+                && !references.iter().all(|name| session.has_table(name))
+            || self.view_for_functions(session, statement, state).await?.is_some();
         let needs_view = needs_tables
             || state.open.is_some() && clock::is_read_by(&session.with_views(statement)?);
         let mut view = if needs_view { self.view(state).await? } else { None };
@@ -339,6 +347,10 @@ impl Connection {
             }
         }
         attached.add_clock(session, view)?;
+        let functions = self.stored_functions(session, statement, view).await?;
+        if !functions.is_empty() {
+            attached.add_functions(functions);
+        }
         attached.definitions = named.iter().filter_map(|it| view.definition(it)).collect();
         let mut references = named.clone();
         if lists_tables(statement, &named) {
@@ -387,6 +399,9 @@ impl Connection {
         session: &mut Session,
         statement: &EngineStatement,
     ) -> Result<Description> {
+        if matches!(statement, EngineStatement::Statement(sql) if matches!(**sql, Sql::Call(_))) {
+            return Ok(Description::new(crate::module::result_columns()));
+        }
         if let EngineStatement::Statement(sql) = statement
             && (Clauses::of(sql).is_some()
                 || matches!(**sql, Sql::Query(_)) && Statement::Sql(statement.clone()).is_write())

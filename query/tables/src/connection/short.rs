@@ -63,12 +63,13 @@ impl Connection {
                 | Command::Vacuum
                 | Command::Schema(_)
                 | Command::Graph(_)
+                | Command::Module(_)
                 | Command::Iceberg(_) => false,
                 _ => true,
             },
             // `EXPLAIN` would show the failure of a scan as its result.
             (Statement::Sql(EngineStatement::Explain(_)), _)
-            | (_, Some(Sql::Explain { .. } | Sql::Analyze(_))) => false,
+            | (_, Some(Sql::Explain { .. } | Sql::Analyze(_) | Sql::Call(_))) => false,
             (_, Some(Sql::CreateTable(create))) => create.query.is_none(),
             (_, Some(Sql::AlterTable(alter))) => self.is_small(&alter.name).await,
             (_, Some(Sql::CreateIndex(create))) => {

@@ -263,6 +263,7 @@ impl Connection {
             Sql::Insert(_) | Sql::Update(_) | Sql::Delete(_) | Sql::Query(_) => {
                 Box::pin(self.run_parts(session, sql, view, planner)).await
             }
+            Sql::Call(call) => Box::pin(self.call(session, call, view, planner)).await,
             Sql::Analyze(analyze) => {
                 let table = view
                     .transaction

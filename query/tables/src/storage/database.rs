@@ -232,6 +232,7 @@ impl Database {
     /// # Errors
     /// Fails with SQLSTATE 08007 if the outcome is unknown. After any other failure, nothing is committed.
     pub(crate) async fn commit(&self, transaction: Transaction) -> Result<()> {
+        assert!(transaction.triggered.is_empty(), "a change commits only with its triggers");
         if !transaction.has_changes() {
             return Ok(());
         }

@@ -15,6 +15,7 @@ use crate::catalog::{Catalog, ConstraintModes, Reference};
 use crate::cell::{self, Bytes, KeyRange, StorageId};
 use crate::ddl::backfill::Backfill;
 use crate::error::{Result, conflict};
+use crate::module::TriggerQueue;
 
 /// Keys with their values.
 pub(crate) type Entries = Box<dyn Iterator<Item = Result<(Bytes, Bytes)>> + Send>;
@@ -41,6 +42,8 @@ pub(crate) struct Transaction {
     pub(crate) time_us: i64,
     /// The deferred foreign key checks.
     pub(crate) deferred: Arc<Vec<Reference>>,
+    /// The changes of rows whose triggers have not run yet.
+    pub(crate) triggered: TriggerQueue,
     /// The work that changes of definitions have done on existing rows.
     pub(crate) backfills: Arc<Vec<Backfill>>,
     pub(crate) constraints: ConstraintModes,
@@ -60,6 +63,7 @@ impl Transaction {
             isolation,
             time_us,
             deferred: Arc::default(),
+            triggered: TriggerQueue::default(),
             backfills: Arc::default(),
             constraints: ConstraintModes::default(),
             last_values: SharedCell::default(),
@@ -88,7 +92,7 @@ impl Transaction {
 
     /// Drops this clone's reference to the changes.
     pub(crate) fn release(&mut self) {
-        (self.writes, self.deferred) = Default::default();
+        (self.writes, self.deferred, self.triggered) = Default::default();
     }
 
     /// Reads a key without recording the read. The caller must write the key, or have recorded a read that covers it.

@@ -12,14 +12,14 @@ use datafusion::arrow::datatypes::Field;
 use datafusion::common::ScalarValue;
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{
-    Array, BinaryOperator, Expr, Ident, Query, Select, SelectItem, TableFactor, Value as SqlValue,
-    VisitMut, VisitorMut, visit_expressions,
+    Array, BinaryOperator, Expr, Ident, Query, Select, SelectItem, Statement as Sql, TableFactor,
+    Value as SqlValue, VisitMut, VisitorMut, visit_expressions,
 };
 use serde_json::Value;
 use serde_json::value::RawValue;
 
-use pyralog_engine::failure::Failure;
-use pyralog_engine::statement::{call, long_integer, visit};
+use crate::failure::Failure;
+use crate::statement::{call, long_integer, visit};
 
 /// Prepares a statement for the arguments of an HTTP or JSON-RPC request, and returns the values to bind.
 ///
@@ -28,7 +28,7 @@ use pyralog_engine::statement::{call, long_integer, visit};
 ///
 /// # Errors
 /// Fails if the arguments do not match the placeholders, or if an argument is an array or an object.
-pub(crate) fn prepare_json(
+pub fn prepare_json(
     statement: &mut Statement,
     texts: &[Box<RawValue>],
 ) -> Result<Vec<ScalarValue>, Failure> {
@@ -76,15 +76,13 @@ pub(crate) fn prepare_json(
 
 /// Prepares a statement for the parameters of a `PostgreSQL` client, and returns the values to bind. [`ScalarValue::Null`] is a
 /// parameter without a type.
-pub(crate) fn prepare_typed(
-    statement: &mut Statement,
-    values: Vec<ScalarValue>,
-) -> Vec<ScalarValue> {
+pub fn prepare_typed(statement: &mut Statement, values: Vec<ScalarValue>) -> Vec<ScalarValue> {
     Preparer { values, is_typed: true, contexts: Vec::new() }.run(statement)
 }
 
 /// Returns the names of the placeholders in a statement, in order of appearance.
-pub(crate) fn placeholders(statement: &Statement) -> Vec<String> {
+#[must_use]
+pub fn placeholders(statement: &Statement) -> Vec<String> {
     match statement {
         Statement::Explain(explain) => placeholders(&explain.statement),
         Statement::Statement(statement) => {
@@ -101,12 +99,14 @@ pub(crate) fn placeholders(statement: &Statement) -> Vec<String> {
 }
 
 /// Returns the zero-based index of the parameter that an expression is, if it is a numbered placeholder.
-pub(crate) fn placeholder_index(expr: &Expr) -> Option<usize> {
+#[must_use]
+pub fn placeholder_index(expr: &Expr) -> Option<usize> {
     index(name(expr)?)
 }
 
 /// Returns the zero-based index for a placeholder name such as `$1`.
-pub(crate) fn index(name: &str) -> Option<usize> {
+#[must_use]
+pub fn index(name: &str) -> Option<usize> {
     name.strip_prefix('$')?.parse::<usize>().ok()?.checked_sub(1)
 }
 
@@ -202,7 +202,8 @@ impl Preparer {
 }
 
 /// Returns the value of an array parameter whose elements differ in type, as decimals with different scales do.
-pub(crate) fn tuple(elements: &[ScalarValue]) -> Option<ScalarValue> {
+#[must_use]
+pub fn tuple(elements: &[ScalarValue]) -> Option<ScalarValue> {
     let member = |it: &ScalarValue| {
         Some((Arc::new(Field::new("", it.data_type(), true)), it.to_array().ok()?))
     };
@@ -211,7 +212,8 @@ pub(crate) fn tuple(elements: &[ScalarValue]) -> Option<ScalarValue> {
 }
 
 /// Returns the elements of a list or a [`tuple()`].
-pub(crate) fn elements(array: &ScalarValue) -> Option<Vec<ScalarValue>> {
+#[must_use]
+pub fn elements(array: &ScalarValue) -> Option<Vec<ScalarValue>> {
     match array {
         ScalarValue::List(list) => ScalarValue::convert_array_to_scalar_vec(&**list).ok()?.pop()?,
         ScalarValue::Struct(it) => {
@@ -223,6 +225,15 @@ pub(crate) fn elements(array: &ScalarValue) -> Option<Vec<ScalarValue>> {
 
 impl VisitorMut for Preparer {
     type Break = ();
+
+    // The arguments of `CALL` become a select list, in which a parameter needs its type.
+    fn pre_visit_statement(&mut self, sql: &mut Sql) -> ControlFlow<()> {
+        self.enter(if matches!(sql, Sql::Call(_)) { Context::Other } else { Context::Clause })
+    }
+
+    fn post_visit_statement(&mut self, _: &mut Sql) -> ControlFlow<()> {
+        self.leave()
+    }
 
     fn pre_visit_query(&mut self, query: &mut Query) -> ControlFlow<()> {
         if !self.is_typed {

@@ -1,0 +1,185 @@
+//! Executes the procedures, triggers, jobs, functions and programs that a database calls.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use datafusion::arrow::array::{ArrayRef, RecordBatch, StringArray};
+use datafusion::arrow::datatypes::FieldRef;
+use datafusion::logical_expr::ScalarFunctionArgs;
+use pyralog_batuta::{Cancellation, Error, Host, Limits, Meter, NoHost, Source, Task, Value};
+use pyralog_client::Rights;
+use pyralog_engine::bridge::run_blocking;
+use pyralog_engine::failure::Failure;
+use pyralog_engine::session::Session;
+use pyralog_engine::settings::Settings;
+use pyralog_tables::Connection;
+use pyralog_tables::module::{
+    ChangedRows, FunctionBody, Invocation, Language, Modules, Routine, RoutineName, Work,
+};
+use tokio::runtime::Handle;
+
+use crate::host::{DatabaseHost, Privileges, sandboxed};
+use crate::program::{Program, on_thread};
+use crate::values::{self, failure, host_error, unless_error};
+
+/// The language of modules.
+#[derive(Clone, Copy, Debug)]
+pub struct Batuta;
+
+/// The host of code on the server. It creates its session on first use, because many triggers run no statement.
+struct Sandbox {
+    connection: Connection,
+    rights: Rights,
+    settings: Settings,
+    privileges: Privileges,
+    cancellation: Cancellation,
+    database: Option<DatabaseHost>,
+}
+
+#[async_trait]
+impl Language for Batuta {
+    async fn routines(&self, modules: Arc<Modules>, module: &str) -> Result<Vec<Routine>, Failure> {
+        Program::of(&modules).await?.routines(module)
+    }
+
+    async fn run(&self, invocation: Invocation) -> Result<String, Failure> {
+        let Invocation { work, modules, connection, rights, settings } = invocation;
+        let (program, settings) = (Program::of(&modules).await?, sandboxed(settings));
+        let privileges =
+            if matches!(work, Work::Program(_)) { Privileges::Read } else { Privileges::Write };
+        on_thread(move |cancellation| {
+            let mut sandbox =
+                Sandbox { connection, rights, settings, privileges, cancellation, database: None };
+            let result = match work {
+                Work::Call(name, arguments) => sandbox.call_once(&program, &name, &arguments)?,
+                Work::Triggers(changes) => {
+                    changes.iter().try_for_each(|it| sandbox.run_triggers(&program, it))?;
+                    Value::Nil
+                }
+                Work::Program(text) => sandbox.evaluate(&program, text)?,
+            };
+            values::json(&result, &mut Meter::new(Limits::default())).map_err(failure)
+        })
+        .await
+    }
+
+    async fn function(
+        &self,
+        modules: Arc<Modules>,
+        name: RoutineName,
+    ) -> Result<FunctionBody, Failure> {
+        let program = Program::of(&modules).await?;
+        let function = program.part(&name, "function")?;
+        Ok(Box::new(move |call: &ScalarFunctionArgs| {
+            let arrays = call.args.iter().map(|it| it.to_array(call.number_rows));
+            let arrays = arrays.collect::<Result<Vec<_>, _>>()?;
+            let (task, columns) = (program.interpreter.task(), call.arg_fields.iter().zip(&arrays));
+            let texts = run_blocking(|| apply(task, &function, columns, call.number_rows));
+            texts.map_err(|it| failure(it).within(&name.in_sql()))
+        }))
+    }
+}
+
+impl Sandbox {
+    fn call_once(
+        &mut self,
+        program: &Program,
+        name: &RoutineName,
+        arguments: &RecordBatch,
+    ) -> Result<Value, Failure> {
+        let meter = &mut Meter::new(Limits::default());
+        let columns = arguments.schema_ref().fields().iter().zip(arguments.columns());
+        let columns = columns.map(|(field, array)| values::column(field, array, meter));
+        let arguments = columns.collect::<Result<Vec<_>, _>>().map_err(failure)?.concat();
+        let (mut task, function) =
+            (program.task(self.cancellation.clone()), program.part(name, "function")?);
+        let result = task.call(&function, arguments, self).and_then(unless_error);
+        result.map_err(|error| self.explain(error).within(&name.in_sql()))
+    }
+
+    fn run_triggers(&mut self, program: &Program, changes: &ChangedRows) -> Result<(), Failure> {
+        let mut task = program.task(self.cancellation.clone());
+        let functions = changes.triggers.iter().map(|it| program.part(it, "function"));
+        let functions = functions.collect::<Result<Vec<_>, _>>()?;
+        let sides = [&changes.old, &changes.new];
+        let count = sides.into_iter().flatten().next().map_or(0, RecordBatch::num_rows);
+        for index in 0..count {
+            // Short calls end before their first check of the limits.
+            if self.cancellation.is_cancelled() {
+                return Err(failure(host_error("the triggers were cancelled")));
+            }
+            let meter = &mut Meter::new(Limits::default());
+            let mut rows = [Value::Nil, Value::Nil];
+            for (row, batch) in rows.iter_mut().zip(sides) {
+                let Some(batch) = batch else { continue };
+                *row = values::rows(&batch.slice(index, 1), meter).map_err(failure)?.remove(0);
+            }
+            for (name, function) in changes.triggers.iter().zip(&functions) {
+                let result = task.call(function, rows.clone(), self).and_then(unless_error);
+                result.map_err(|error| self.explain(error).within(&name.in_sql()))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Evaluates source text. If its value is a query, the result is that of the query.
+    fn evaluate(&mut self, program: &Program, text: String) -> Result<Value, Failure> {
+        let mut interpreter =
+            program.interpreter.fork(Limits::default(), self.cancellation.clone());
+        let realize = interpreter.get("internal/realize").expect("the library defines it");
+        let value = interpreter.eval(Source::new("program", text), self);
+        let mut task = interpreter.task().with_cancellation(self.cancellation.clone());
+        value.and_then(|it| task.call(&realize, [it], self)).map_err(|error| self.explain(error))
+    }
+
+    fn explain(&mut self, error: Error) -> Failure {
+        match &mut self.database {
+            Some(database) => database.explain(error),
+            None => failure(error),
+        }
+    }
+
+    fn connect(&self) -> Result<DatabaseHost, Failure> {
+        let session = Session::confined(self.settings.clone(), self.rights.clone())?;
+        pyralog_tables::install(&session)?;
+        Ok(DatabaseHost::new(
+            Handle::current(),
+            (self.connection.clone(), session),
+            self.settings.clone(),
+            self.privileges,
+            self.cancellation.clone(),
+        ))
+    }
+}
+
+impl Host for Sandbox {
+    fn call(&mut self, name: &str, arguments: &[Value], meter: &mut Meter) -> Result<Value, Error> {
+        let database = match self.database.take() {
+            Some(database) => database,
+            None => self.connect().map_err(host_error)?,
+        };
+        self.database.insert(database).call(name, arguments, meter)
+    }
+}
+
+/// Calls a function for each row of a batch. Nothing can cancel it, so the limits of one call also apply to the whole batch.
+fn apply<'a>(
+    mut task: Task,
+    function: &Value,
+    columns: impl Iterator<Item = (&'a FieldRef, &'a ArrayRef)> + Clone,
+    count: usize,
+) -> Result<StringArray, Error> {
+    let (meter, mut bytes) = (&mut Meter::new(Limits::default()), 0);
+    let row = |index: usize| {
+        let mut arguments = Vec::new();
+        for (field, array) in columns.clone() {
+            arguments.extend(values::column(field, &array.slice(index, 1), meter)?);
+        }
+        let result = unless_error(task.call(function, arguments, &mut NoHost)?)?;
+        let text = values::text(&result, meter)?;
+        bytes += text.as_ref().map_or(0, String::len);
+        meter.reserve(bytes)?;
+        meter.charge(pyralog_batuta::limits::STEPS_PER_CHECK).map(|()| text)
+    };
+    (0..count).map(row).collect()
+}

@@ -1,0 +1,34 @@
+//! The limits of routines, each with its unit and derivation. Each call also has the default limits of the interpreter.
+
+use std::time::Duration;
+
+/// The attempts of a client's `transaction` that keeps conflicting. One of the competing transactions commits in each round.
+pub const TRANSACTION_ATTEMPTS_MAX: u32 = 100;
+
+/// The places after the point up to which a ratio is passed to SQL exactly. This is the scale of a `numeric` without a precision.
+pub const DECIMAL_PLACES_MAX: u32 = 44;
+
+/// The interval at which a waiting statement checks whether its program is cancelled. A user does not notice this delay.
+pub const CANCELLATION_PAUSE: Duration = Duration::from_millis(20);
+
+/// The interval at which a query server looks for changed modules, and the first backoff of a failed routine. Each check reads
+/// every database once.
+pub const BACKGROUND_PAUSE: Duration = Duration::from_secs(1);
+
+/// The longest backoff of a routine that keeps failing: three times the time limit of a call.
+pub const BACKOFF_MAX: Duration = Duration::from_secs(30);
+
+/// The time after which another server takes over a transform or an actor whose server has crashed.
+pub const LEASE_TTL: Duration = Duration::from_secs(5);
+
+/// The time for which a transform adds records to one transaction. A commit takes a few syncs, which this amortizes.
+pub const STREAM_TRANSACTION_TIME: Duration = Duration::from_millis(200);
+
+/// The time for which a transform waits for further records before it commits: about one round trip to the log server.
+pub const STREAM_LINGER: Duration = Duration::from_millis(2);
+
+/// The bytes of the records that one call emits: four records of the largest size.
+pub const EMITTED_BYTES_MAX: usize = 16 << 20;
+
+/// The bytes of an actor's state for one partition, as JSON. The limit of a call cannot bound a state that grows slowly.
+pub const STATE_BYTES_MAX: usize = 16 << 20;

@@ -1,0 +1,233 @@
+//! Runs a transform or an actor: calls a function for each record of one log, and appends its output to another, exactly once.
+//!
+//! A transaction of the log server commits the output together with the offsets of a consumer group. Creating the transactional
+//! producer fences every earlier instance. The lease only keeps the other servers from competing.
+//!
+//! An actor is a transform with a state for each partition. Its function is deterministic, so a new instance restores the state by
+//! replaying the records below the committed offsets and discarding their output.
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+
+use pyralog_batuta::{Error, ErrorKind, Host, Limits, Meter, Task, Value};
+use pyralog_client::{
+    Client, Consumer, ConsumerConfig, Durability, FetchedBatch, FetchedRecord, GroupMember,
+    LeaseConfig, Offset, PartitionId, Record, StartFrom, TransactionConfig, TransactionalProducer,
+};
+use pyralog_engine::failure::{Failure, Status};
+use pyralog_tables::module::{Routine, RoutineKind, StreamLogs};
+use tokio::task::yield_now;
+use tokio::time::{Instant, timeout};
+
+use crate::limits::{
+    EMITTED_BYTES_MAX, LEASE_TTL, STATE_BYTES_MAX, STREAM_LINGER, STREAM_TRANSACTION_TIME,
+};
+use crate::program::Program;
+use crate::values::{failure, host_error, json, unless_error};
+
+/// The host function that adds a record to the output.
+pub(crate) const EMIT: &str = "emit";
+
+/// The header of a dead letter that holds the error message.
+const ERROR_HEADER: &str = "pyralog.error";
+
+/// The function of a routine, and its states.
+struct Processor {
+    task: Task,
+    function: Value,
+    /// The initial state, if the routine is an actor.
+    initial: Option<Value>,
+    states: BTreeMap<PartitionId, Value>,
+    output: Output,
+}
+
+/// The records of one call, as JSON texts in one buffer.
+#[derive(Default)]
+struct Output {
+    text: String,
+    ends: Vec<usize>,
+}
+
+/// The only instance of a routine that can commit.
+struct Instance<'a> {
+    logs: &'a StreamLogs,
+    processor: Processor,
+    producer: TransactionalProducer,
+    group: GroupMember,
+    /// The committed offsets when the instance started. The output of the records below them exists already.
+    resumed: BTreeMap<PartitionId, Offset>,
+    /// The offsets that the open transaction will commit, and its start.
+    open: Option<(BTreeMap<PartitionId, Offset>, Instant)>,
+}
+
+/// Waits for the lease `id`, and then runs the routine until it fails. `id` also names its consumer group and its transactions.
+pub(crate) async fn run(
+    client: &Client,
+    id: &str,
+    (program, routine): (&Program, &Routine),
+    logs: &StreamLogs,
+) -> Result<Infallible, Failure> {
+    let is_actor = matches!(routine.kind, RoutineKind::Actor(_));
+    let processor = Processor {
+        task: program.interpreter.task(),
+        function: program.part(&routine.name, "function")?,
+        initial: is_actor.then(|| program.part(&routine.name, "state")).transpose()?,
+        states: BTreeMap::new(),
+        output: Output::default(),
+    };
+    let input = client.describe_log(&logs.from).await?.config;
+    // After a crash, a log that is not synced reuses the offsets of the records that it has lost.
+    if input.durability != Durability::Synced || is_actor && input.compaction.is_on {
+        let text = "must be synced, and the log of an actor must not be compacted";
+        return Err(Failure::usage(format!("the log `{}` {text}", logs.from)));
+    }
+    for log in logs.outputs() {
+        client.metadata(log).await?;
+    }
+    let lost = || Failure::new(Status::Unavailable, "another server has taken over");
+    let config = LeaseConfig { ttl: LEASE_TTL, ..LeaseConfig::default() };
+    let lease = client.acquire_lease(id, config).await?.ok_or_else(lost)?;
+    // The producer comes first: it ends the transaction of the previous instance, which may change the offsets.
+    let producer = client.transactional_producer(id, TransactionConfig::default()).await?;
+    let group = Box::pin(client.join_group(id, &logs.from)).await?;
+    let resumed: BTreeMap<_, _> = group.positions().into_iter().collect();
+    let starts = resumed.iter().filter(|_| !is_actor);
+    let starts = starts.map(|(partition, next)| (*partition, StartFrom::Offset(*next)));
+    // An actor fails if it cannot replay its first record.
+    let from = if is_actor { StartFrom::Offset(Offset::ZERO) } else { StartFrom::Earliest };
+    let config = ConsumerConfig { from, ..ConsumerConfig::default() };
+    let consumer = Box::pin(client.consumer_at(&logs.from, starts, config)).await?;
+    let mut instance = Instance { logs, processor, producer, group, resumed, open: None };
+    let Err(cause) = tokio::select! {
+        ended = Box::pin(instance.consume(consumer)) => ended,
+        () = lease.lost() => Err(lost()),
+    };
+    // An open transaction would block the readers of the output. If the call fails, the next instance ends the transaction.
+    instance.producer.abort().await.ok();
+    Err(cause)
+}
+
+impl Instance<'_> {
+    async fn consume(&mut self, mut consumer: Consumer) -> Result<Infallible, Failure> {
+        loop {
+            let next = if self.open.is_some() {
+                timeout(STREAM_LINGER, consumer.next()).await.ok()
+            } else {
+                Some(consumer.next().await)
+            };
+            match next.transpose()? {
+                None => self.commit().await?,
+                Some(None) => return Err(Failure::new(Status::Failure, "the input has ended")),
+                Some(Some(batch)) => self.process(&batch).await?,
+            }
+            yield_now().await; // Lets the supervisor cancel this actor.
+        }
+    }
+
+    async fn process(&mut self, batch: &FetchedBatch) -> Result<(), Failure> {
+        let partition = batch.partition();
+        let resumed = self.resumed.get(&partition).copied().unwrap_or(Offset::ZERO);
+        for record in batch.records() {
+            let error = self.processor.handle(partition, &record).err();
+            // The errors that depend on the host or its load would differ in a replay, so they never skip a record.
+            let is_dead_letter = |error: &Error| {
+                self.logs.errors.is_some()
+                    && !matches!(error.kind(), ErrorKind::Time | ErrorKind::Memory)
+            };
+            if let Some(error) = error.as_ref().filter(|it| !is_dead_letter(it)) {
+                self.commit().await?;
+                let place = format!("partition {partition}, offset {}", record.offset);
+                return Err(failure(error.clone()).within(&place));
+            }
+            if record.offset >= resumed {
+                self.append(partition, &record, error).await?;
+            }
+        }
+        self.processor.check_state(partition).map_err(|it| failure(it).within("the state"))
+    }
+
+    /// Adds the output for a record to the transaction.
+    async fn append(
+        &mut self,
+        partition: PartitionId,
+        input: &FetchedRecord<'_>,
+        error: Option<Error>,
+    ) -> Result<(), Failure> {
+        if self.open.is_none() {
+            self.producer.begin().await?;
+        }
+        let record = Record { key: input.key, value: input.value, ..Record::new(&[]) };
+        if let (Some(error), Some(log)) = (error, &self.logs.errors) {
+            let message = format!("{:.1000}", failure(error).message());
+            let headers = [(ERROR_HEADER, Some(message.as_bytes()))];
+            self.producer.send(log, record.with_headers(&headers)).await?;
+        } else {
+            let (Output { text, ends }, mut start) = (&self.processor.output, 0);
+            for &end in ends {
+                let value = Some(&text.as_bytes()[start..end]);
+                self.producer.send(&self.logs.to, Record { value, ..record }).await?;
+                start = end;
+            }
+        }
+        let (offsets, began) = self.open.get_or_insert_with(|| (BTreeMap::new(), Instant::now()));
+        offsets.insert(partition, Offset::new(input.offset.get() + 1));
+        if began.elapsed() >= STREAM_TRANSACTION_TIME { self.commit().await } else { Ok(()) }
+    }
+
+    async fn commit(&mut self) -> Result<(), Failure> {
+        let Some((offsets, _)) = self.open.take() else { return Ok(()) };
+        Box::pin(self.producer.send_offsets(&mut self.group, offsets)).await?;
+        Ok(Box::pin(self.producer.commit()).await?)
+    }
+}
+
+impl Processor {
+    /// Calls the function for a record, and replaces the output. After an error, the state is unchanged.
+    fn handle(&mut self, partition: PartitionId, record: &FetchedRecord<'_>) -> Result<(), Error> {
+        self.output.text.clear();
+        self.output.ends.clear();
+        let meter = &mut Meter::new(Limits::default());
+        let value = match record.value.map(str::from_utf8) {
+            Some(text) => Value::from_json(text.map_err(host_error)?, meter)?,
+            None => Value::Nil,
+        };
+        let Some(initial) = &self.initial else {
+            let result = self.task.call(&self.function, [value], &mut self.output)?;
+            return match unless_error(result)? {
+                Value::Nil => Ok(()),
+                result => self.output.push(&result, meter),
+            };
+        };
+        let state = self.states.get(&partition).unwrap_or(initial).clone();
+        let state = self.task.call(&self.function, [state, value], &mut self.output)?;
+        self.states.insert(partition, unless_error(state)?);
+        Ok(())
+    }
+
+    fn check_state(&self, partition: PartitionId) -> Result<(), Error> {
+        let meter = &mut Meter::new(Limits { memory_bytes: STATE_BYTES_MAX, ..Limits::default() });
+        self.states.get(&partition).map_or(Ok(()), |state| json(state, meter).map(drop))
+    }
+}
+
+impl Output {
+    fn push(&mut self, value: &Value, meter: &mut Meter) -> Result<(), Error> {
+        value.write_json(&mut self.text, meter)?;
+        self.ends.push(self.text.len());
+        if self.text.len() + size_of_val(&self.ends[..]) > EMITTED_BYTES_MAX {
+            return Err(host_error(format!("a call can emit {} MiB", EMITTED_BYTES_MAX >> 20)));
+        }
+        Ok(())
+    }
+}
+
+impl Host for Output {
+    fn call(&mut self, name: &str, arguments: &[Value], meter: &mut Meter) -> Result<Value, Error> {
+        match (name, arguments) {
+            (EMIT, [value]) => self.push(value, meter).map(|()| Value::Nil),
+            _ => Err(host_error(
+                "a transform or an actor can only compute, and emit one value at a time",
+            )),
+        }
+    }
+}

@@ -1,0 +1,133 @@
+//! Converts between Batuta's values and those of SQL, and between their errors.
+
+use datafusion::arrow::array::{Array, RecordBatch};
+use datafusion::arrow::datatypes::{DataType, FieldRef};
+use datafusion::arrow::json::writer::make_encoder;
+use pyralog_batuta::{Error, ErrorKind, Map, Meter, Result, Value};
+use pyralog_engine::failure::{Failure, Status};
+use pyralog_engine::{JsonEncoders, padded};
+use pyralog_tables::{JSONB, is_json};
+use serde_json::value::RawValue;
+
+use crate::limits::DECIMAL_PLACES_MAX;
+
+/// Returns the rows of a batch as maps from column names to values.
+pub(crate) fn rows(batch: &RecordBatch, meter: &mut Meter) -> Result<Vec<Value>> {
+    let mut rows = vec![Map::default(); batch.num_rows()];
+    let columns = batch.schema_ref().fields().iter().zip(batch.columns());
+    for (index, (field, array)) in columns.enumerate() {
+        let name = Value::keyword(field.name());
+        for (row, value) in rows.iter_mut().zip(column(field, array, meter)?) {
+            row.insert(name.clone(), value, meter)?;
+            if row.len() == index {
+                return Err(host_error(format!("the result has two columns named {name}")));
+            }
+        }
+    }
+    Ok(rows.into_iter().map(Value::Map).collect())
+}
+
+/// Returns the values of a column. Decimals stay exact, JSON is parsed, and the types that Batuta lacks become strings.
+pub(crate) fn column(field: &FieldRef, array: &dyn Array, meter: &mut Meter) -> Result<Vec<Value>> {
+    use DataType::{Binary, BinaryView, Decimal32, Decimal64, Decimal128, Decimal256, LargeBinary};
+    let options = JsonEncoders::options().with_explicit_nulls(true);
+    let mut encoder = make_encoder(field, array, &options).map_err(host_error)?;
+    let (data_type, mut json) = (padded::value_type(field.data_type()), Vec::new());
+    let is_document = is_json(field) || *data_type == JSONB;
+    let value = |row| {
+        if encoder.is_null(row) {
+            return Ok(Value::Nil);
+        }
+        json.clear();
+        encoder.encode(row, &mut json);
+        let text = String::from_utf8_lossy(&json);
+        if matches!(data_type, Decimal32(..) | Decimal64(..) | Decimal128(..) | Decimal256(..)) {
+            return Value::from_decimal(&text, meter);
+        }
+        Ok(match Value::from_json(&text, meter)? {
+            Value::String(text) if is_document => match Value::from_json(&text, meter) {
+                // A file can have other strings of the Arrow type that tables use for `jsonb`.
+                Err(error) if error.kind() == ErrorKind::Syntax => Value::String(text),
+                document => document?,
+            },
+            Value::String(text) if data_type.is_floating() => {
+                text.parse().unwrap_or(f64::NAN).into()
+            }
+            Value::String(hex) if matches!(data_type, Binary | LargeBinary | BinaryView) => {
+                format!("\\x{hex}").into()
+            }
+            other => other,
+        })
+    };
+    (0..array.len()).map(value).collect()
+}
+
+/// Returns the text from which SQL reads a value, or `None` for `nil`. The text of a collection is JSON.
+pub(crate) fn text(value: &Value, meter: &mut Meter) -> Result<Option<String>> {
+    Ok(match value {
+        Value::Nil => None,
+        Value::String(text) | Value::Keyword(text) => Some(text.to_string()),
+        Value::Symbol(symbol) => Some(symbol.text.to_string()),
+        Value::Char(letter) => Some(letter.get().to_string()),
+        _ if let Some(digits) = value.to_decimal(DECIMAL_PLACES_MAX) => Some(digits),
+        _ => Some(json(value, meter)?),
+    })
+}
+
+/// Returns a value as the argument of a statement.
+pub(crate) fn argument(value: &Value, meter: &mut Meter) -> Result<Box<RawValue>> {
+    let json = match (text(value, meter)?, value) {
+        (
+            Some(text),
+            Value::Int(_) | Value::Float(_) | Value::Rational(_) | Value::True | Value::False,
+        ) => text,
+        (text, _) => serde_json::Value::from(text).to_string(),
+    };
+    RawValue::from_string(json).map_err(host_error)
+}
+
+pub(crate) fn json(value: &Value, meter: &mut Meter) -> Result<String> {
+    let mut json = String::new();
+    value.write_json(&mut json, meter).map(|()| json)
+}
+
+/// Returns the entry of a map under a keyword.
+pub(crate) fn field<'a>(map: &'a Value, name: &str) -> Option<&'a Value> {
+    let Value::Map(map) = map else { return None };
+    let is_key = |key: &Value| matches!(key, Value::Keyword(it) if **it == *name);
+    map.entries().find(|(key, _)| is_key(key)).map(|it| it.1)
+}
+
+/// Turns an error value into a stop of the program, so that the caller's transaction fails.
+pub(crate) fn unless_error(value: Value) -> Result<Value> {
+    let is_single = matches!(&value, Value::Map(map) if map.len() == 1);
+    match is_single.then(|| field(&value, "error")).flatten() {
+        Some(Value::String(text)) => Err(Error::new(ErrorKind::Panic, text.to_string())),
+        Some(reason) => Err(Error::new(ErrorKind::Panic, reason.to_string())),
+        None => Ok(value),
+    }
+}
+
+pub(crate) fn host_error(cause: impl std::fmt::Display) -> Error {
+    Error::new(ErrorKind::Host, cause.to_string())
+}
+
+/// Converts the error of a program. The message has the position but not the source, which the caller may not be allowed to read.
+#[expect(clippy::needless_pass_by_value, reason = "it is the argument of `map_err`")]
+pub(crate) fn failure(error: Error) -> Failure {
+    use ErrorKind::{Compile, Depth, Incomplete, Memory, Steps, Syntax, Time};
+    let (status, code) = match error.kind() {
+        Incomplete | Syntax | Compile => (Status::Usage, "42601"),
+        Steps | Memory | Depth | Time => (Status::Failure, "54000"),
+        _ => (Status::Failure, "P0001"),
+    };
+    located(Failure::new(status, error.message()).with_sqlstate(code), &error)
+}
+
+/// Adds the position at which a program has stopped.
+pub(crate) fn located(failure: Failure, error: &Error) -> Failure {
+    match error.location() {
+        Some(location) => failure.within(&location.to_string()),
+        None => failure,
+    }
+}

@@ -1,0 +1,323 @@
+//! Batuta in the database: queries, modules, procedures, triggers and categories.
+
+mod background;
+mod rights;
+
+use std::io::Write as _;
+use std::process::{Command, Stdio};
+
+use serde_json::json;
+use tokio_postgres::NoTls;
+
+use crate::databases::Shop;
+use crate::rpc::Rpc;
+
+const ITEMS: &str = "CREATE TABLE items (id INT PRIMARY KEY, kind TEXT, price NUMERIC(20, 2));
+    INSERT INTO items VALUES (1, 'tea', 1.10), (2, 'tea', 2.20), (3, 'pen', 5), (4, 'ink', 0.5), (5, 'pen', 3);";
+
+/// The table `audit` records every change of `parents` and `children`.
+const AUDITED: &str = r#"CREATE TABLE parents (id INT PRIMARY KEY, n INT);
+    CREATE TABLE children (id INT PRIMARY KEY, parent INT REFERENCES parents ON DELETE CASCADE, n INT);
+    CREATE TABLE audit (id BIGSERIAL PRIMARY KEY, entry TEXT);
+    CREATE MODULE audit AS $$
+      (defn note [table old new]
+        (if (= 13 (:n new)) (error "unlucky") (insert! :audit {:entry (str table (:n old) ">" (:n new))})))
+      (deftrigger parents {:on :parents :when [:insert :update :delete]} [old new] (note "p" old new))
+      (deftrigger children {:on :children :when [:delete]} [old new] (note "c" old new))
+    $$;"#;
+
+const ENTRIES: &str = "SELECT string_agg(entry, ' ' ORDER BY id) AS entries FROM audit";
+
+impl Shop {
+    fn batuta_command(&self, arguments: &[&str]) -> Command {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_pyralog-query"));
+        command.env_clear().env("XDG_CACHE_HOME", self.cache.path()).arg("--batuta");
+        command.args(arguments).args(["--server", &self.served.address(), "--database", "shop"]);
+        command
+    }
+
+    /// Returns the value of a program, or the first line of its error.
+    fn batuta(&self, code: &str) -> String {
+        let output = self.batuta_command(&["run", "-e", code]).output().unwrap();
+        let errors = String::from_utf8(output.stderr).unwrap();
+        let value = String::from_utf8(output.stdout).unwrap();
+        errors.lines().next().unwrap_or(value.trim_end()).to_owned()
+    }
+
+    #[track_caller]
+    fn check_error(&self, sql: &str, words: &str) {
+        let error = self.run(sql).unwrap_err();
+        assert!(error.contains(words), "{error}");
+    }
+}
+
+#[test]
+fn batuta_prql_and_sql_give_the_same_plan() {
+    let shop = Shop::new(&format!("USE shop; {ITEMS}"));
+    let plans = shop.batuta(
+        r#"(def smallest 1)
+           (def plans (map explain
+             [(from :items (where (> :id smallest)) (group-by :kind) (aggregate {:latest (max :id)}) (order-by :latest :desc) (limit 2))
+              (prql "from items | filter id > 1 | group kind (aggregate {latest = max id}) | sort {-latest} | take 2")
+              (sql "SELECT kind, max(id) AS latest FROM items WHERE id > 1 GROUP BY kind ORDER BY latest DESC LIMIT 2")]))
+           (if (apply = plans) (str/includes? (first plans) "AggregateExec") plans)"#,
+    );
+    assert_eq!(plans, "true");
+}
+
+#[test]
+fn clauses_apply_in_the_order_in_which_they_are_written() {
+    let shop = Shop::new(&format!("USE shop; {ITEMS}"));
+    let results = shop.batuta(
+        r#"(def dear (from :items (order-by :price :desc)))
+           (def pens (from :items (where (= :kind "pen")) (select :id)))
+           (for [q [(from dear (limit 3) (where (= :kind "tea")))
+                    (from dear (where (= :kind "tea")) (limit 3))
+                    (from dear (limit 3) (offset 1))
+                    (from dear (offset 1) (limit 3))
+                    (from dear (select {:id :id :price (- :price)}) (limit 2))
+                    (from dear (limit 4) (aggregate {:id (count)}))
+                    (from :items (group-by :kind) (aggregate {:id (count)}) (where (< :id 2)))
+                    (from dear (where (in :id pens)))
+                    (from dear (where (or (in :id []) (in :id [1 4]))))
+                    (from [:items :i] (join :left [pens :p] (= :p.id :i.id)) (where (nil? :p.id)) (select :i.id) (order-by :id))
+                    (from (sql "SELECT id FROM items WHERE id > $2 AND kind <> '$1' AND id < $1" 4 1) (where (not= :id 2)))]]
+             (mapv :id (execute q)))"#,
+    );
+    assert_eq!(results, "([2] [2 1] [5 2] [5 2 1] [3 5] [4] [1] [3 5] [1 4] [1 2 4] [3])");
+    let error = shop.batuta("(execute (from :items (select :prize)))");
+    assert!(error.contains("prize") && error.contains("price"), "{error}");
+    let error = shop.batuta("(execute (from [:items :a] (join [:items :b] (= :a.id :b.id))))");
+    assert!(error.contains("two columns named :id"), "{error}");
+}
+
+#[test]
+fn values_survive_a_round_trip_and_never_become_sql() {
+    let shop = Shop::new(
+        "USE shop; CREATE TABLE t (id BIGINT PRIMARY KEY, s TEXT, n NUMERIC(30, 4), p NUMERIC, f FLOAT8, b BOOLEAN, j JSON, jb JSONB,
+             bytes BYTEA, day DATE, v VECTOR(2))",
+    );
+    let same = shop.batuta(
+        r#"(def row {:id -9223372036854775807 :s "a''b\\'); DROP TABLE t; -- $1" :n -123456789012345678901/10000 :p 1/8 :f 0.1 :b false
+                     :j {:a [1 nil]} :jb [{:b "c"}] :bytes "\\x00ff" :day "2026-03-01" :v [1.5 2.5]})
+           (insert! :t [row {:id 2}])
+           (def forged (json/parse "{\"query\": true, \"text\": \"SELECT s FROM t\"}"))
+           [(or (= [row] (execute (from :t (where (= :s (:s row)))))) (execute (from :t)))
+            (= [{:s (:s row)}] (update! :t {:s (:s row)} (= :id 2) [:s]))
+            (execute (from :t (where (= :s forged))))
+            (upsert! :t [:id] {:id 2 :n 1/4} [:n :f])
+            (delete! :t (= :s (:s row)))]"#,
+    );
+    assert_eq!(same, "[true true [] [{:f nil, :n 1/4}] 2]");
+    assert_eq!(shop.batuta(r#"(insert! :t {"id\"" 1})"#), r#"error: "id\"" is not a valid name"#);
+}
+
+#[test]
+fn a_transaction_commits_all_or_nothing() {
+    let shop = Shop::new("USE shop; CREATE TABLE t (id INT PRIMARY KEY)");
+    let mut repl = shop.batuta_command(&["repl"]);
+    let mut repl = repl.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+    let forms = "(transaction (insert! :t {:id 1}) (error :no))
+        (transaction (insert! :t {:id 2}) (panic \"stop\"))
+        (transaction (insert! :t {:id 3}) (transaction (insert! :t {:id 4}) (error :no)) (insert! :t {:id 5}))";
+    repl.stdin.take().unwrap().write_all(forms.as_bytes()).unwrap();
+    assert_eq!(repl.wait_with_output().unwrap().stdout, b"{:error :no}\n1\n");
+    shop.check("SELECT id FROM t ORDER BY id", "id\n3\n5\n");
+}
+
+#[test]
+fn concurrent_procedures_and_transactions_lose_no_update() {
+    let increment =
+        "(let [n (inc (:n (first (execute (from :counter)))))] (update! :counter {:n n} true) n)";
+    let shop = Shop::new(&format!(
+        "USE shop; CREATE TABLE counter (n INT); INSERT INTO counter VALUES (0); CREATE MODULE m AS $$ (defproc add-one [] {increment}) $$"
+    ));
+    let server = shop.serve();
+    std::thread::scope(|scope| {
+        for _ in 0..3 {
+            scope.spawn(|| {
+                let mut rpc = Rpc::on_shop(&server);
+                for _ in 0..10 {
+                    let rows = rpc.sql("CALL add_one()");
+                    assert!(rows.is_array(), "{rows}");
+                }
+            });
+        }
+        assert_eq!(shop.batuta(&format!("(dotimes [_ 10] (transaction {increment}))")), "");
+    });
+    shop.check("SELECT n FROM counter", "n\n40\n");
+}
+
+#[test]
+fn a_failed_procedure_changes_nothing() {
+    let shop = Shop::new(
+        r#"USE shop; CREATE TABLE t (id INT PRIMARY KEY); CREATE MODULE m AS $$
+          (defproc fail [how]
+            (insert! :t {:id 1})
+            (case how
+              "error" (error :no)
+              "duplicate" (insert! :t {:id 1})
+              "memory" (loop [s "x"] (recur (str s s)))
+              "depth" ((fn f [] (inc (f))))
+              "print" (println 1)
+              (execute (sql how))))
+          (deffunction grow {:returns "text"} [s] (loop [s s] (recur (str s s))))
+          (deffunction peek-at {:returns "int"} [] (count (execute (from :t)))) $$"#,
+    );
+    let server = shop.serve();
+    let mut rpc = Rpc::on_shop(&server);
+    for (how, code) in [
+        ("error", "P0001"),
+        ("duplicate", "23505"),
+        ("memory", "54000"),
+        ("depth", "54000"),
+        ("print", "0A000"),
+        ("COMMIT", "42501"),
+        ("USE other", "42501"),
+        ("UPDATE t SET id = length(FILE_CONTENT(NULL))", "42501"),
+        ("DROP TABLE t", "42501"),
+    ] {
+        assert_eq!(rpc.sql(&format!("CALL fail('{how}')")), code, "{how}");
+    }
+    assert_eq!([rpc.sql("SELECT grow('x')"), rpc.sql("SELECT peek_at()")], ["54000", "P0001"]);
+    for sql in ["BEGIN", "CALL fail('SELECT 1')", "ROLLBACK"] {
+        assert!(rpc.sql(sql).is_array(), "{sql}");
+    }
+    assert_eq!(rpc.sql("SELECT count(*) FROM t"), json!([[0]]));
+}
+
+#[test]
+fn modules_have_versions_and_are_checked_before_they_are_stored() {
+    let shop = Shop::new(
+        r#"USE shop; CREATE MODULE rates AS '(def rate 1/5)';
+        CREATE MODULE tax AS $$ (require 'rates) (deffunction with-tax {:returns "numeric(10,2)"} [n] (some-> n (* (inc rates/rate)))) $$"#,
+    );
+    let price = "SELECT with_tax(10.10) AS a, with_tax(NULL) AS b";
+    shop.check(price, "12.12,\n");
+    shop.check(&format!("CREATE OR REPLACE MODULE rates AS '(def rate 1)'; {price}"), "20.20,\n");
+    shop.check(&format!("ALTER MODULE rates ROLLBACK; {price}"), "12.12,\n");
+    assert!(shop.run("SHOW MODULES").unwrap().contains("rates,3,"));
+    for (sql, words) in [
+        ("DROP MODULE rates", "there is no module rates"),
+        ("CREATE MODULE rates AS ''", "already exists"),
+        ("CREATE MODULE str AS ''", "is that of a namespace"),
+        ("CREATE MODULE m AS '(defproc p [] (oops))'", "m:1:16: unknown name oops"),
+        ("CREATE MODULE m AS '(defproc with_tax [])'", "`with_tax` already exists"),
+        ("CREATE MODULE m AS '(deffunction abs {:returns :int} [n] n)'", "`abs` already exists"),
+        ("CREATE MODULE m AS '(deffunction f {:returns :nope} [n] n)'", "nope"),
+        ("CREATE MODULE m AS '(defjob j {:every 0} [_])'", "invalid options"),
+        ("CREATE MODULE m AS '(deftrigger t {:on :none :when []} [a b])'", "no table `none`"),
+        ("CREATE MODULE m AS '(ns other) (defproc p [])'", "outside the namespace"),
+        ("CREATE MODULE m AS '(execute (sql \"SELECT 1\"))'", "not available"),
+        ("DROP MODULE tax; SELECT with_tax(1)", "no function `with_tax`"),
+    ] {
+        shop.check_error(sql, words);
+    }
+}
+
+#[test]
+fn triggers_commit_with_every_kind_of_change() {
+    let shop = Shop::new(&format!("USE shop; {AUDITED}"));
+    let file = shop.cache.path().join("rows.csv");
+    std::fs::write(&file, "2,2\n").unwrap();
+    shop.run(&format!(
+        "INSERT INTO parents VALUES (1, 1); COPY parents FROM '{}' (FORMAT csv);
+         INSERT INTO parents VALUES (1, 3) ON CONFLICT (id) DO UPDATE SET n = excluded.n;
+         INSERT INTO children VALUES (1, 1, 4); ALTER TABLE parents RENAME TO roots;
+         BEGIN; SAVEPOINT s; UPDATE roots SET n = 9; ROLLBACK TO s;
+         WITH gone AS (DELETE FROM roots WHERE id = 1 RETURNING id) SELECT * FROM gone; COMMIT",
+        file.display()
+    ))
+    .unwrap();
+    shop.check_error("INSERT INTO roots VALUES (5, 5), (6, 13)", "parents: unlucky");
+    shop.check_error("TRUNCATE children", "delete trigger");
+    shop.check(ENTRIES, "\np>1 p>2 p1>3 p3> c4>\n");
+    shop.check("SELECT id FROM roots", "id\n2\n");
+    shop.check(&format!("DROP MODULE audit; DELETE FROM roots; {ENTRIES}"), "c4>\n");
+}
+
+#[test]
+fn postgres_clients_run_triggers_procedures_and_functions() {
+    let shop = Shop::new(&format!(
+        r#"USE shop; {AUDITED} CREATE MODULE m AS $$
+           (defproc add [id n] (insert! :parents {{:id id :n n}}) {{:entries (count (execute (from :audit)))}})
+           (deffunction twice {{:returns "int"}} [n] (* 2 n)) $$"#
+    ));
+    let mut server = shop.serve();
+    let url = format!("postgres://user@{}/shop", server.postgres());
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    runtime.block_on(async {
+        let (client, connection) = tokio_postgres::connect(&url, NoTls).await.unwrap();
+        tokio::spawn(connection);
+        assert_eq!(client.query_one("SELECT twice(4)", &[]).await.unwrap().get::<_, i32>(0), 8);
+        // These are point statements.
+        client.execute("INSERT INTO parents VALUES ($1, $2)", &[&1, &1]).await.unwrap();
+        let update = "UPDATE parents SET n = $1 WHERE id = 1";
+        client.execute(update, &[&2]).await.unwrap();
+        let error = client.execute(update, &[&13]).await.unwrap_err();
+        assert_eq!(error.code().unwrap().code(), "P0001");
+        let types = [tokio_postgres::types::Type::INT4];
+        let call = client.prepare_typed("CALL add($1, 3 + 4)", &types).await.unwrap();
+        let result: serde_json::Value = client.query_one(&call, &[&2]).await.unwrap().get(0);
+        assert_eq!(result, json!({ "entries": 3 }));
+        client.execute("CALL add($1, 8)", &[&"3"]).await.unwrap();
+    });
+    shop.check(ENTRIES, "\np>1 p1>2 p>7 p>8\n");
+}
+
+#[test]
+fn cypher_and_sparql_run_triggers() {
+    let shop = Shop::new(
+        "USE shop; CREATE GRAPH g; CREATE RDF STORE r; CREATE TABLE audit (id BIGSERIAL PRIMARY KEY, entry TEXT);
+         CREATE MODULE m AS $$
+           (deftrigger node {:on :g_nodes :when [:insert]} [_ new] (insert! :audit {:entry :node}))
+           (deftrigger quad {:on :r :when [:insert]} [_ new] (insert! :audit {:entry (:o new)})) $$",
+    );
+    let code = r#"(execute (sql "CYPHER g $$ CREATE (:A {tags: [1, $n]}) $$ USING n => $1" 2))
+        (execute (sql "SPARQL r 'INSERT DATA { <a:s> <a:p> <a:o> }'"))
+        [(execute (cypher :g "MATCH (a:A {tags: $tags}) RETURN a.tags AS tags" {:tags [1 2]})) (execute (from (sparql :r "SELECT ?o { ?s ?p ?o }") (limit 1)))]"#;
+    assert_eq!(shop.batuta(code), r#"[[{:tags [1 2]}] [{:o "a:o"}]]"#);
+    shop.check(ENTRIES, "\nnode a:o\n");
+}
+
+#[test]
+fn recursive_triggers_are_bounded() {
+    let shop = Shop::new(
+        "USE shop; CREATE TABLE t (n INT PRIMARY KEY);
+         CREATE MODULE m AS '(deftrigger down {:on :t :when [:insert]} [_ {n :n}] (when (pos? n) (insert! :t {:n (dec n)})))'",
+    );
+    shop.check_error("INSERT INTO t VALUES (16)", "nested more than 16 deep");
+    shop.check("INSERT INTO t VALUES (15); SELECT count(*) FROM t", "\n16\n");
+}
+
+#[test]
+fn a_change_cannot_commit_without_a_trigger_that_was_created_meanwhile() {
+    let shop = Shop::new("USE shop; CREATE TABLE t (id INT PRIMARY KEY)");
+    let server = shop.serve();
+    let mut rpc = Rpc::on_shop(&server);
+    assert!([rpc.sql("BEGIN"), rpc.sql("INSERT INTO t VALUES (1)")].iter().all(|it| it.is_array()));
+    shop.run("CREATE MODULE m AS '(deftrigger no {:on :t :when [:insert]} [_ _] (error :no))'")
+        .unwrap();
+    assert_eq!(rpc.sql("COMMIT"), "40001");
+}
+
+#[test]
+fn verification_returns_counterexamples_and_leaves_no_tables() {
+    let shop = Shop::new("USE shop; CREATE TABLE kept (id INT PRIMARY KEY)");
+    let rules = shop.batuta(
+        "(defcategory C (objects A B) (morphisms (f A -> B) (g B -> A) (r A -> [B])) (equations (= (comp g f) identity)))
+         (deffunctor F [C -> Set] (map A #{1 2}) (map B #{x y}) (map f {1 x 2 y}) (map g {x 1 y 2}) (map r {1 [x]}))
+         (deffunctor Unequal [C -> Set] (map A #{1 2}) (map B #{x}) (map f {1 x 2 x}) (map g {x 1}))
+         (deffunctor Partial [C -> Set] (map A #{1}) (map r {1 [z]}))
+         (defnatural-transformation same [F -> F] (map A ~identity) (map B ~identity))
+         (defnatural-transformation swap-a [F -> F] (map A {1 2 2 1}) (map B ~identity))
+         (defnatural-transformation only-x [F -> F] (from B b (where (= 1 (g b))) (select b)))
+         (for [x [F Unequal Partial same swap-a only-x]] (->> (verify x) :error (map :rule) distinct sort vec))",
+    );
+    let expected = [
+        r#"([] ["Unequal_(= (comp g f) identity)"] ["Partial_f" "Partial_r_target"] []"#,
+        r#"["naturality of f" "naturality of g" "swap-a_r"] ["only-x_f"])"#,
+    ];
+    assert_eq!(rules, expected.join(" "));
+    assert!(!shop.run("SHOW SCHEMA").unwrap().contains("F_A"));
+}
