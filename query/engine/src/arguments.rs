@@ -71,7 +71,15 @@ pub fn prepare_json(
         Value::Number(value) => value.as_f64().into(),
         _ => ScalarValue::Null,
     });
-    Ok(Preparer { values: values.collect(), is_typed: false, contexts: Vec::new() }.run(statement))
+    Ok(prepare_untyped(statement, values.collect()))
+}
+
+/// Prepares a statement for values that behave like literals, as those of [`prepare_json`] do, and returns the values to bind.
+pub(crate) fn prepare_untyped(
+    statement: &mut Statement,
+    values: Vec<ScalarValue>,
+) -> Vec<ScalarValue> {
+    Preparer { values, is_typed: false, contexts: Vec::new() }.run(statement)
 }
 
 /// Prepares a statement for the parameters of a `PostgreSQL` client, and returns the values to bind. [`ScalarValue::Null`] is a

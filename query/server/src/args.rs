@@ -45,6 +45,15 @@ pub(crate) struct Args {
     /// Parse the statement as PRQL, for example: from access | filter status >= 500 | take 10
     #[arg(long)]
     pub(crate) prql: bool,
+    /// Run a GraphQL query or mutation, and print its JSON response
+    #[arg(long, conflicts_with_all = ["prql", "follow", "format", "serve"])]
+    pub(crate) graphql: bool,
+    /// Variables of the GraphQL operation, as a JSON object
+    #[arg(long, value_name = "JSON", requires = "graphql")]
+    pub(crate) variables: Option<String>,
+    /// Name of the GraphQL operation, if the document has several
+    #[arg(long, value_name = "NAME", requires = "graphql")]
+    pub(crate) operation: Option<String>,
     /// Stream rows as new records arrive; the last statement may only filter and project one log
     #[arg(long)]
     pub(crate) follow: bool,

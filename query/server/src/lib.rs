@@ -1,6 +1,7 @@
 //! The library of `pyralog-query`: output formats, and the query server with its protocols and its console.
 #![forbid(unsafe_code)]
 
+pub mod graphql;
 pub mod limits;
 pub mod output;
 

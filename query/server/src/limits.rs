@@ -82,6 +82,18 @@ pub const PARTS_DEFAULT: usize = 16;
 /// Streams and subscriptions per WebSocket connection, in addition to the same number of other requests.
 pub const STREAMS_MAX: usize = REQUESTS_MAX;
 
+/// Cached GraphQL schemas. Accounts that may read the same tables and logs share one.
+pub(crate) const GRAPHQL_SCHEMAS_MAX: usize = 32;
+
+/// The time in which the client of a GraphQL WebSocket must log in. It sends its first message at once.
+pub(crate) const GRAPHQL_INIT_TIME_MAX: Duration = Duration::from_secs(5);
+
+/// Queries of a GraphQL WebSocket that run at once, and subscriptions that read old records at once. Each holds some MiB.
+pub(crate) const GRAPHQL_TURNS: usize = 4;
+
+/// Messages of a GraphQL WebSocket that wait to be written. They are written together.
+pub(crate) const GRAPHQL_MESSAGES_MAX: usize = 32;
+
 /// Bytes of records after which `consume` reads no further batch.
 pub const CONSUME_BYTES: usize = 1 << 20;
 

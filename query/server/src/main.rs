@@ -5,6 +5,7 @@ mod args;
 mod batuta;
 mod client;
 mod example;
+mod graphql_command;
 mod progress;
 mod shell;
 
@@ -80,6 +81,9 @@ fn run(args: &Args) -> Result<(), (Failure, String)> {
     lower_priority();
     if let Some(example) = args.example {
         return example.load(args, &settings).map_err(without_sql);
+    }
+    if args.graphql {
+        return graphql_command::run(args, &settings).map_err(without_sql);
     }
     let (format, stdout) = (args.format(), io::stdout());
     if format.is_binary() && stdout.is_terminal() {

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `POST /sql` | the result of a query, see [`http`] |
 //! | `GET /rpc` | a WebSocket for queries and records, see [`rpc`] |
+//! | `/graphql`, `/graphql/{database}` | GraphQL over HTTP or a WebSocket, see [`graphql`] |
 //! | `GET /logs`, `GET /logs/{log}` | the size and growth rate of logs, see [`overview`] |
 //! | `GET /groups` | the committed offsets of consumer groups |
 //! | `GET /status`, `DELETE /queries/{id}` | the load of the servers, and query cancellation |
@@ -21,6 +22,7 @@
 
 mod actors;
 mod flock;
+mod graphql;
 mod http;
 mod iceberg;
 pub(crate) mod logins;
@@ -152,6 +154,7 @@ struct Shared {
     /// The inspectors of all query servers in the flock, or only that of this one.
     flock: Flock<actors::Inspector>,
     membership: Option<Arc<Membership>>,
+    graphql: graphql::State,
     queue: Queue,
     runtimes: Runtimes,
     /// Limits the number of WebSocket connections.
@@ -246,6 +249,7 @@ pub async fn serve(
         certificates: server.certificates.clone(),
         postgres_scram: server.postgres_scram,
         runtimes,
+        graphql: graphql::State::default(),
         queue: Queue::new(server.queries),
         sockets: Arc::new(Semaphore::new(CONNECTIONS_MAX)),
     });
@@ -291,6 +295,8 @@ fn routes(shared: Arc<Shared>) -> Router {
         .route("/sparql/{database}/{store}", sparql)
         .route("/rdf/{store}", graphs.clone())
         .route("/rdf/{database}/{store}", graphs)
+        .route("/graphql", get(graphql::serve).post(graphql::serve))
+        .route("/graphql/{database}", get(graphql::serve).post(graphql::serve))
         .route("/rpc", get(rpc::connect))
         .route("/logs", get(overview::logs))
         .route("/logs/{log}", get(overview::log))

@@ -68,6 +68,7 @@ pub use connection::{
     Connection, CopyInput, Interface, PointCypher, PointRequest, RdfAction, RdfCommand, ShortMode,
     TransactionStatus, is_not_short,
 };
+pub use connection::{ReadableCatalog, ReadableEdge, ReadableTable};
 pub use copy::CopyFrom;
 pub use databases::{DEFAULT_DATABASE, DatabaseOptions, Databases, LOG_PREFIX};
 pub use dialect::install;

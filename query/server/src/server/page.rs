@@ -41,6 +41,7 @@ const FILES: &[(&str, &str, &str)] = files! {
     "dom.js": SCRIPT,
     "editor.js": SCRIPT,
     "graph.js": SCRIPT,
+    "graphql.js": SCRIPT,
     "grid.js": SCRIPT,
     "json.js": SCRIPT,
     "log.js": SCRIPT,

@@ -61,6 +61,8 @@ pub(super) enum Output {
     ParameterTypes(usize),
     /// The output of [`pyralog_tables::Connection::rdf_request`].
     Rdf,
+    /// The response to a GraphQL request, in one part.
+    Graphql(Arc<super::graphql::Call>),
 }
 
 /// A query that has started. Dropping it cancels the query.
@@ -141,6 +143,7 @@ impl Query {
     /// Fails if the queue is full, or if the query is cancelled while it waits.
     pub(super) async fn start(self, user: &User, output: Output) -> Result<RunningQuery, Failure> {
         let (class, is_write) = match self.for_tables() {
+            None if let Output::Graphql(call) = &output => (call.class(), call.is_write()),
             None => (Class::Control, false),
             Some(statement) => (self.class(user, &statement).await, statement.is_write()),
         };
@@ -209,7 +212,7 @@ impl Query {
     }
 
     async fn run(self, user: &User, output: Output, permit: Permit, mut pipe: Pipe) {
-        let is_short = permit.class == Class::Short;
+        let (permit_class, is_short) = (permit.class, permit.class == Class::Short);
         let statement_timeout = self.session.variables.read(Variables::statement_timeout);
         let stopped = async {
             tokio::select! {
@@ -221,8 +224,13 @@ impl Query {
             }
         };
         let (tables, statement) = (self.session.tables(&user.shared).clone(), self.for_tables());
-        let is_write = statement.as_ref().is_some_and(TableStatement::is_write);
+        let is_write = statement.as_ref().is_some_and(TableStatement::is_write)
+            || matches!(&output, Output::Graphql(call) if call.is_write());
         let query = async {
+            if let Output::Graphql(call) = &output {
+                let response = Box::pin(call.execute(user, permit_class)).await?;
+                return Ok(pipe.write_all(response.as_bytes())?);
+            }
             let mut mode = None;
             if let Some(statement) = statement.filter(|_| is_short) {
                 tables.check_short(&statement).await?;
@@ -326,7 +334,7 @@ impl Query {
                 let bytes: Vec<u8> = oids.flat_map(u32::to_be_bytes).collect();
                 return pipe.write_all(&bytes).map_err(unwritable);
             }
-            (Output::Rdf, _) | (_, None) => return Ok(()),
+            (Output::Rdf | Output::Graphql(_), _) | (_, None) => return Ok(()),
         };
         let printer =
             Printer::new(pipe, format, None, user.shared.settings.rows).with_forms(forms.clone());

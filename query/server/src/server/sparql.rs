@@ -210,7 +210,7 @@ fn endpoint(head: &Parts) -> Option<String> {
 }
 
 /// Returns the media ranges of the header `Accept`, best first.
-fn accepted(headers: &HeaderMap) -> Vec<String> {
+pub(super) fn accepted(headers: &HeaderMap) -> Vec<String> {
     let header = headers.get(header::ACCEPT).and_then(|it| it.to_str().ok()).unwrap_or("*/*");
     let ranges = header.split(',').map(|entry| {
         let mut parts = entry.split(';').map(str::trim);

@@ -17,6 +17,7 @@
 //!     websocket
 //!       request, stream, subscription
 //!         query
+//!     log_reader      reads a log for the GraphQL subscriptions of an account
 //!     peer            a connection from another query server
 //!       worker, exchange
 //! ```

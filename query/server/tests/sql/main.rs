@@ -14,6 +14,7 @@ mod features;
 mod file_references;
 mod files;
 mod grants;
+mod graphql;
 mod graphs;
 mod http;
 mod iceberg;

@@ -1,0 +1,179 @@
+//! Tests of GraphQL subscriptions.
+
+use std::net::TcpStream;
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use tungstenite::client::IntoClientRequest as _;
+use tungstenite::{Message, WebSocket, client};
+
+use super::Api;
+use crate::accounts::{ANN, Protocol, ROOT, Who, World, basic};
+use crate::http::Program;
+
+struct Socket(WebSocket<TcpStream>);
+
+impl Socket {
+    /// Connects, and returns the reply to `connection_init`.
+    fn open(program: &Program, who: Who) -> (Self, Value) {
+        let stream = TcpStream::connect(program.address()).unwrap();
+        stream.set_read_timeout(Some(Duration::from_mins(1))).unwrap();
+        let mut request =
+            format!("ws://{}/graphql", program.address()).into_client_request().unwrap();
+        request
+            .headers_mut()
+            .insert("sec-websocket-protocol", "graphql-transport-ws".parse().unwrap());
+        let mut socket = Self(client(request, stream).unwrap().0);
+        socket.send(
+            &json!({ "type": "connection_init", "payload": { "authorization": basic(who) } }),
+        );
+        let reply = socket.next();
+        (socket, reply)
+    }
+
+    /// Sends a subscription on a new socket. It has started if it has neither failed nor old events.
+    fn subscribe(program: &Program, who: Who, field: &str) -> Self {
+        let (mut socket, reply) = Self::open(program, who);
+        assert_eq!(reply["type"], "connection_ack");
+        socket.send(&json!({ "type": "subscribe", "id": "1", "payload": { "query": format!("subscription {{ e: {field} }}") } }));
+        socket
+    }
+
+    /// Waits until the subscription, which has no old events, has started.
+    fn started(mut self) -> Self {
+        self.send(&json!({ "type": "ping" }));
+        assert_eq!(self.next(), json!({ "type": "pong" }));
+        self
+    }
+
+    fn send(&mut self, message: &Value) {
+        self.0.send(Message::text(message.to_string())).unwrap();
+    }
+
+    /// Returns the next message, or the code with which the server has closed the socket.
+    fn next(&mut self) -> Value {
+        loop {
+            match self.0.read().unwrap() {
+                Message::Text(text) => return serde_json::from_str(&text).unwrap(),
+                Message::Close(frame) => return u16::from(frame.unwrap().code).into(),
+                _ => {}
+            }
+        }
+    }
+
+    /// Returns the next event, or the code of the error.
+    fn event(&mut self) -> Value {
+        let message = self.next();
+        let mut parts = ["/payload/data/e", "/payload/0/extensions/code", ""].into_iter();
+        parts.find_map(|it| message.pointer(it)).unwrap().clone()
+    }
+}
+
+#[test]
+fn changes_are_filtered_and_have_the_values_of_queries() {
+    let columns = "id BIGINT PRIMARY KEY, s TEXT, d NUMERIC(5, 2), t TIMESTAMPTZ, b BYTEA, j JSONB, v VECTOR(1)";
+    let sql = format!(
+        "CREATE TABLE a ({columns}); CREATE TABLE b (s TEXT); CREATE CHANGEFEED FOR a INTO feed; CREATE CHANGEFEED FOR b INTO feed"
+    );
+    let api = Api::start(&sql, &[]);
+    let mut all =
+        Socket::subscribe(&api.program, None, "aChanges { after { __typename id s d t b j v } }")
+            .started();
+    let mut some = Socket::subscribe(
+        &api.program,
+        None,
+        r#"aChanges(where: {s: ["é\"", "y"]}, op: [UPDATE, TRUNCATE]) { op before { id } }"#,
+    )
+    .started();
+    api.sql(r#"INSERT INTO b VALUES ('y'); INSERT INTO a VALUES (1, 'é"', 1.5, now(), '\x0a', '{"n": 1}', '[2]')"#);
+    let mut row = api.data("{ aByKey(id: 1) { id s d t b j v } }")["aByKey"].take();
+    row["__typename"] = "ARow".into();
+    assert_eq!(all.event(), json!({ "after": row }));
+    api.sql("INSERT INTO a (id) VALUES (0); UPDATE a SET s = 'z'; TRUNCATE a");
+    assert_eq!(some.event(), json!({ "op": "UPDATE", "before": { "id": "1" } }));
+    assert_eq!(some.event(), json!({ "op": "TRUNCATE", "before": null }));
+    assert_eq!(api.program.ask("GET /actors", "", "").body.matches("\"log_reader\"").count(), 1);
+}
+
+#[test]
+fn a_cursor_resumes_in_every_partition_of_its_own_log() {
+    let api = Api::start("", &[]);
+    api.served.fill("l", 2, ["0", "1", "2", "3"]);
+    let mut first = Socket::subscribe(
+        &api.program,
+        None,
+        "lRecords(from: EARLIEST) { cursor record { json } }",
+    );
+    let mut events = vec![first.event(), first.event(), first.event()];
+    let resume = format!("lRecords(after: {}) {{ record {{ json }} }}", events[2]["cursor"]);
+    let mut second = Socket::subscribe(&api.program, None, &resume);
+    api.served.fill("l", 2, ["4", "5"]);
+    events.extend([second.event(), second.event(), second.event()]);
+    let mut numbers: Vec<_> =
+        events.iter().map(|it| it["record"]["json"].as_i64().unwrap()).collect();
+    numbers.sort_unstable();
+    assert_eq!(numbers, [0, 1, 2, 3, 4, 5]);
+    api.served.delete("l");
+    assert!(second.event().is_string());
+    api.served.fill("l", 2, ["6"]);
+    assert_eq!(Socket::subscribe(&api.program, None, &resume).event(), "InvalidInput");
+}
+
+#[test]
+fn a_slow_subscriber_fails_without_delaying_others_and_resumes() {
+    const RECORDS: u64 = 96;
+    let api = Api::start("", &[]);
+    api.served.fill("l", 1, []);
+    let mut slow =
+        Socket::subscribe(&api.program, None, "lRecords { cursor record { offset value } }")
+            .started();
+    let mut fast =
+        Socket::subscribe(&api.program, None, "lRecords { record { offset } }").started();
+    let (value, event) = (
+        "x".repeat(512 << 10),
+        |offset: u64| json!({ "record": { "offset": offset.to_string() } }),
+    );
+    for first in (0..RECORDS).step_by(8) {
+        api.served.fill("l", 1, [&*value; 8]);
+        (first..first + 8).for_each(|offset| assert_eq!(fast.event(), event(offset)));
+    }
+    let (mut received, mut cursor) = (0, Value::Null);
+    let error = loop {
+        let mut next = slow.event();
+        if !next.is_object() {
+            break next;
+        }
+        (received, cursor) = (received + 1, next["cursor"].take());
+    };
+    assert_eq!(error, "SubscriptionLagged");
+    let mut resumed = Socket::subscribe(
+        &api.program,
+        None,
+        &format!("lRecords(after: {cursor}) {{ record {{ offset }} }}"),
+    );
+    (received..RECORDS).for_each(|offset| assert_eq!(resumed.event(), event(offset)));
+}
+
+#[test]
+fn a_subscription_needs_its_permissions_until_it_ends() {
+    let world = World::new();
+    let root = |sql: &str| world.sql(Protocol::Postgres, ROOT, sql).unwrap();
+    root(
+        "CREATE TABLE t (id INT PRIMARY KEY); CREATE CHANGEFEED FOR t INTO feed; GRANT SELECT ON t TO ann",
+    );
+    world.grant(&["read:query"]);
+    for who in [None, Some(("ann", "guess"))] {
+        assert_eq!(Socket::open(&world.program, who).1, 4403);
+    }
+    let subscribe = |field| Socket::subscribe(&world.program, ANN, field);
+    for field in ["tChanges { op }", "secretRecords { cursor }"] {
+        assert_eq!(subscribe(field).event(), "InvalidQuery");
+    }
+    world.grant(&["read:query", "read:log:feed"]);
+    let (mut changes, mut records) =
+        (subscribe("tChanges { op }").started(), subscribe("feedRecords { cursor }").started());
+    root("REVOKE SELECT ON t FROM ann");
+    assert_eq!(changes.event(), "SubscriptionEnded");
+    world.grant(&[]);
+    assert!(!records.event().is_object());
+}
