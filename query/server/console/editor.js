@@ -5,6 +5,7 @@
 
 import { complete } from "./completion.js";
 import { element } from "./dom.js";
+import { isGraphql } from "./graphql.js";
 import { tokenize } from "./tokens.js";
 
 /** Longer text is neither highlighted nor completed, because both process the whole text at each keystroke. */
@@ -99,7 +100,7 @@ export class Editor {
   }
 
   suggest() {
-    if (this.value.length > HIGHLIGHT_LENGTH_MAX) return this.close();
+    if (this.value.length > HIGHLIGHT_LENGTH_MAX || isGraphql(this.value)) return this.close();
     const previous = this.isChoosing && this.completion?.suggestions[this.selected]?.text;
     this.completion = complete(this.value, this.input.selectionStart, this.catalog);
     this.selected = Math.max(0, this.completion.suggestions.findIndex(({ text }) => text === previous));

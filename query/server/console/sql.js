@@ -7,6 +7,7 @@ import { chart, isNumber } from "./chart.js";
 import { count, duration, element } from "./dom.js";
 import { Editor } from "./editor.js";
 import { graphFigure } from "./graph.js";
+import { isGraphql, runGraphql } from "./graphql.js";
 import { Grid } from "./grid.js";
 import { pretty } from "./json.js";
 import { errorBox, sqlPage } from "./page.js";
@@ -61,6 +62,11 @@ export function showSql(page, signal) {
     addToHistory(sql);
     drawHistory(recent);
     try {
+      if (isGraphql(sql)) {
+        await runGraphql(sql, database(), output, AbortSignal.any([signal, running.signal]));
+        status.textContent = `Done in ${duration(performance.now() - started)}`;
+        return;
+      }
       const result = await runText(sql, AbortSignal.any([signal, running.signal]), database());
       const rows = result.rows.length === 1 ? "1 row" : `${count(result.rows.length)} rows`;
       status.textContent = `${result.isTruncated ? "The first " : ""}${rows} in ${duration(performance.now() - started)}`;

@@ -378,6 +378,29 @@ test("queries across models give the manual's results, and nodes and triples are
   assert.deepEqual(await page.locator(".graph .node text").allTextContents(), ["kettle", "2200", "lamp", "9"]);
 });
 
+test("the editor runs GraphQL queries and subscriptions, and marks their errors", async () => {
+  const { address } = await startLogServer("--data-dir", `${directory}/graphql`, "--http", "off");
+  const sql = (/** @type {string} */ text) => pyralog(["sql", "--server", address, `USE notes; ${text}`]);
+  pyralog(["sql", "--server", address, "CREATE DATABASE notes"]);
+  sql("CREATE TABLE notes (id INT PRIMARY KEY, body TEXT); CREATE CHANGEFEED FOR notes; INSERT INTO notes VALUES (1, '<b>tea</b>')");
+  await page.goto(`${await startQueryServer(address)}#/sql?database=notes`);
+  const show = async (/** @type {string} */ text) => {
+    await editor().fill(text);
+    await editor().press("Control+Enter");
+  };
+  await show("# A comment.\n{ notes { body } }");
+  await page.getByText(/^Done in/).waitFor();
+  assert.deepEqual(JSON.parse(await page.locator("pre.json").innerText()), { data: { notes: [{ body: "<b>tea</b>" }] } });
+  await show("query { notes { title } }");
+  await page.getByRole("alert").filter({ hasText: "title" }).locator("mark").waitFor();
+  await show("subscription { notesChanges(from: EARLIEST) { after { body } } }");
+  await page.locator("pre.json").getByText("<b>tea</b>").waitFor();
+  sql("INSERT INTO notes VALUES (2, 'coffee')");
+  await page.locator("pre.json").getByText("coffee").waitFor();
+  await page.getByRole("button", { name: "Cancel" }).click();
+  await page.getByText("Cancelled").waitFor();
+});
+
 // This test is last, because the first account makes the server require a login.
 test("pages show only what the account may see", async () => {
   const password = "correct horse battery staple";
