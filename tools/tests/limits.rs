@@ -15,6 +15,9 @@ mod engine;
 #[path = "../../query/graph/src/limits.rs"]
 mod graph;
 #[expect(dead_code, unreachable_pub, reason = "the page shows only some limits")]
+#[path = "../../query/graphql/src/limits.rs"]
+mod graphql;
+#[expect(dead_code, unreachable_pub, reason = "the page shows only some limits")]
 #[path = "../../query/iceberg/src/limits.rs"]
 mod iceberg;
 #[expect(dead_code, unreachable_pub, reason = "the page shows only some limits")]
@@ -245,6 +248,26 @@ const DATABASES: [(&str, u64, &str); 66] = [
     ),
 ];
 
+const GRAPHQL: [(&str, usize, &str); 13] = [
+    ("Tokens of a document", graphql::TOKENS_MAX, ""),
+    ("Nesting of a document", graphql::NESTING_MAX, ""),
+    ("Levels of fields, or of filters", graphql::DEPTH_MAX, ""),
+    (
+        "Fields and fragments of an operation, with its fragments expanded",
+        graphql::SELECTIONS_MAX,
+        "",
+    ),
+    ("Values in the arguments of an operation", graphql::VALUES_MAX, ""),
+    ("Tables that a query reads, counted once for each field and filter", graphql::TABLES_MAX, ""),
+    ("Values in the filters of a query, or in one write", graphql::PARAMETERS_MAX, ""),
+    ("Statements of a mutation field", graphql::STATEMENTS_MAX, ""),
+    ("Rows that a query fetches", graphql::ROWS_MAX, ""),
+    ("Size of those rows", graphql::ROWS_BYTES_MAX, "bytes"),
+    ("Response", graphql::RESPONSE_BYTES_MAX, "bytes"),
+    ("Operations of a WebSocket", graphql::OPERATIONS_MAX, ""),
+    ("Records by which a subscription trails its log", graphql::LAG_BYTES_MAX, "bytes"),
+];
+
 /// The name, value, unit and reason of a limit.
 type Row = (&'static str, u64, &'static str, &'static str);
 
@@ -315,6 +338,10 @@ fn page() -> String {
     page += "\n## Databases\n\n| what | limit |\n|---|---|\n";
     for (what, value, unit) in DATABASES {
         writeln!(page, "| {what} | {} |", shown(value, unit)).unwrap();
+    }
+    page += "\n## GraphQL\n\n| what | limit |\n|---|---|\n";
+    for (what, value, unit) in GRAPHQL {
+        writeln!(page, "| {what} | {} |", shown(value as u64, unit)).unwrap();
     }
     page
 }

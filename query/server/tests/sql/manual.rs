@@ -37,6 +37,10 @@ fn rerun(text: &str) -> String {
             ("text", Some(code)) if code.starts_with('(') && text.contains("```clojure") => {
                 write!(now, "```text\n{}```", batuta(&served, folder, &code)).unwrap();
             }
+            ("json", Some(text)) => {
+                let response = program(&["--database", "shop", "--graphql", &text]);
+                write!(now, "```json\n{}\n```", response.lines().next().unwrap()).unwrap();
+            }
             ("text", Some(sql)) if is_shop => {
                 write!(now, "```text\n{}```", program(&["--database", "shop", &sql])).unwrap();
             }
@@ -46,7 +50,7 @@ fn rerun(text: &str) -> String {
             }
             _ => write!(now, "```{block}```").unwrap(),
         }
-        if language == "sql" || language == "clojure" {
+        if matches!(language, "sql" | "clojure" | "graphql") {
             asked = Some(body.to_owned());
         }
         if language == "sh" {
@@ -114,10 +118,18 @@ fn the_examples_of_features_work() {
     check("models/machine-learning.md");
 }
 
+#[test]
+fn every_example_of_graphql_works() {
+    check("clients/graphql.md");
+}
+
 fn check(page: &str) {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs").join(page);
     let expected = std::fs::read_to_string(&path).unwrap();
-    assert!(expected.matches("```sql").count() > 2, "the manual has examples");
+    assert!(
+        expected.matches("```sql").chain(expected.matches("```graphql")).count() > 2,
+        "the manual has examples"
+    );
     let found = rerun(&expected);
     if std::env::var_os("UPDATE_GOLDEN").is_some() {
         std::fs::write(&path, &found).unwrap();
