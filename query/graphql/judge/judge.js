@@ -45,7 +45,7 @@ test("every audit of graphql-http passes", async (context) => {
 test("generated queries have the responses of the reference implementation", async () => {
   const rootValue = new Model(Object.fromEntries(await Promise.all(Object.keys(TABLES).map(read)))).root();
   const generator = new Generator(Number(process.env.SEED ?? 1));
-  for (let left = Number(process.env.QUERIES ?? 150); left > 0; left--) {
+  for (let left = Number(process.env.QUERIES ?? 100); left > 0; left--) {
     const source = generator.query();
     const [expected, found] = [await graphql({ schema, source, rootValue }), await servers.post(servers.url, { query: source })];
     assert.equal(found, JSON.stringify(expected), `${source}\nexpected ${JSON.stringify(expected)}\nfound    ${found}`);

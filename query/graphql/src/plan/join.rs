@@ -99,7 +99,7 @@ impl Subquery {
             Vec::from_iter((offset > 0).then(|| format!("\"#rank{index}\" > {offset}")));
         match end {
             Some(end) if keys.is_empty() => {
-                select = format!("{select} ORDER BY {order} LIMIT {end}")
+                select = format!("{select} ORDER BY {order} LIMIT {end}");
             }
             Some(end) => bounds.push(format!("\"#rank{index}\" <= {end}")),
             None => {}
