@@ -10,7 +10,9 @@ use datafusion::physical_optimizer::PhysicalOptimizerRule;
 use datafusion::physical_optimizer::optimizer::PhysicalOptimizer;
 use datafusion::physical_plan::aggregates::AggregateExec;
 use datafusion::physical_plan::filter::FilterExec;
+use datafusion::physical_plan::limit::GlobalLimitExec;
 use datafusion::physical_plan::projection::ProjectionExec;
+use datafusion::physical_plan::sorts::sort::SortExec;
 use datafusion::physical_plan::{ExecutionPlan, replace_children_if_necessary};
 
 use super::time_limit::TimeLimited;
@@ -26,6 +28,7 @@ pub(crate) fn physical_rules() -> Vec<Arc<dyn PhysicalOptimizerRule + Send + Syn
     let hide = Rule("hide_optional_constants", hide_optional_constants);
     rules.insert(selection.expect("joins are selected") + 1, Arc::new(hide));
     rules.insert(0, Arc::new(Rule("filter_volatile_values", filter_volatile_values)));
+    rules.insert(0, Arc::new(Rule("sort_above_offsets", sort_above_offsets)));
     rules.insert(0, Arc::new(crate::file::RemoveFloatExtremes));
     rules.push(Arc::new(Rule("remove_unusable_limit", remove_unusable_limit)));
     rules.into_iter().map(|it| Arc::new(TimeLimited(it)) as _).collect()
@@ -57,6 +60,26 @@ fn filter_volatile_values(node: Plan) -> Result<Transformed<Plan>> {
     });
     let Some(input) = input.cloned() else { return Ok(Transformed::no(node)) };
     replace_children_if_necessary(node, vec![OpaqueExec::above(input)]).map(Transformed::yes)
+}
+
+/// Keeps a required order from being pushed into an input with an `OFFSET`. The pushdown takes a number of rows along, which does not
+/// include the skipped rows, and so shortens the sort below the `OFFSET`.
+fn sort_above_offsets(node: Plan) -> Result<Transformed<Plan>> {
+    if !node.is::<SortExec>() && node.required_input_ordering().iter().all(Option::is_none) {
+        return Ok(Transformed::no(node));
+    }
+    node.transform_up(|parent| {
+        let is_hidden = parent.is::<OpaqueExec>();
+        parent.map_children(|child| {
+            let has_offset =
+                child.downcast_ref::<GlobalLimitExec>().is_some_and(|it| it.skip() > 0);
+            Ok(if has_offset && !is_hidden {
+                Transformed::yes(OpaqueExec::above(child))
+            } else {
+                Transformed::no(child)
+            })
+        })
+    })
 }
 
 /// Removes the limit of a `DISTINCT` whose input has become ordered since the limit was pushed into it. Its execution would fail.
