@@ -54,7 +54,7 @@ enum Scope {
 }
 
 /// A sink that converts a result to values, which count against the program's memory.
-struct Rows<'a> {
+struct ValueSink<'a> {
     rows: Vec<Value>,
     has_columns: bool,
     rows_max: Option<u64>,
@@ -201,7 +201,7 @@ impl DatabaseHost {
     /// Runs a statement, and returns its rows, or else the number of changed rows, or else `nil`.
     fn run(&mut self, statement: &Statement, meter: &mut Meter) -> Result<Value, Failure> {
         let mut rows =
-            Rows { rows: Vec::new(), has_columns: false, rows_max: self.settings.rows, meter };
+            ValueSink { rows: Vec::new(), has_columns: false, rows_max: self.settings.rows, meter };
         let (mut count, cancellation) = (None, &self.cancellation);
         let cancelled = async {
             while !cancellation.is_cancelled() {
@@ -236,7 +236,7 @@ impl Host for DatabaseHost {
     }
 }
 
-impl Sink for Rows<'_> {
+impl Sink for ValueSink<'_> {
     fn begin(&mut self, schema: &SchemaRef) -> Result<(), Failure> {
         self.has_columns = !schema.fields().is_empty();
         Ok(())

@@ -74,7 +74,7 @@ impl Language for Batuta {
             let arrays = call.args.iter().map(|it| it.to_array(call.number_rows));
             let arrays = arrays.collect::<Result<Vec<_>, _>>()?;
             let (task, columns) = (program.interpreter.task(), call.arg_fields.iter().zip(&arrays));
-            let texts = run_blocking(|| apply(task, &function, columns, call.number_rows));
+            let texts = run_blocking(|| apply(task, &function, &columns, call.number_rows));
             texts.map_err(|it| failure(it).within(&name.in_sql()))
         }))
     }
@@ -166,7 +166,7 @@ impl Host for Sandbox {
 fn apply<'a>(
     mut task: Task,
     function: &Value,
-    columns: impl Iterator<Item = (&'a FieldRef, &'a ArrayRef)> + Clone,
+    columns: &(impl Iterator<Item = (&'a FieldRef, &'a ArrayRef)> + Clone),
     count: usize,
 ) -> Result<StringArray, Error> {
     let (meter, mut bytes) = (&mut Meter::new(Limits::default()), 0);

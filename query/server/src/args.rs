@@ -36,6 +36,7 @@ with a column for each field of its JSON values. See docs/clients/sql.md for the
 /// Query logs and files with SQL
 #[derive(Debug, Parser)]
 #[command(name = "pyralog-query", bin_name = "pyralog sql", version, max_term_width = 100, after_help = EXAMPLES)]
+#[expect(clippy::struct_excessive_bools, reason = "each is a command-line flag")]
 pub(crate) struct Args {
     /// Statements, separated by semicolons [default: standard input, or a shell on a terminal]
     pub(crate) sql: Option<String>,

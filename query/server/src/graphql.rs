@@ -23,7 +23,10 @@ use crate::limits::GRAPHQL_SCHEMAS_MAX;
 
 /// The schemas that requests have used, the latest last.
 #[derive(Default)]
-pub struct Schemas(SharedCell<Vec<Arc<(Catalog, Arc<Schema>)>>>);
+pub struct Schemas(SharedCell<Vec<Arc<CachedSchema>>>);
+
+/// A schema, and the catalog that it is derived from.
+type CachedSchema = (Catalog, Arc<Schema>);
 
 /// The sessions of one request. `connection` must have no open transaction.
 pub struct Executor<'a> {

@@ -20,8 +20,10 @@ const PERMISSIVE: [&str; 13] = [
 ];
 
 /// Crates that are allowed although their licence is not on the permissive list. MPL-2.0 covers only the files of
-/// `bitmaps` and `foca`, which glommio and Pyralog use unmodified.
-const EXCEPTIONS: [(&str, &str); 2] = [("bitmaps", "MPL-2.0+"), ("foca", "MPL-2.0")];
+/// `bitmaps` and `foca`, which glommio and Pyralog use unmodified. `jsonpath-rust` has the MIT licence in a file, and
+/// does not name it in its manifest.
+const EXCEPTIONS: [(&str, &str); 3] =
+    [("bitmaps", "MPL-2.0+"), ("foca", "MPL-2.0"), ("jsonpath-rust", "unknown")];
 
 /// Evaluates an SPDX expression as an `AND` of `OR` lists, ignoring parentheses. An expression with any other nesting
 /// may be wrongly rejected, but is never wrongly accepted.

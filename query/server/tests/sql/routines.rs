@@ -295,7 +295,11 @@ fn a_change_cannot_commit_without_a_trigger_that_was_created_meanwhile() {
     let shop = Shop::new("USE shop; CREATE TABLE t (id INT PRIMARY KEY)");
     let server = shop.serve();
     let mut rpc = Rpc::on_shop(&server);
-    assert!([rpc.sql("BEGIN"), rpc.sql("INSERT INTO t VALUES (1)")].iter().all(|it| it.is_array()));
+    assert!(
+        [rpc.sql("BEGIN"), rpc.sql("INSERT INTO t VALUES (1)")]
+            .iter()
+            .all(serde_json::Value::is_array)
+    );
     shop.run("CREATE MODULE m AS '(deftrigger no {:on :t :when [:insert]} [_ _] (error :no))'")
         .unwrap();
     assert_eq!(rpc.sql("COMMIT"), "40001");

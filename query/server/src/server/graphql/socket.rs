@@ -261,7 +261,7 @@ impl Dispatcher {
             ("ping", ..) => send(&self.outgoing, r#"{"type":"pong"}"#.to_owned()).await,
             ("pong", ..) => {}
             ("complete", Some(id), _) => {
-                self.operations.remove(&id).iter().for_each(|it| it.0.cancel())
+                self.operations.remove(&id).iter().for_each(|it| it.0.cancel());
             }
             ("subscribe", Some(id), _) if self.operations.contains_key(&id) => {
                 return Err((4409, "Subscriber already exists"));

@@ -100,7 +100,7 @@ fn a_member_without_the_grants_owns_no_table() {
         )
     });
     wait_for_members(&capable, ROOT, 2);
-    let mut postgres = Postgres::connect(&capable.postgres(), ROOT).unwrap();
+    let postgres = Postgres::connect(&capable.postgres(), ROOT).unwrap();
     for number in 0..8 {
         postgres.ask(&format!("CREATE ICEBERG TABLE t{number} FROM orders")).unwrap();
     }
