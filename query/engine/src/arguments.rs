@@ -75,10 +75,7 @@ pub fn prepare_json(
 }
 
 /// Prepares a statement for values that behave like literals, as those of [`prepare_json`] do, and returns the values to bind.
-pub fn prepare_untyped(
-    statement: &mut Statement,
-    values: Vec<ScalarValue>,
-) -> Vec<ScalarValue> {
+pub fn prepare_untyped(statement: &mut Statement, values: Vec<ScalarValue>) -> Vec<ScalarValue> {
     Preparer { values, is_typed: false, contexts: Vec::new() }.run(statement)
 }
 
