@@ -1,6 +1,6 @@
 //! Runs the jobs, transforms and actors of all databases, each as a child of the current actor.
 //!
-//! Every query server runs all of them. A job commits its scheduled time with its changes, and a [stream](crate::stream) is
+//! Every query server runs all of them. A job commits its scheduled time with its changes, and a [stream] is
 //! fenced, so the servers need not know each other.
 
 use std::collections::BTreeMap;
