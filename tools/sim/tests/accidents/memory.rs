@@ -331,6 +331,8 @@ fn no_acknowledged_write_is_lost_while_one_node_at_a_time_fails() {
             }
             (0..3).for_each(|at| wait_until_ready(&cluster, at));
         }
+        // A fault can interrupt an eviction after one follower has executed it. The next eviction aligns the replicas.
+        cluster.wait(2);
         progress.borrow_mut().is_stopped = true;
         cluster.wait(10);
         let ((low, end), progress) = (common_range(&cluster, "a"), progress.borrow());
