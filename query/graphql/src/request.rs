@@ -118,7 +118,7 @@ impl Request {
         Ok(Self { parameters, kind, is_atomic, document })
     }
 
-    /// Validates the request, and answers its introspection fields.
+    /// Validates the request, and resolves its introspection fields.
     ///
     /// # Errors
     /// Returns the response if the request is invalid or exceeds a limit.

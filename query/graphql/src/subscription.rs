@@ -94,7 +94,7 @@ impl Operation<'_> {
     /// Returns the subscription that this operation is.
     ///
     /// # Errors
-    /// Fails if it is no subscription, or if an argument is invalid.
+    /// Fails if it is not a subscription, or if an argument is invalid.
     pub fn subscription(&self) -> Result<Subscription> {
         let [field] = &self.fields[..] else {
             return Err(Error::input("a subscription has one field"));

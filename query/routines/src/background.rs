@@ -105,7 +105,7 @@ impl Background {
         }
     }
 
-    /// Checks that the operator has allowed these logs. Whoever can write to a database's log can store any routine in it.
+    /// Checks that the operator has allowed these logs. Write access to a database's log suffices to store any routine.
     fn check_logs(&self, logs: &StreamLogs) -> Result<(), Failure> {
         let is_allowed = |log: &&String| {
             let matches = |pattern: &String| match pattern.strip_suffix('*') {

@@ -226,7 +226,7 @@ impl Session {
     }
 }
 
-/// Returns whether a log still has all records of the file with this name. Nobody builds a file of a span that has lost any.
+/// Returns whether a log still has all records of the file with this name. A span that has lost records gets no file.
 fn has_records(log: &LogDescription, file: &str) -> bool {
     let is_deleted = parse_span(file).is_some_and(|span| {
         let range = span.range();
