@@ -11,7 +11,7 @@ use std::cmp::Ordering;
 use std::fmt;
 
 pub(crate) use collections::{
-    call_collection, contains, element, get, keyword_arguments, nil_if_empty, nth, nthnext,
+    call_collection, contains, count, element, get, keyword_arguments, nil_if_empty, nth, nthnext,
     nthrest, seq,
 };
 

@@ -33,6 +33,7 @@ pub(crate) enum Op {
     Multiply(Register, Register, Register),
     Compare(Register, Register, Register, Relation),
     Nth(Register, Register, Register),
+    Count(Register, Register),
     /// Looks up a constant in a collection.
     Key(Register, Register, u16),
     Test(Register, Register, TestFn),
@@ -87,6 +88,20 @@ pub(crate) struct Arguments {
     pub(crate) count: u8,
     /// A bit for each argument that is not used again, and is therefore moved.
     pub(crate) moved: u8,
+    pub(crate) shortcut: Shortcut,
+}
+
+/// A call whose usual case the machine executes on the registers, without copying the arguments.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) enum Shortcut {
+    #[default]
+    None,
+    /// `(assoc collection key value)`
+    Assoc,
+    /// `(conj collection value)`
+    Conj,
+    /// `(get collection key default)`
+    Get,
 }
 
 impl Arguments {

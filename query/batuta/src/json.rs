@@ -1,7 +1,7 @@
 //! Converts between JSON text and values.
 //!
-//! Objects are maps with keywords as keys, arrays are vectors, and integers of any size stay exact. A general JSON library would
-//! round large integers, and would run outside the limits of the sandbox.
+//! Objects are maps with keywords as keys, arrays are vectors, and long numbers stay exact. A general JSON library would round
+//! them, and would run outside the limits of the sandbox.
 
 use crate::error::{Error, Result, error};
 use crate::memory::Cells;
@@ -9,6 +9,12 @@ use crate::meter::{Meter, Metered};
 use crate::number;
 use crate::reader::unescape;
 use crate::value::{Map, Style, Text, Value, print, print_string};
+
+/// The significant digits that every float preserves.
+const FLOAT_DIGITS: usize = 15;
+
+/// The decimal places up to which a ratio is written exactly. SQL's `numeric` has fewer.
+const PLACES_MAX: u32 = 100;
 
 impl Value {
     /// Parses one JSON document.
@@ -23,7 +29,7 @@ impl Value {
     }
 
     /// Appends the value to `out` as JSON, with sorted keys. Keywords, symbols and characters become strings, sets become
-    /// arrays, and ratios become floats.
+    /// arrays, and ratios become decimals, which are rounded only if they do not terminate.
     ///
     /// # Errors
     /// Fails for a function or a float that is not finite, or if printing exceeds a limit of `meter`. `out` then ends with a
@@ -39,6 +45,7 @@ impl Value {
                 meter.write(out, &format!("{:?}", float.get()))
             }
             Self::Rational(exact) if exact.is_integer() => print(self, Style::Plain, out, meter),
+            _ if let Some(digits) = self.to_decimal(PLACES_MAX) => meter.write(out, &digits),
             Self::Rational(_) => Self::from(number::to_float(self, meter)?).write_json(out, meter),
             Self::String(_) | Self::Keyword(_) | Self::Symbol(_) | Self::Char(_) => {
                 write_key(self, out, meter)
@@ -158,7 +165,12 @@ impl Parser<'_> {
         let number = if self.at == integer_end {
             number::parse_integer(text, 10, self.meter)?
         } else {
-            text.parse().ok().filter(|float: &f64| float.is_finite()).map(Value::from)
+            match text.parse().ok().filter(|float: &f64| float.is_finite()) {
+                Some(float) if is_rounded(text, float) => {
+                    Some(Value::from_decimal(text, self.meter)?)
+                }
+                float => float.map(Value::from),
+            }
         };
         number.ok_or_else(|| self.invalid())
     }
@@ -197,6 +209,12 @@ impl Parser<'_> {
     fn invalid(&self) -> Error {
         error!(Syntax, "invalid JSON at byte {}", self.at)
     }
+}
+
+/// Returns whether a decimal without an exponent has digits that printing its float would not restore.
+fn is_rounded(text: &str, float: f64) -> bool {
+    let digits = text.trim_end_matches('0').trim_end_matches('.');
+    digits.len() > FLOAT_DIGITS && !text.contains(['e', 'E']) && digits != float.to_string()
 }
 
 fn write_all<T>(

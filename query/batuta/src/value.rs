@@ -190,6 +190,8 @@ impl Value {
     #[inline(always)]
     pub(crate) fn copy(&self) -> Self {
         match self {
+            Self::False => Self::False,
+            Self::True => Self::True,
             Self::Int(int) => Self::Int(*int),
             Self::Float(float) => Self::Float(*float),
             _ => self.clone(),
@@ -235,6 +237,7 @@ impl Value {
 }
 
 impl From<usize> for Value {
+    #[inline]
     fn from(length: usize) -> Self {
         Self::Int(i64::try_from(length).unwrap_or(i64::MAX))
     }
@@ -269,6 +272,17 @@ struct TextData {
 impl Text {
     pub(crate) fn char_count(&self) -> usize {
         self.0.char_count
+    }
+
+    /// Returns whether the prefix is the whole text.
+    #[inline]
+    fn is_short(&self) -> bool {
+        self.len() <= size_of::<u64>()
+    }
+
+    #[inline]
+    fn equals_if_short(&self, other: &Self) -> bool {
+        (self.0.prefix, self.len()) == (other.0.prefix, other.len())
     }
 
     /// Returns the byte offset of a character, or of the end. This takes constant time for ASCII text.

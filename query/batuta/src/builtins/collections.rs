@@ -82,7 +82,7 @@ pub(super) static FUNCTIONS: &[Builtin] = &[
     variadic("subvec", 2, 3, subvec),
     variadic("range", 1, 3, range),
     binary("repeat", |count, v, meter| {
-        Cells::gather(std::iter::repeat_n(v, amount(count)?).cloned(), meter).map(list)
+        Cells::gather(std::iter::repeat_n(v, amount(count)?).map(Value::copy), meter).map(list)
     }),
     binary("internal/sort", sort),
     binary("internal/group", group),
@@ -176,7 +176,8 @@ fn to_list(collection: &Value, meter: &mut Meter) -> Result<List> {
     }
 }
 
-fn count(collection: &Value) -> Result<usize> {
+#[inline]
+pub(crate) fn count(collection: &Value) -> Result<usize> {
     match collection {
         Value::Nil => Ok(0),
         Value::String(text) => Ok(text.char_count()),

@@ -3,7 +3,7 @@
 use super::{Compiler, index, name_of, parts};
 use crate::annotation::{Annotation, Type};
 use crate::builtins::{self, BinaryFn};
-use crate::bytecode::{Arguments, Op, Register};
+use crate::bytecode::{Arguments, Op, Register, Shortcut};
 use crate::error::{Result, error};
 use crate::value::{Map, Value};
 
@@ -183,7 +183,11 @@ impl Compiler<'_> {
             }
             let registers =
                 [from, this.operand(key)?, this.operand(default.unwrap_or(&Value::Nil))?];
-            Ok(Op::Short(to, Arguments { registers, count: 3, moved: 0 }, builtins::named("get")))
+            Ok(Op::Short(
+                to,
+                Arguments { registers, count: 3, moved: 0, shortcut: Shortcut::Get },
+                builtins::named("get"),
+            ))
         })?;
         self.emit(op)?;
         self.bind(pattern, to)

@@ -2,7 +2,7 @@
 
 use super::{Compiler, Position, Target};
 use crate::builtins::{self, Body, Builtin};
-use crate::bytecode::{Arguments, Op, Register, Relation, Window};
+use crate::bytecode::{Arguments, Op, Register, Relation, Shortcut, Window};
 use crate::error::Result;
 use crate::value::Value;
 
@@ -102,6 +102,7 @@ impl Compiler<'_> {
         to: Register,
     ) -> Result<Option<Op>> {
         Ok(Some(match (builtin.name, builtin.body, arguments) {
+            ("count", _, [a]) => Op::Count(to, self.operand(a)?),
             ("inc", _, [a]) => Op::AddInt(to, self.operand(a)?, 1),
             ("dec", _, [a]) => Op::AddInt(to, self.operand(a)?, -1),
             ("+", _, [a, Value::Int(int)]) => Op::AddInt(to, self.operand(a)?, *int),
@@ -124,7 +125,13 @@ impl Compiler<'_> {
                 }
             }
             _ if arguments.len() <= Arguments::COUNT_MAX => {
-                let mut short = Arguments::default();
+                let shortcut = match (builtin.name, arguments.len()) {
+                    ("assoc", 3) => Shortcut::Assoc,
+                    ("conj", 2) => Shortcut::Conj,
+                    ("get", 3) => Shortcut::Get,
+                    _ => Shortcut::None,
+                };
+                let mut short = Arguments { shortcut, ..Arguments::default() };
                 for (register, form) in short.registers.iter_mut().zip(arguments) {
                     *register = self.operand(form)?;
                     short.count += 1;

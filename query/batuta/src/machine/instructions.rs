@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::{Exit, Frame, clear};
 use crate::builtins::{self, Builtin};
-use crate::bytecode::{Arguments, Closure, Function, Op, Register, Relation, Window};
+use crate::bytecode::{Arguments, Closure, Function, Op, Register, Relation, Shortcut, Window};
 use crate::error::Result;
 use crate::limits::REGISTERS_MAX;
 use crate::memory::Cells;
@@ -52,6 +52,7 @@ impl Frame {
                     r.set(to, holds(r.get(a), r.get(b), relation, meter)?.into());
                 }
                 Op::Nth(to, a, b) => r.nth([to, a, b], meter)?,
+                Op::Count(to, a) => r.set(to, builtins::count(r.get(a))?.into()),
                 Op::Key(to, a, key) => r.set(to, builtins::get(r.get(a), constant(key), meter)?),
                 Op::Test(to, a, test) => r.set(to, test(r.get(a)).into()),
                 Op::Unary(to, a, unary) => {
@@ -166,21 +167,73 @@ impl Slots<'_> {
         meter: &mut Meter,
     ) -> Result<()> {
         meter.charge(1)?;
+        if self.try_shortcut(to, arguments, meter)? {
+            return Ok(());
+        }
         let mut values = [const { Value::Nil }; Arguments::COUNT_MAX];
         let used = &mut values[..arguments.count.into()];
         for (index, (value, register)) in used.iter_mut().zip(arguments.registers).enumerate() {
-            let slot = &mut self.0[usize::from(register)];
-            value.replace(if (arguments.moved >> index) & 1 == 1 {
-                mem::take(slot)
-            } else {
-                slot.copy()
-            });
+            value.replace(self.pass(register, (arguments.moved >> index) & 1 == 1));
         }
         self.set(to, builtin.call(used, meter)?);
         clear(used);
         // No value with a destructor is left, and dropping the array would call a function for each element.
         mem::forget(values);
         Ok(())
+    }
+
+    /// Returns whether the shortcut of a call has applied. A change needs the last use of its collection.
+    #[inline(always)]
+    fn try_shortcut(
+        &mut self,
+        to: Register,
+        arguments: Arguments,
+        meter: &mut Meter,
+    ) -> Result<bool> {
+        let [a, b, c] = arguments.registers;
+        let is_moved = |index: u8| (arguments.moved >> index) & 1 == 1;
+        match (arguments.shortcut, self.get(a), self.get(b)) {
+            (Shortcut::Get, Value::Map(map), key) => {
+                let found = map.get(key, meter)?.unwrap_or(self.get(c)).copy();
+                // A reference that stayed in a register would make the next change copy its collection.
+                for (index, register) in (0..).zip(arguments.registers) {
+                    if is_moved(index) {
+                        self.set(register, Value::Nil);
+                    }
+                }
+                self.set(to, found);
+                return Ok(true);
+            }
+            (Shortcut::Assoc, Value::Vector(vector), &Value::Int(index))
+                if is_moved(0)
+                    && let Some(index) =
+                        usize::try_from(index).ok().filter(|it| *it < vector.len()) =>
+            {
+                let value = self.pass(c, is_moved(2));
+                let Value::Vector(vector) = &mut self.0[usize::from(a)] else {
+                    unreachable!("it has been matched")
+                };
+                vector.set(index, value);
+            }
+            (Shortcut::Conj, Value::Vector(_), _) if is_moved(0) => {
+                let value = self.pass(b, is_moved(1));
+                let Value::Vector(vector) = &mut self.0[usize::from(a)] else {
+                    unreachable!("it has been matched")
+                };
+                vector.push(value);
+            }
+            _ => return Ok(false),
+        }
+        if to != a {
+            self.transfer(to, a);
+        }
+        Ok(true)
+    }
+
+    #[inline(always)]
+    fn pass(&mut self, register: Register, is_moved: bool) -> Value {
+        let slot = &mut self.0[usize::from(register)];
+        if is_moved { mem::take(slot) } else { slot.copy() }
     }
 
     fn call(&mut self, window: Window, builtin: &Builtin, meter: &mut Meter) -> Result<()> {

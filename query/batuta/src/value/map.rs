@@ -78,6 +78,13 @@ impl Map {
     #[inline]
     pub fn get(&self, key: &Value, meter: &mut Meter) -> Result<Option<&Value>> {
         let mut node = &*self.0;
+        if let (Value::Keyword(name), ..ABBREVIATED_MIN, false) = (key, node.len, node.is_branch)
+            && name.is_short()
+        {
+            let is_field =
+                |key: &Value| matches!(key, Value::Keyword(it) if name.equals_if_short(it));
+            return Ok(node.pairs().iter().find(|[key, _]| is_field(key)).map(|[_, value]| value));
+        }
         while node.is_branch {
             node = as_node(&node.pairs()[node.child_index(key, meter)?][1]);
         }

@@ -1,4 +1,4 @@
-//! A persistent vector: a tree with 32 slots per node, in which the digits of an index select the path.
+//! A persistent vector: a tree with 64 slots per node, in which the digits of an index select the path.
 //!
 //! A change copies the shared nodes on its path and updates the others in place. The compiler moves a value at its last use, so
 //! a vector that a loop builds is not shared and is never copied.
@@ -8,7 +8,7 @@ use triomphe::Arc;
 use super::{Elements, Value};
 use crate::memory::Cells;
 
-const BITS: u32 = 5;
+const BITS: u32 = 6;
 const WIDTH: usize = 1 << BITS;
 
 /// An indexed sequence that grows and shrinks at its end.
@@ -57,7 +57,7 @@ impl Vector {
             let cells = vec![Value::Vector(self.clone())].into();
             *self = Self(Arc::new(Node { len, shift: shift + BITS, cells }));
         }
-        let mut node = Arc::make_mut(&mut self.0);
+        let mut node = self.node_mut();
         while node.shift > 0 {
             if node.len >> node.shift == node.cells.len() {
                 let child = Node { shift: node.shift - BITS, ..Node::default() };
@@ -72,7 +72,7 @@ impl Vector {
 
     /// Removes the last element of a vector that is not empty.
     pub(crate) fn pop(&mut self) {
-        let mut node = Arc::make_mut(&mut self.0);
+        let mut node = self.node_mut();
         node.len -= 1;
         // Descend to the node whose last cell holds nothing but the last element.
         while node.len >> node.shift << node.shift != node.len {
@@ -83,12 +83,23 @@ impl Vector {
     }
 
     /// Replaces an existing element.
+    #[inline]
     pub(crate) fn set(&mut self, index: usize, value: Value) {
-        let mut node = Arc::make_mut(&mut self.0);
+        let mut node = self.node_mut();
         while node.shift > 0 {
             node = node.child_mut((index >> node.shift) % WIDTH);
         }
         node.cells[index % WIDTH].replace(value);
+    }
+
+    /// Returns the root for a change. Unlike `Arc::make_mut`, the usual case is small enough to be inlined.
+    #[expect(clippy::inline_always, reason = "a change calls it for each level")]
+    #[inline(always)]
+    fn node_mut(&mut self) -> &mut Node {
+        if !self.0.is_unique() {
+            return Arc::make_mut(&mut self.0);
+        }
+        Arc::get_mut(&mut self.0).expect("there is no other reference")
     }
 
     /// Returns the elements from `index` to the end of its leaf.
@@ -114,7 +125,7 @@ impl Node {
         let Value::Vector(child) = &mut self.cells[slot] else {
             unreachable!("the cells of a branch are vectors")
         };
-        Arc::make_mut(&mut child.0)
+        child.node_mut()
     }
 }
 

@@ -26,7 +26,7 @@ fn integers(sequence: &Value) -> Vec<i64> {
 #[test]
 fn a_vector_grows_and_shrinks_across_levels() {
     let (mut call, mut rng, mut versions) = (library(), Rng::with_seed(1), Vec::new());
-    for start in [0, 31, 1023, 32767] {
+    for start in [0, 63, 4095, 262_143] {
         let mut model: Vec<i64> = (0..start).collect();
         let mut vector =
             Value::Vector(model.iter().copied().map(Value::Int).collect::<Vec<_>>().into());

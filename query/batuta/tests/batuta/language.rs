@@ -189,6 +189,10 @@ fn json_keeps_large_integers_and_rejects_invalid_text() {
             r#"(map json/try-parse ["[1]" "[1,]"])"#,
             r#"({:ok [1]} {:error "invalid JSON at byte 3"})"#,
         ),
+        (
+            r#"(json/write (json/parse "[0.1234567890123456789, 0.30000000000000004, 1.50]"))"#,
+            r#""[0.1234567890123456789,0.30000000000000004,1.5]""#,
+        ),
         ("(json/write ##NaN)", "error: expected a value that JSON can represent, found ##NaN"),
     ]);
 }
@@ -222,4 +226,13 @@ fn errors_point_at_the_users_source_through_macros() {
         let error = eval_with(limits(), text).unwrap_err();
         assert_eq!(error.location().unwrap().to_string(), format!("test.ba:{position}"), "{error}");
     }
+}
+
+#[test]
+fn a_change_in_place_leaves_other_references_unchanged() {
+    assert_results(&[
+        ("(let [a (vec (range 2)) b (assoc a 0 :x) c (conj b b)] [a c])", "[[0 1] [:x 1 [:x 1]]]"),
+        ("(let [a (vec (range 1))] (assoc a 0 a))", "[[0]]"),
+        ("(let [m (hash-map :a 1)] (get m :b m))", "{:a 1}"),
+    ]);
 }
