@@ -131,7 +131,9 @@ impl PruningStatistics for Footer<'_> {
     }
 
     fn max_values(&self, column: &Column) -> Option<ArrayRef> {
-        self.statistics(column)?.row_group_maxes(self.copy.metadata().row_groups()).ok()
+        let maxima = self.statistics(column)?.row_group_maxes(self.copy.metadata().row_groups());
+        // The statistics ignore NaN, which is greater than every number.
+        maxima.ok().filter(|it| !it.data_type().is_floating())
     }
 
     fn num_containers(&self) -> usize {

@@ -50,6 +50,7 @@ pub use options::Warnings;
 use options::{Needs, ReadOptions};
 pub use reference::{FileReference, ReferencedFiles, check_file_root};
 pub(crate) use statistics::RemoveFloatExtremes;
+pub use statistics::without_float_statistics;
 use text::TextFile;
 
 /// The files that form one table.

@@ -68,6 +68,7 @@ mod views;
 
 pub use copies::parquet_properties;
 pub use derived::remove_encrypted_files;
+pub use file::without_float_statistics;
 pub use file::{FileReference, ReferencedFiles, check_file_root, format_extension};
 pub use found::is_log_or_file;
 pub use function::{Function, scalar_function};

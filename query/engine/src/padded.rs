@@ -103,7 +103,10 @@ pub fn texts(field: &Field, array: &dyn Array) -> Option<StringArray> {
     if *values.data_type() == NUMBER {
         let numbers = values.as_primitive::<Decimal256Type>();
         let text = |row| {
-            let mut text = numbers.is_valid(row).then(|| numbers.value_as_string(row))?;
+            // A sum can have one digit more than the precision, and Arrow would cut that off.
+            let format =
+                || Decimal256Type::format_decimal(numbers.value(row), u8::MAX, NUMBER_SCALE);
+            let mut text = numbers.is_valid(row).then(format)?;
             let kept = text.trim_end_matches('0').len().max(text.find('.')? + 1 + width(row));
             text.truncate(kept);
             text.truncate(text.trim_end_matches('.').len());

@@ -27,6 +27,8 @@ pub enum Extent {
 /// The statistics of a data file, by field id.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Metrics {
+    /// The bytes in the file.
+    pub sizes: BTreeMap<u64, u64>,
     /// The numbers of values, including nulls.
     pub values: BTreeMap<u64, u64>,
     /// The numbers of nulls.
@@ -220,7 +222,7 @@ fn encode_entry(out: &mut Encoder, entry: &Entry) {
     out.bytes(FILE_FORMAT);
     out.count(file.rows);
     out.count(file.bytes);
-    for counts in [&file.metrics.values, &file.metrics.nulls] {
+    for counts in [&file.metrics.sizes, &file.metrics.values, &file.metrics.nulls] {
         out.long(1);
         out.array(counts.iter(), |out, (id, count)| {
             out.count(*id);
@@ -248,7 +250,7 @@ fn decode_entry(input: &mut Decoder<'_>) -> Result<Entry, FormatError> {
     input.constant(0)?;
     let (path, _, rows, bytes) = (input.string()?, input.bytes()?, input.count()?, input.count()?);
     let mut metrics = Metrics::default();
-    for counts in [&mut metrics.values, &mut metrics.nulls] {
+    for counts in [&mut metrics.sizes, &mut metrics.values, &mut metrics.nulls] {
         input.constant(1)?;
         *counts = input.map(|input| Ok((input.count()?, input.count()?)))?;
     }
@@ -287,6 +289,7 @@ fn entry_schema() -> Value {
         required(102, "partition", record("r102", &[])),
         required(103, "record_count", "long"),
         required(104, "file_size_in_bytes", "long"),
+        optional(108, "column_sizes", id_map(117, "long")),
         optional(109, "value_counts", id_map(119, "long")),
         optional(110, "null_value_counts", id_map(121, "long")),
         optional(125, "lower_bounds", id_map(126, "bytes")),

@@ -29,6 +29,7 @@ use datafusion::physical_plan::projection::ProjectionExec;
 use datafusion::prelude::SessionContext;
 use futures_util::TryStreamExt as _;
 use pyralog_engine::bridge::{SharedCell, run_blocking};
+use pyralog_engine::without_float_statistics;
 use tokio::sync::Mutex;
 
 use crate::access::Access;
@@ -220,8 +221,12 @@ impl Columnar {
         let (part, mut rows) = (folder.join("part"), 0);
         let file =
             fs::create_dir_all(folder).and_then(|()| File::create(&part)).map_err(storage)?;
-        let mut writer = ArrowWriter::try_new(file, Arc::clone(&output.schema), Some(properties()))
-            .map_err(storage)?;
+        let mut writer = ArrowWriter::try_new(
+            file,
+            Arc::clone(&output.schema),
+            Some(properties(&output.schema)?),
+        )
+        .map_err(storage)?;
         let mut group_bytes = 0;
         while let Some(batch) = batches.try_next().await? {
             rows += batch.num_rows() as u64;
@@ -266,16 +271,16 @@ impl Columnar {
     }
 }
 
-fn properties() -> WriterProperties {
+fn properties(schema: &Schema) -> Result<WriterProperties> {
     // Every scan of a changed table reads the keys, which are unique and never used to skip rows.
     let key = || column_name(None).into();
-    WriterProperties::builder()
+    Ok(without_float_statistics(WriterProperties::builder(), schema)?
         .set_compression(Compression::LZ4_RAW)
         .set_max_row_group_row_count(None)
         .set_column_compression(key(), Compression::UNCOMPRESSED)
         .set_column_dictionary_enabled(key(), false)
         .set_column_statistics_enabled(key(), EnabledStatistics::None)
-        .build()
+        .build())
 }
 
 fn column_name(slot: Option<usize>) -> String {

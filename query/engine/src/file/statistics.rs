@@ -3,12 +3,16 @@
 
 use std::sync::Arc;
 
+use datafusion::arrow::datatypes::Schema;
 use datafusion::common::config::ConfigOptions;
 use datafusion::common::stats::Precision;
 use datafusion::common::tree_node::{Transformed, TreeNode as _};
 use datafusion::common::{Result, Statistics};
 use datafusion::datasource::physical_plan::{FileScanConfigBuilder, ParquetSource};
 use datafusion::datasource::source::DataSourceExec;
+use datafusion::parquet::arrow::ArrowSchemaConverter;
+use datafusion::parquet::basic::Type;
+use datafusion::parquet::file::properties::{EnabledStatistics, WriterPropertiesBuilder};
 use datafusion::physical_optimizer::PhysicalOptimizerRule;
 use datafusion::physical_plan::ExecutionPlan;
 
@@ -52,6 +56,24 @@ impl PhysicalOptimizerRule for RemoveFloatExtremes {
     fn schema_check(&self) -> bool {
         true
     }
+}
+
+/// Omits the statistics of floating-point columns from a new file, so that no reader skips its NaNs.
+///
+/// # Errors
+/// Fails if Parquet cannot store the columns.
+pub fn without_float_statistics(
+    properties: WriterPropertiesBuilder,
+    schema: &Schema,
+) -> Result<WriterPropertiesBuilder> {
+    let leaves = ArrowSchemaConverter::new().convert(schema)?;
+    let floats = leaves
+        .columns()
+        .iter()
+        .filter(|it| matches!(it.physical_type(), Type::FLOAT | Type::DOUBLE));
+    Ok(floats.fold(properties, |all, it| {
+        all.set_column_statistics_enabled(it.path().clone(), EnabledStatistics::None)
+    }))
 }
 
 fn remove_extremes(statistics: &mut Statistics) {

@@ -21,6 +21,7 @@ use super::table::IcebergTable;
 use crate::bridge::give_way;
 use crate::copies::parquet_properties;
 use crate::failure::Failure;
+use crate::file::without_float_statistics;
 
 /// The changes for the next version of a table. No reader sees them before [`IcebergTable::commit`].
 pub struct PendingCommit {
@@ -117,6 +118,7 @@ fn parquet_writer(schema: &SchemaRef) -> Result<ArrowWriter<Vec<u8>>, Failure> {
     let properties = parquet_properties()
         .set_column_dictionary_enabled("_offset".into(), false)
         .set_column_encoding("_offset".into(), Encoding::PLAIN);
+    let properties = without_float_statistics(properties, schema)?;
     // With the Arrow schema in the file, readers would get string views, which some do not support.
     let options = ArrowWriterOptions::new()
         .with_properties(properties.build())
@@ -135,6 +137,9 @@ fn metrics(footer: &ParquetMetaData, columns: &[Field]) -> Metrics {
         };
         let chunks: Vec<_> = footer.row_groups().iter().map(|it| it.column(leaf)).collect();
         let nulls: Option<u64> = chunks.iter().map(|it| it.statistics()?.null_count_opt()).sum();
+        metrics
+            .sizes
+            .insert(column.id, chunks.iter().map(|it| it.compressed_size().cast_unsigned()).sum());
         metrics.values.insert(column.id, footer.file_metadata().num_rows().cast_unsigned());
         metrics.nulls.extend(nulls.map(|count| (column.id, count)));
         if let Some([lower, upper]) = bounds(&chunks, &column.data_type) {

@@ -13,7 +13,7 @@ use crate::server::Served;
 /// The number of records: two chunks and a remainder.
 const RECORDS: u64 = (2 << 16) + 1000;
 
-const QUERIES: [&str; 17] = [
+const QUERIES: [&str; 18] = [
     "SELECT count(meta.x), max(changing), count(*) FILTER (WHERE changing <> 1) FROM a",
     "SELECT o, meta FROM a WHERE n IN (1, 2, 70000)",
     "SELECT count(*) FROM a",
@@ -28,6 +28,7 @@ const QUERIES: [&str; 17] = [
     "SELECT n FROM a WHERE id = 'id-70001' OR id = 'id-3'",
     "SELECT count(*) FROM a WHERE o.deep.x > 131000 AND o.k = '3'",
     "SELECT count(*) FROM a WHERE late IS NULL",
+    "SELECT n FROM a WHERE ratio > 2",
     "SELECT count(*), min(n) FROM a WHERE late = 1",
     "SELECT count(*) FROM a WHERE changing = 'x' AND NOT id = 'id-131071'",
     "SELECT count(*) FROM a WHERE o IS NOT NULL AND n <> 7 AND id LIKE 'id-7%'",
@@ -42,8 +43,9 @@ fn record(n: u64) -> String {
     let late = if n > 70_000 { format!(",\"late\":{}", n % 3) } else { String::new() };
     let meta = if n == 70_000 { r#"{"x":1}"# } else { "{}" };
     let changing = if n > 100_000 { "\"x\"".to_owned() } else { (n % 4).to_string() };
+    let ratio = if n == 77 { "NaN" } else { "1.5" };
     format!(
-        "{{\"n\":{n},\"id\":\"id-{n}\",\"o\":{object},\"l\":[{n}],\"meta\":{meta},\"changing\":{changing}{late}}}"
+        "{{\"n\":{n},\"ratio\":{ratio},\"id\":\"id-{n}\",\"o\":{object},\"l\":[{n}],\"meta\":{meta},\"changing\":{changing}{late}}}"
     )
 }
 

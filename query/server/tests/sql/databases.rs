@@ -66,6 +66,16 @@ impl Shop {
 }
 
 #[test]
+fn a_columnar_file_keeps_nan_and_a_sum_keeps_its_digits() {
+    let shop = Shop::new("USE shop; CREATE TABLE t (d DOUBLE PRECISION, n NUMERIC)");
+    let nines = "9".repeat(32);
+    shop.run(&format!("INSERT INTO t VALUES ('NaN', '{nines}'), (1, 1)")).unwrap();
+    shop.check("SELECT sum(n) FROM t", &format!("\n1{}\n", "0".repeat(32)));
+    shop.run("INSERT INTO t (d) SELECT 1.5 FROM range(70000); ANALYZE t").unwrap();
+    shop.check("SELECT count(*) FROM t WHERE d > 2", "\n1\n");
+}
+
+#[test]
 fn queries_that_the_engine_would_misread_are_rejected() {
     let shop = Shop::new("CREATE TABLE t (id INT PRIMARY KEY, n NUMERIC(8, 2))");
     let failure =
