@@ -22,7 +22,7 @@ mod writer;
 pub(crate) use cursor::Cursor;
 pub use digits::is_double;
 pub(crate) use digits::{Digits, shortest_text};
-pub(crate) use kind::{Kind, free_name};
+pub(crate) use kind::{Kind, OTHER, free_name};
 pub(crate) use layouts::Layouts;
 pub(crate) use observed::{ObservedFields, is_readable};
 pub(crate) use reader::Reader;

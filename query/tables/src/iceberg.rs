@@ -216,10 +216,17 @@ impl IcebergCatalog<'_> {
             ));
         };
         let url = location_url(&location)?;
-        match all.iter().find(|it| it.1.location == url) {
-            Some((other, _)) => {
-                Err(fail("42P07", format!("{url} is the location of the Iceberg table `{other}`")))
-            }
+        let is_within =
+            |inner: &str, outer: &str| format!("{inner}/").starts_with(&format!("{outer}/"));
+        match all
+            .iter()
+            .find(|(_, it)| is_within(&it.location, &url) || is_within(&url, &it.location))
+        {
+            Some((name, IcebergDefinition { location, .. })) => Err(fail(
+                "42P07",
+                format!("{location} is the location of the Iceberg table `{name}`"),
+            )
+            .hint("the locations of two tables must not overlap")),
             None => Ok(url),
         }
     }

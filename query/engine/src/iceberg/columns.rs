@@ -5,16 +5,19 @@
 use std::sync::Arc;
 
 use datafusion::arrow::array::{
-    Array as _, ArrayRef, AsArray as _, ListArray, RecordBatch, StructArray, new_null_array,
+    Array as _, ArrayRef, AsArray as _, Int32Array, ListArray, RecordBatch, StructArray,
+    new_null_array,
 };
 use datafusion::arrow::compute::kernels::cmp::distinct;
-use datafusion::arrow::compute::{CastOptions, can_cast_types, cast, cast_with_options, nullif};
+use datafusion::arrow::compute::{
+    CastOptions, can_cast_types, cast, cast_with_options, is_not_null, is_null, nullif, take,
+};
 use datafusion::arrow::datatypes::{DataType, Field as ArrowField, Fields, SchemaRef, TimeUnit};
 use datafusion::arrow::error::ArrowError;
 use datafusion::parquet::arrow::PARQUET_FIELD_ID_META_KEY;
 use pyralog_iceberg::{Field, Type};
 
-use crate::json::Kind;
+use crate::json::{Kind, OTHER};
 
 type Result<T> = std::result::Result<T, ArrowError>;
 
@@ -133,7 +136,13 @@ fn conform_values(
     Ok(match (column, target, values.data_type()) {
         (Type::Struct(columns), DataType::Struct(targets), DataType::Struct(_)) => {
             let arrays = conform_fields(origin, values.as_struct(), columns, targets)?;
-            Arc::new(StructArray::try_new(targets.clone(), arrays, values.nulls().cloned())?)
+            let objects = StructArray::try_new(targets.clone(), arrays, values.nulls().cloned())?;
+            match other_values(values.as_struct()) {
+                Some((name, others)) if columns.iter().all(|it| it.source() != name) => {
+                    nullif(&objects, &is_not_null(others)?)?
+                }
+                _ => Arc::new(objects),
+            }
         }
         (Type::List(_, element), DataType::List(field), DataType::List(_) | DataType::Map(..)) => {
             let (offsets, items) = match values.as_map_opt() {
@@ -151,6 +160,19 @@ fn conform_values(
                 values.nulls().cloned(),
             )?)
         }
+        // The field has since had other shapes. Its values are then wrapped in lists of one element, or in the field `_other`.
+        (.., DataType::List(_)) => {
+            let lists = values.as_list::<i32>();
+            let only = |row| {
+                (lists.is_valid(row) && lists.value_length(row) == 1).then(|| lists.offsets()[row])
+            };
+            let items =
+                take(lists.values(), &(0..lists.len()).map(only).collect::<Int32Array>(), None)?;
+            conform_values(origin, &items, column, target)?
+        }
+        (.., DataType::Struct(_)) if let Some((_, others)) = other_values(values.as_struct()) => {
+            conform_values(origin, &nullif(others, &is_null(values)?)?, column, target)?
+        }
         (.., own) if own.is_nested() || target.is_nested() => new_null_array(target, values.len()),
         (.., own) if column.accepts(&source_type(own)) => cast_with_options(
             values,
@@ -159,6 +181,12 @@ fn conform_values(
         )?,
         _ => convert_exactly(values, target)?,
     })
+}
+
+/// Returns the name and the values of the field in which a struct has the JSON values that are not objects.
+fn other_values(values: &StructArray) -> Option<(&str, &ArrayRef)> {
+    let last = values.fields().last().filter(|it| it.name().trim_end_matches('_') == OTHER)?;
+    Some((last.name(), values.columns().last()?))
 }
 
 /// Converts values to the type of an older column. A value that this type cannot represent becomes null.

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::mixed::TextClass;
 
 /// The name of the struct field that holds the values that are not objects.
-const OTHER: &str = "_other";
+pub(crate) const OTHER: &str = "_other";
 
 /// The largest magnitude up to which a double represents every integer.
 const EXACT_MAX: u64 = 1 << 53;

@@ -211,6 +211,25 @@ fn a_change_of_type_adds_a_column_and_survives_merges() {
 }
 
 #[test]
+fn a_nested_column_keeps_getting_its_values_after_a_record_of_another_shape() {
+    let lake = Lake::new();
+    lake.shop.served.fill("a", 1, [r#"{"l": ["a"], "o": {"x": 1}}"#]);
+    lake.create("a", "");
+    lake.shop.served.fill(
+        "a",
+        1,
+        [r#"{"l": [{"k": 1}], "o": [1]}"#, r#"{"l": ["b"], "o": {"x": 3}}"#],
+    );
+    lake.refresh();
+    let expected = json!([
+        {"l": ["a"], "o": {"x": 1}},
+        {"l": [null], "l_list": [{"k": 1}], "o_list": [{"_other": 1}]},
+        {"l": ["b"], "o": {"x": 3}, "l_list": [{"_other": "b"}], "o_list": [{"x": 3}]},
+    ]);
+    assert_eq!(lake.fields(), expected);
+}
+
+#[test]
 fn a_crash_at_any_point_of_a_commit_loses_and_repeats_nothing() {
     // The files of a commit in the order in which they are written. The hint comes after them.
     let steps = ["data.parquet", "m0.avro", "list.avro", ".metadata.json"];
@@ -406,4 +425,9 @@ fn invalid_definitions_are_rejected() {
     lake.fails(&lake.create_statement("a", ""), "already exists");
     lake.run("CREATE ICEBERG TABLE IF NOT EXISTS t FROM a");
     lake.fails(&lake.create_statement("a", "").replace(" t ", " u "), "is the location of");
+    let inner = format!(
+        "CREATE ICEBERG TABLE u FROM a LOCATION '{}' WITH (plaintext = true)",
+        lake.path("data").display()
+    );
+    lake.fails(&inner, "is the location of");
 }
