@@ -11,7 +11,7 @@ use datafusion::arrow::datatypes::{Field, Schema};
 use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::common::{Result, internal_datafusion_err, not_impl_datafusion_err, not_impl_err};
 use datafusion::execution::TaskContext;
-use datafusion::logical_expr::{AggregateUDF, HigherOrderUDF};
+use datafusion::logical_expr::{AggregateUDF, HigherOrderUDF, TypeSignature};
 use datafusion::physical_expr::expressions::DynamicFilterPhysicalExpr;
 use datafusion::physical_expr::{PhysicalExpr, ScalarFunctionExpr};
 use datafusion::physical_plan::aggregates::AggregateExec;
@@ -108,7 +108,9 @@ impl PlanCodec {
             parse_physical_exprs(&call.args, context, input, self)?,
             self.context.session_config().options(),
         );
-        let candidates = portable_functions(&call.name, result.data_type(), options);
+        let argument = arguments.first().and_then(|it| it.data_type(input).ok());
+        let candidates =
+            portable_functions(&call.name, (argument.as_ref(), result.data_type()), options);
         let function = candidates.get(usize::from(*index)).ok_or_else(|| unknown(&call.name))?;
         let (function, options) = (Arc::clone(function), Arc::clone(options));
         Ok(Arc::new(ScalarFunctionExpr::new(
@@ -122,7 +124,11 @@ impl PlanCodec {
 
     fn encode_call(&self, call: &ScalarFunctionExpr) -> Result<PhysicalExprNode> {
         let (name, options) = (call.name(), self.context.session_config().options());
-        let candidates = portable_functions(name, call.return_type(), options);
+        let argument = match &call.fun().signature().type_signature {
+            TypeSignature::Exact(types) => types.first(),
+            _ => None,
+        };
+        let candidates = portable_functions(name, (argument, call.return_type()), options);
         let mut definition = vec![index_of(&candidates, call.fun()).ok_or_else(|| unknown(name))?];
         // The metadata of the result has the class of its text, which `datafusion-proto` would drop.
         let result = protobuf::Field::try_from(&*call.return_field(&Schema::empty())?)?;

@@ -24,7 +24,9 @@ use pyralog_actors::session::Channel;
 
 use super::codec::PlanCodec;
 use super::connection::PeerConnection;
-use super::planner::{HookExec, StagePlanner, is_indivisible, portable_scans, prepare_state};
+use super::planner::{
+    HookExec, StagePlanner, depends_on_log_order, is_indivisible, portable_scans, prepare_state,
+};
 use super::protocol::{Coordination, CopiedLogs, Delivery, Join, Report, Stage, TaskId};
 use super::worker::{Participation, QueryPart, member_url};
 use super::{Distribution, Member, Purpose, lost, worker_failure};
@@ -99,7 +101,9 @@ impl<'a> Coordinator<'a> {
         local: &Plan,
         sink: &mut impl Sink,
     ) -> Result<Option<usize>, Failure> {
-        if portable_scans(local).iter().all(|it| it.1 < self.distribution.records_min) {
+        if portable_scans(local).iter().all(|it| it.1 < self.distribution.records_min)
+            || depends_on_log_order(&self.query)?
+        {
             return Ok(None);
         }
         let mut previous = Vec::new();

@@ -86,6 +86,21 @@ pub(super) fn is_indivisible(plan: &Plan) -> bool {
         || plan.children().into_iter().any(is_indivisible)
 }
 
+/// Returns whether a `LIMIT` or an `OFFSET` selects records by their order in a log, which a divided scan does not keep.
+pub(super) fn depends_on_log_order(plan: &LogicalPlan) -> Result<bool> {
+    fn has_log_order(plan: &LogicalPlan) -> bool {
+        use LogicalPlan::{Filter, Projection, SubqueryAlias, TableScan, Unnest};
+        matches!(plan, TableScan(_))
+            || matches!(plan, Filter(_) | Projection(_) | SubqueryAlias(_) | Unnest(_))
+                && plan.inputs().into_iter().any(has_log_order)
+    }
+    let searched = plan.apply_with_subqueries(|node| match node {
+        LogicalPlan::Limit(limit) if has_log_order(&limit.input) => Ok(TreeNodeRecursion::Stop),
+        _ => Ok(TreeNodeRecursion::Continue),
+    });
+    Ok(searched? == TreeNodeRecursion::Stop)
+}
+
 impl StagePlanner {
     /// Returns the stage that produces the result, whose descendants are the other stages. Returns `None` if no stage has several
     /// tasks.

@@ -37,15 +37,15 @@ static AGGREGATES: LazyLock<Vec<Arc<AggregateUDF>>> = LazyLock::new(|| {
     built_in.into_iter().chain(statistics::statistics()).collect()
 });
 
-/// Returns the scalar functions that a call with this name and result type may refer to. The order is the same in all processes.
+/// Returns the scalar functions that a call with this name, only argument and result may refer to. The order is the same in all processes.
 pub(crate) fn portable_functions(
     name: &str,
-    result: &DataType,
+    (argument, result): (Option<&DataType>, &DataType),
     options: &ConfigOptions,
 ) -> Vec<Arc<ScalarUDF>> {
     let fixed = FIXED.get(name).into_iter().flatten();
     let zoned = fixed.clone().filter_map(|it| it.inner().with_updated_config(options));
-    let typed = typed_calls(name, result).into_iter().filter_map(function_of);
+    let typed = typed_calls(name, argument, result).into_iter().filter_map(function_of);
     fixed.cloned().chain(zoned.map(Arc::new)).chain(typed).collect()
 }
 
@@ -84,7 +84,7 @@ fn internal_calls() -> Vec<Expr> {
 }
 
 /// Returns the calls of the conversions that have a function for each pair of types.
-fn typed_calls(name: &str, result: &DataType) -> Vec<Expr> {
+fn typed_calls(name: &str, argument: Option<&DataType>, result: &DataType) -> Vec<Expr> {
     let widen = |from| overflow::widen(Expr::default(), from, result.clone());
     match (name, result) {
         ("widen", Decimal128(..)) => [Int64, UInt64].map(widen).into(),
@@ -97,6 +97,12 @@ fn typed_calls(name: &str, result: &DataType) -> Vec<Expr> {
                 casts::convert_number(&Expr::default(), [Float64, result.clone()], options)
             };
             [false, true].into_iter().filter_map(convert).collect()
+        }
+        ("nearest_double", _) if let Some(decimal) = argument => {
+            let types = [decimal.clone(), Float64];
+            casts::convert_number(&Expr::default(), types, CastOptions::default())
+                .into_iter()
+                .collect()
         }
         _ => Vec::new(),
     }

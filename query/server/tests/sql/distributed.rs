@@ -92,6 +92,7 @@ fn a_distributed_query_has_the_result_of_a_local_one() {
         ),
         (true, "SELECT n FROM events WHERE at > '2026-01-20' ORDER BY n DESC LIMIT 3"),
         (true, "SELECT count(b.n) FROM events a LEFT JOIN events b ON a.n = b.n * 2"),
+        (true, "SELECT max(CAST(CAST(n AS DECIMAL(20, 0)) AS DOUBLE)) FROM events"),
         (true, "SELECT count(*) FROM events a JOIN events b USING (user)"),
         (true, "SELECT sum(n) FROM events UNION ALL SELECT count(*) FROM events ORDER BY 1"),
         (true, "SELECT count(*) FROM events WHERE n > (SELECT avg(n) FROM events)"),
@@ -99,6 +100,7 @@ fn a_distributed_query_has_the_result_of_a_local_one() {
         // No worker has this function, and the filter is in the stage of the scan.
         (false, "SELECT count(*) FROM events WHERE regexp_count(user, user) = 1"),
         (false, "SELECT n FROM events WHERE n % 100 = 0"),
+        (false, "SELECT sum(n) FROM (SELECT n FROM events LIMIT 3 OFFSET 300)"),
         (false, "SELECT sum(n * 9223372036854775807) FROM events"),
     ] {
         let found = sql(&program, None, query);
