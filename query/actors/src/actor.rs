@@ -200,6 +200,12 @@ impl Actor {
         found
     }
 
+    /// Returns whether this actor and all of its descendants have ended.
+    #[must_use]
+    pub fn has_ended(&self) -> bool {
+        self.0.state.with(|state| state.has_ended)
+    }
+
     /// Returns a future for the exit of this actor, even if it has already ended.
     pub fn monitor(&self) -> Monitor {
         let (sender, receiver) = oneshot::channel();

@@ -171,8 +171,12 @@ impl Supervisor {
         name: &'static str,
         reporter: impl Fn(Event<'_>) + Send + Sync + 'static,
     ) -> Actor {
-        let body = self.run(Ready(oneshot::channel().0));
-        Incarnation::root(name, Box::new(reporter)).run_task(&Handle::current(), body)
+        Incarnation::root(name, Box::new(reporter)).run_task(&Handle::current(), self.supervise())
+    }
+
+    /// Runs the supervisor as the body of an actor, such as a [temporary child](Actor::spawn).
+    pub async fn supervise(self) -> Exit {
+        self.run(Ready(oneshot::channel().0)).await
     }
 
     async fn run(self, ready: Ready) -> Exit {

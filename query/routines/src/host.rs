@@ -53,6 +53,9 @@ enum Scope {
     Savepoint,
 }
 
+/// The host of code that may only compute. It has the name of that code.
+pub(crate) struct Isolated(pub(crate) &'static str);
+
 /// A sink that converts a result to values, which count against the program's memory.
 struct ValueSink<'a> {
     rows: Vec<Value>,
@@ -113,9 +116,13 @@ impl DatabaseHost {
     ) -> Result<Value, Failure> {
         match (name, arguments) {
             ("internal/run", [Value::String(sql), Value::Vector(values)]) => {
-                let values = values.elements().map(|it| values::argument(it, meter));
-                let values = values.collect::<Result<Vec<_>>>().map_err(failure)?;
                 let mut statement = self.admit(sql)?;
+                let documents = statement.standard().map(|it| self.connection.json_parameters(it));
+                let documents = documents.map(|it| self.runtime.block_on(it)).unwrap_or_default();
+                let values = values.elements().enumerate();
+                let values =
+                    values.map(|(at, it)| values::argument(it, documents.contains(&at), meter));
+                let values = values.collect::<Result<Vec<_>>>().map_err(failure)?;
                 self.session.bind(match &mut statement {
                     Statement::Sql(sql) => prepare_json(sql, &values)?,
                     Statement::Command(_) if values.is_empty() => Vec::new(),
@@ -151,6 +158,9 @@ impl DatabaseHost {
                     Scope::Savepoint => "ROLLBACK TO batuta; RELEASE batuta",
                 };
                 self.control(sql).map(|()| Value::Nil)
+            }
+            ("io/write", _) => {
+                Err(Failure::usage("code on the server cannot print").with_sqlstate("0A000"))
             }
             _ => Err(Failure::usage(format!("{name} is not available here with these arguments"))
                 .with_sqlstate("0A000")),
@@ -216,7 +226,14 @@ impl DatabaseHost {
                 outcome.write(&mut rows)
             })
         };
-        self.runtime.block_on(Box::pin(bounded(self.settings.time, cancelled, work)))?;
+        match self.runtime.block_on(Box::pin(bounded(self.settings.time, cancelled, work))) {
+            Err(cause)
+                if cause.sqlstate() == Some("57014") && self.privileges != Privileges::All =>
+            {
+                return Err(cause.hint("code on the server has a fixed time limit"));
+            }
+            result => result?,
+        }
         if rows.has_columns {
             return Ok(Value::Vector(rows.rows.into()));
         }
@@ -233,6 +250,12 @@ impl Host for DatabaseHost {
                 None => cause.to_string(),
             })
         })
+    }
+}
+
+impl Host for Isolated {
+    fn call(&mut self, _: &str, _: &[Value], _: &mut Meter) -> Result<Value> {
+        Err(host_error(format!("{} cannot run statements, emit or print", self.0)))
     }
 }
 

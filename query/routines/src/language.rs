@@ -6,7 +6,7 @@ use async_trait::async_trait;
 use datafusion::arrow::array::{ArrayRef, RecordBatch, StringArray};
 use datafusion::arrow::datatypes::FieldRef;
 use datafusion::logical_expr::ScalarFunctionArgs;
-use pyralog_batuta::{Cancellation, Error, Host, Limits, Meter, NoHost, Source, Task, Value};
+use pyralog_batuta::{Cancellation, Error, Host, Limits, Meter, Source, Task, Value};
 use pyralog_client::Rights;
 use pyralog_engine::bridge::run_blocking;
 use pyralog_engine::failure::Failure;
@@ -18,7 +18,7 @@ use pyralog_tables::module::{
 };
 use tokio::runtime::Handle;
 
-use crate::host::{DatabaseHost, Privileges, sandboxed};
+use crate::host::{DatabaseHost, Isolated, Privileges, sandboxed};
 use crate::program::{Program, on_thread};
 use crate::values::{self, failure, host_error, unless_error};
 
@@ -94,7 +94,19 @@ impl Sandbox {
         let (mut task, function) =
             (program.task(self.cancellation.clone()), program.part(name, "function")?);
         let result = task.call(&function, arguments, self).and_then(unless_error);
+        let result = result.and_then(|it| self.realize(&mut task, program, it));
         result.map_err(|error| self.explain(error).within(&name.in_sql()))
+    }
+
+    /// Returns the rows if a value is a query, and otherwise the value.
+    fn realize(
+        &mut self,
+        task: &mut Task,
+        program: &Program,
+        value: Value,
+    ) -> Result<Value, Error> {
+        let realize = program.interpreter.get("internal/realize").expect("the library defines it");
+        task.call(&realize, [value], self)
     }
 
     fn run_triggers(&mut self, program: &Program, changes: &ChangedRows) -> Result<(), Failure> {
@@ -122,14 +134,15 @@ impl Sandbox {
         Ok(())
     }
 
-    /// Evaluates source text. If its value is a query, the result is that of the query.
+    /// Evaluates source text.
     fn evaluate(&mut self, program: &Program, text: String) -> Result<Value, Failure> {
         let mut interpreter =
             program.interpreter.fork(Limits::default(), self.cancellation.clone());
-        let realize = interpreter.get("internal/realize").expect("the library defines it");
         let value = interpreter.eval(Source::new("program", text), self);
         let mut task = interpreter.task().with_cancellation(self.cancellation.clone());
-        value.and_then(|it| task.call(&realize, [it], self)).map_err(|error| self.explain(error))
+        value
+            .and_then(|it| self.realize(&mut task, program, it))
+            .map_err(|error| self.explain(error))
     }
 
     fn explain(&mut self, error: Error) -> Failure {
@@ -175,7 +188,7 @@ fn apply<'a>(
         for (field, array) in columns.clone() {
             arguments.extend(values::column(field, &array.slice(index, 1), meter)?);
         }
-        let result = unless_error(task.call(function, arguments, &mut NoHost)?)?;
+        let result = unless_error(task.call(function, arguments, &mut Isolated("a function"))?)?;
         let text = values::text(&result, meter)?;
         bytes += text.as_ref().map_or(0, String::len);
         meter.reserve(bytes)?;

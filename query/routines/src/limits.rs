@@ -18,6 +18,9 @@ pub const BACKGROUND_PAUSE: Duration = Duration::from_secs(1);
 /// The longest backoff of a routine that keeps failing: three times the time limit of a call.
 pub const BACKOFF_MAX: Duration = Duration::from_secs(30);
 
+/// The partitions of the input of a flock: as many as a flock can have servers. Each can occupy a thread of a query server.
+pub const FLOCK_MEMBERS_MAX: usize = pyralog_actors::limits::MEMBERS_MAX;
+
 /// The time after which another server takes over a transform or an actor whose server has crashed.
 pub const LEASE_TTL: Duration = Duration::from_secs(5);
 
@@ -27,8 +30,11 @@ pub const STREAM_TRANSACTION_TIME: Duration = Duration::from_millis(200);
 /// The time for which a transform waits for further records before it commits: about one round trip to the log server.
 pub const STREAM_LINGER: Duration = Duration::from_millis(2);
 
-/// The bytes of the records that one call emits: four records of the largest size.
-pub const EMITTED_BYTES_MAX: usize = 16 << 20;
+/// The bytes of an emitted record: the largest value that every log accepts.
+pub const VALUE_BYTES_MAX: usize = pyralog_client::limits::BATCH_BYTES_MAX / 2;
+
+/// The bytes of the records that one call emits.
+pub const EMITTED_BYTES_MAX: usize = 4 * VALUE_BYTES_MAX;
 
 /// The bytes of an actor's state for one partition, as JSON. The limit of a call cannot bound a state that grows slowly.
 pub const STATE_BYTES_MAX: usize = 16 << 20;

@@ -112,6 +112,15 @@ impl Program {
 }
 
 impl Host for Loader<'_> {
+    fn call(
+        &mut self,
+        name: &str,
+        arguments: &[Value],
+        meter: &mut Meter,
+    ) -> pyralog_batuta::Result<Value> {
+        host::Isolated("the top level of a module").call(name, arguments, meter)
+    }
+
     fn module(&mut self, namespace: &str) -> pyralog_batuta::Result<Source> {
         let module = self.modules.all.get(namespace);
         let module = module.ok_or_else(|| host_error(format!("there is no module {namespace}")))?;

@@ -11,7 +11,7 @@ use std::convert::Infallible;
 
 use pyralog_batuta::{Error, ErrorKind, Host, Limits, Meter, Task, Value};
 use pyralog_client::{
-    Client, Consumer, ConsumerConfig, Durability, FetchedBatch, FetchedRecord, GroupMember,
+    Client, Consumer, ConsumerConfig, Durability, FetchedBatch, FetchedRecord, GroupMember, Lease,
     LeaseConfig, Offset, PartitionId, Record, StartFrom, TransactionConfig, TransactionalProducer,
 };
 use pyralog_engine::failure::{Failure, Status};
@@ -21,6 +21,7 @@ use tokio::time::{Instant, timeout};
 
 use crate::limits::{
     EMITTED_BYTES_MAX, LEASE_TTL, STATE_BYTES_MAX, STREAM_LINGER, STREAM_TRANSACTION_TIME,
+    VALUE_BYTES_MAX,
 };
 use crate::program::Program;
 use crate::values::{failure, host_error, json, unless_error};
@@ -60,12 +61,14 @@ struct Instance<'a> {
     open: Option<(BTreeMap<PartitionId, Offset>, Instant)>,
 }
 
-/// Waits for the lease `id`, and then runs the routine until it fails. `id` also names its consumer group and its transactions.
+/// Waits for the lease `id`, and then runs the routine for one partition, or for all, until it fails. `id` also names its consumer
+/// group and its transactions.
 pub(crate) async fn run(
     client: &Client,
     id: &str,
     (program, routine): (&Program, &Routine),
     logs: &StreamLogs,
+    partition: Option<PartitionId>,
 ) -> Result<Infallible, Failure> {
     let is_actor = matches!(routine.kind, RoutineKind::Actor(_));
     let processor = Processor {
@@ -84,27 +87,39 @@ pub(crate) async fn run(
     for log in logs.outputs() {
         client.metadata(log).await?;
     }
-    let lost = || Failure::new(Status::Unavailable, "another server has taken over");
-    let config = LeaseConfig { ttl: LEASE_TTL, ..LeaseConfig::default() };
-    let lease = client.acquire_lease(id, config).await?.ok_or_else(lost)?;
+    let lease = acquire_lease(client, id).await?;
     // The producer comes first: it ends the transaction of the previous instance, which may change the offsets.
     let producer = client.transactional_producer(id, TransactionConfig::default()).await?;
     let group = Box::pin(client.join_group(id, &logs.from)).await?;
-    let resumed: BTreeMap<_, _> = group.positions().into_iter().collect();
+    let mut resumed: BTreeMap<_, _> = group.positions().into_iter().collect();
+    resumed.retain(|it, _| partition.is_none_or(|own| own == *it));
     let starts = resumed.iter().filter(|_| !is_actor);
     let starts = starts.map(|(partition, next)| (*partition, StartFrom::Offset(*next)));
     // An actor fails if it cannot replay its first record.
     let from = if is_actor { StartFrom::Offset(Offset::ZERO) } else { StartFrom::Earliest };
-    let config = ConsumerConfig { from, ..ConsumerConfig::default() };
+    let config = ConsumerConfig {
+        from,
+        partitions: partition.into_iter().collect(),
+        ..ConsumerConfig::default()
+    };
     let consumer = Box::pin(client.consumer_at(&logs.from, starts, config)).await?;
     let mut instance = Instance { logs, processor, producer, group, resumed, open: None };
     let Err(cause) = tokio::select! {
         ended = Box::pin(instance.consume(consumer)) => ended,
-        () = lease.lost() => Err(lost()),
+        () = lease.lost() => Err(taken_over()),
     };
     // An open transaction would block the readers of the output. If the call fails, the next instance ends the transaction.
     instance.producer.abort().await.ok();
     Err(cause)
+}
+
+pub(crate) async fn acquire_lease(client: &Client, id: &str) -> Result<Lease, Failure> {
+    let config = LeaseConfig { ttl: LEASE_TTL, ..LeaseConfig::default() };
+    client.acquire_lease(id, config).await?.ok_or_else(taken_over)
+}
+
+pub(crate) fn taken_over() -> Failure {
+    Failure::new(Status::Unavailable, "another server has taken over")
 }
 
 impl Instance<'_> {
@@ -116,11 +131,22 @@ impl Instance<'_> {
                 Some(consumer.next().await)
             };
             match next.transpose()? {
-                None => self.commit().await?,
+                None => {
+                    self.pass_markers(&consumer);
+                    self.commit().await?;
+                }
                 Some(None) => return Err(Failure::new(Status::Failure, "the input has ended")),
                 Some(Some(batch)) => self.process(&batch).await?,
             }
             yield_now().await; // Lets the supervisor cancel this actor.
+        }
+    }
+
+    /// Moves the offsets past the markers that end transactions in the input, so that the group shows no lag.
+    fn pass_markers(&mut self, consumer: &Consumer) {
+        let Some((offsets, _)) = &mut self.open else { return };
+        for (partition, next) in consumer.positions() {
+            offsets.entry(partition).and_modify(|it| *it = next.max(*it));
         }
     }
 
@@ -212,7 +238,11 @@ impl Processor {
 
 impl Output {
     fn push(&mut self, value: &Value, meter: &mut Meter) -> Result<(), Error> {
+        let start = self.text.len();
         value.write_json(&mut self.text, meter)?;
+        if self.text.len() - start > VALUE_BYTES_MAX {
+            return Err(host_error(format!("a record can have {} MiB", VALUE_BYTES_MAX >> 20)));
+        }
         self.ends.push(self.text.len());
         if self.text.len() + size_of_val(&self.ends[..]) > EMITTED_BYTES_MAX {
             return Err(host_error(format!("a call can emit {} MiB", EMITTED_BYTES_MAX >> 20)));

@@ -7,7 +7,7 @@ use pyralog_batuta::{Error, ErrorKind, Map, Meter, Result, Value};
 use pyralog_engine::failure::{Failure, Status};
 use pyralog_engine::{JsonEncoders, padded};
 use pyralog_tables::{JSONB, is_json};
-use serde_json::value::RawValue;
+use serde_json::value::{RawValue, to_raw_value};
 
 use crate::limits::DECIMAL_PLACES_MAX;
 
@@ -74,8 +74,15 @@ pub(crate) fn text(value: &Value, meter: &mut Meter) -> Result<Option<String>> {
     })
 }
 
-/// Returns a value as the argument of a statement.
-pub(crate) fn argument(value: &Value, meter: &mut Meter) -> Result<Box<RawValue>> {
+/// Returns a value as the argument of a statement. As a document, even a string or a number is written as JSON text.
+pub(crate) fn argument(
+    value: &Value,
+    is_document: bool,
+    meter: &mut Meter,
+) -> Result<Box<RawValue>> {
+    if is_document && !matches!(value, Value::Nil) {
+        return to_raw_value(&json(value, meter)?).map_err(host_error);
+    }
     let json = match (text(value, meter)?, value) {
         (
             Some(text),

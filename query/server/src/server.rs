@@ -147,6 +147,7 @@ struct Shared {
     bytes: Option<u64>,
     certificates: Certificates,
     postgres_scram: bool,
+    transform_logs: Vec<String>,
     logins: Arc<Logins>,
     /// The inferred schemas and other cached metadata.
     cache: QueryCache,
@@ -248,6 +249,7 @@ pub async fn serve(
         bytes: server.bytes,
         certificates: server.certificates.clone(),
         postgres_scram: server.postgres_scram,
+        transform_logs: server.transform_logs,
         runtimes,
         graphql: graphql::State::default(),
         queue: Queue::new(server.queries),
@@ -255,7 +257,7 @@ pub async fn serve(
     });
     let mut children = vec![
         tree::maintenance(&shared),
-        tree::routines(&shared, server.transform_logs),
+        tree::routines(&shared),
         ChildSpec::task("inspector", move || actors::inspector(inspections.clone())),
     ];
     children.extend(shared.membership.clone().map(|it| flock::member(&shared, it)));

@@ -27,6 +27,7 @@ use crate::error::{Result, fail, unsupported};
 use crate::expression::{Expression, Planner, Scope};
 use crate::json::indexed_form;
 use crate::lookup::{Lookup, Projection};
+use crate::module::Modules;
 use crate::provider::KEY_COLUMN;
 use crate::sequence;
 
@@ -231,8 +232,8 @@ pub(crate) fn columns(insert: &Insert) -> impl Iterator<Item = String> {
 }
 
 /// Returns whether an expression can be evaluated only in a query.
-fn needs_query(expr: &Expr) -> bool {
-    has_subquery(expr) || contains(expr, sequence::is_call)
+fn needs_query(expr: &Expr, modules: &Modules) -> bool {
+    has_subquery(expr) || contains(expr, |it| sequence::is_call(it) || modules.is_called_by(it))
 }
 
 /// Returns a table whose identity columns accept values.
@@ -303,7 +304,7 @@ impl Change {
     pub(crate) fn plan(
         sql: &Sql,
         table: &Arc<Table>,
-        planner: &Planner,
+        (planner, modules): (&Planner, &Modules),
         parameters: &[DataType],
     ) -> Result<Self> {
         let clauses = Clauses::of(sql).ok_or_else(|| unsupported("this form of the statement"))?;
@@ -324,7 +325,7 @@ impl Change {
             returning,
         };
         if let Sql::Insert(insert) = sql {
-            change.plan_insert(scope, insert)?;
+            change.plan_insert(scope, insert, modules)?;
             return Ok(change);
         }
         let mut queried = Vec::new();
@@ -332,7 +333,7 @@ impl Change {
             let values = assigned(table, assignments)?.into_iter().map(|(slot, expr)| {
                 let is_constant =
                     is_default(expr) || literal(expr).is_some() || parameter(expr).is_some();
-                if is_constant || clauses.others.is_empty() && !needs_query(expr) {
+                if is_constant || clauses.others.is_empty() && !needs_query(expr, modules) {
                     return Ok((slot, plan_value(scope, table, slot, expr)?));
                 }
                 queried.push(expr);
@@ -348,7 +349,8 @@ impl Change {
         Ok(change)
     }
 
-    fn plan_insert(&mut self, scope: Scope<'_>, insert: &Insert) -> Result<()> {
+    fn plan_insert(&mut self, scope: Scope<'_>, insert: &Insert, modules: &Modules) -> Result<()> {
+        let needs_query = |expr| needs_query(expr, modules);
         let (table, has_list) = (scope.tables[0].1, columns(insert).next().is_some());
         let mut slots = listed_slots(table, columns(insert))?;
         match insert.source.as_deref() {
@@ -373,7 +375,9 @@ impl Change {
                     (self.query, slots) = (Some(query), given.iter().map(|it| it.0).collect());
                 } else if rows.iter().flat_map(|row| row.iter()).any(needs_query) {
                     if rows.iter().flat_map(|row| row.iter()).any(is_default) {
-                        return Err(unsupported("DEFAULT in several rows that have a subquery"));
+                        return Err(unsupported(
+                            "DEFAULT in several rows that have a subquery or call a routine",
+                        ));
                     }
                     let types: Vec<_> =
                         slots.iter().map(|it| table.columns[*it].column_type).collect();

@@ -38,6 +38,7 @@ use control::{Modes, OpenTransaction};
 pub use point_cypher::PointCypher;
 pub use rdf::{RdfAction, RdfCommand};
 pub use readable::{ReadableCatalog, ReadableEdge, ReadableTable};
+pub(crate) use routines::is_stored_function;
 pub use run_point::PointRequest;
 pub(crate) use short::not_short;
 pub use short::{ShortMode, is_not_short};

@@ -58,7 +58,7 @@ pub(crate) fn checked(name: String) -> Result<String> {
         || name.contains(" AS OF ")
     {
         return Err(too_large(format!(
-            "{name:?} is not a valid name: a name has 1 to {NAME_BYTES_MAX} bytes"
+            "{name:?} is not a valid name: a name has 1 to {NAME_BYTES_MAX} bytes, and neither starts with `$` nor contains ` AS OF `"
         ))
         .with_sqlstate("42622"));
     }

@@ -52,13 +52,11 @@ pub(crate) fn is_enabled(context: &SessionContext) -> bool {
     context.udf(EQUALITY_KEY).is_ok()
 }
 
-/// Prepares a statement without tables, and the session that runs only this statement, if it uses JSON.
+/// Prepares a statement without tables, and the session that runs only this statement, for JSON.
 pub(crate) fn enable(session: &Session, statement: &mut Statement) {
-    if syntax::uses_json(statement) {
-        syntax::adapt(statement);
-        let state = extend(session.context().state());
-        *session.context().state_ref().write() = state;
-    }
+    syntax::adapt(statement);
+    let state = extend(session.context().state());
+    *session.context().state_ref().write() = state;
 }
 
 /// Returns the expression that an index on an expression stores.

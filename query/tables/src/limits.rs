@@ -316,7 +316,7 @@ pub const MODULES_MAX: usize = 100;
 /// The bytes of a module's source: about 5,000 lines. The catalog entry holds two versions, as JSON.
 pub const MODULE_BYTES_MAX: usize = 256 << 10;
 
-/// The jobs, transforms and actors of a database. Each can occupy a thread of a query server.
+/// The jobs, transforms, actors and supervisors of a database. Each can occupy a thread of a query server.
 pub const BACKGROUND_ROUTINES_MAX: usize = 32;
 
 /// The rounds of triggers of one statement. Each round handles the changes of the previous one, so this stops endless recursion.

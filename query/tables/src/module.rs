@@ -13,6 +13,7 @@ use async_trait::async_trait;
 use datafusion::arrow::array::{RecordBatch, RecordBatchOptions, StringArray};
 use datafusion::arrow::datatypes::{Schema, SchemaRef};
 use datafusion::logical_expr::ScalarFunctionArgs;
+use datafusion::sql::sqlparser::ast::Expr;
 use pyralog_client::Rights;
 use pyralog_engine::settings::Settings;
 use serde::{Deserialize, Serialize};
@@ -21,6 +22,7 @@ use crate::catalog::Table;
 use crate::cell::Bytes;
 use crate::column_type::ColumnType;
 use crate::connection::Connection;
+use crate::dialect::last_name;
 use crate::error::{Result, arrow, too_large};
 use crate::limits::{BATCH_ROWS, TRIGGER_BYTES_MAX};
 use crate::rows;
@@ -107,6 +109,32 @@ pub enum RoutineKind {
     Transform(StreamLogs),
     /// It runs for each record of a log, and keeps a state.
     Actor(StreamLogs),
+    /// It restarts other routines.
+    Supervisor(Supervision),
+}
+
+/// The rules by which a supervisor restarts its children.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case", deny_unknown_fields)]
+pub struct Supervision {
+    /// The children that are restarted together.
+    pub strategy: Strategy,
+    /// The number of restarts within `max_seconds` above which the supervisor gives up.
+    pub max_restarts: u16,
+    /// The length of the sliding window.
+    pub max_seconds: u32,
+    /// The names of routines in the same module, in the order of their starts.
+    pub children: Vec<String>,
+}
+
+/// A restart strategy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+#[expect(missing_docs, reason = "the variants are the strategies of Erlang/OTP")]
+pub enum Strategy {
+    OneForOne,
+    OneForAll,
+    RestForOne,
 }
 
 /// The logs of a transform or an actor.
@@ -119,6 +147,9 @@ pub struct StreamLogs {
     pub to: String,
     /// The dead letter log, which receives the records for which the routine fails.
     pub errors: Option<String>,
+    /// Whether each partition of the input has an instance of its own.
+    #[serde(default)]
+    pub flock: bool,
 }
 
 /// A change of a row.
@@ -195,6 +226,24 @@ impl Modules {
     pub fn routines(&self) -> impl Iterator<Item = &Routine> {
         self.all.values().flat_map(|module| &module.routines)
     }
+
+    /// Returns whether an expression is the call of a function that a module defines.
+    pub(crate) fn is_called_by(&self, expr: &Expr) -> bool {
+        let Expr::Function(call) = expr else { return false };
+        let mut functions =
+            self.routines().filter(|it| matches!(it.kind, RoutineKind::Function { .. }));
+        functions.any(|it| it.name.in_sql() == last_name(&call.name))
+    }
+
+    /// Returns the supervisors that list a routine, once for each time that they do.
+    pub fn supervisors_of<'a>(
+        &'a self,
+        child: &'a RoutineName,
+    ) -> impl Iterator<Item = &'a Routine> {
+        self.routines().filter(|it| it.name.module == child.module).flat_map(|routine| {
+            routine.kind.children().iter().filter(|it| **it == child.local).map(move |_| routine)
+        })
+    }
 }
 
 impl RoutineName {
@@ -209,7 +258,26 @@ impl RoutineKind {
     /// Returns whether query servers run the routine without a statement.
     #[must_use]
     pub fn is_background(&self) -> bool {
-        matches!(self, Self::Job { .. } | Self::Transform(_) | Self::Actor(_))
+        matches!(self, Self::Job { .. } | Self::Transform(_) | Self::Actor(_) | Self::Supervisor(_))
+    }
+
+    /// Returns the logs of a transform or an actor.
+    #[must_use]
+    pub fn logs(&self) -> Option<&StreamLogs> {
+        match self {
+            Self::Transform(logs) | Self::Actor(logs) => Some(logs),
+            _ => None,
+        }
+    }
+
+    /// Returns whether the routine has an instance for each partition of its input.
+    #[must_use]
+    pub fn is_flock(&self) -> bool {
+        self.logs().is_some_and(|it| it.flock)
+    }
+
+    pub(crate) fn children(&self) -> &[String] {
+        if let Self::Supervisor(supervision) = self { &supervision.children } else { &[] }
     }
 }
 

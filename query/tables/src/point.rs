@@ -221,7 +221,9 @@ impl PointPlan {
         if let Sql::Query(query) = sql {
             return Self::select(query, table, planner, parameters);
         }
-        let change = Change::plan(sql, table, planner, parameters).ok()?;
+        let change =
+            Change::plan(sql, table, (planner, &crate::module::Modules::default()), parameters)
+                .ok()?;
         (change.lookup.is_some() || change.query.is_none()).then_some(Self::Change(change))
     }
 

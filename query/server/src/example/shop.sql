@@ -145,4 +145,7 @@ CREATE MODULE sales AS $$
       (? (add-stock (:product_id item) (:quantity item))))))
 $$;
 
+-- The GraphQL subscription `stockChanges` shows the changes that the procedure and the trigger make.
+CREATE CHANGEFEED FOR stock;
+
 COMMIT;

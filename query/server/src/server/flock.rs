@@ -66,7 +66,9 @@ pub(super) struct Description {
     /// See [`Membership::build`].
     build: String,
     /// A hash of the settings and grants that decide which Iceberg tables the member can maintain.
-    iceberg: String,
+    pub(super) iceberg: String,
+    /// The same for the transforms and actors that it can run.
+    pub(super) routines: String,
 }
 
 impl fmt::Debug for FlockSecret {
@@ -122,10 +124,10 @@ pub(super) fn members(shared: &Shared) -> Vec<Description> {
     [own].into_iter().chain(others).collect()
 }
 
-/// Returns whether this server maintains the Iceberg table with this name, among the members that could.
-pub(super) fn owns_iceberg_table(shared: &Shared, name: &str) -> bool {
+/// Returns whether this server does the background work with this name, among the members that have the same `ability`.
+pub(super) fn owns(shared: &Shared, ability: fn(&Description) -> &String, name: &str) -> bool {
     let all = members(shared);
-    is_owner(all.iter().filter(|it| it.iceberg == all[0].iceberg).map(|it| &it.member), name)
+    is_owner(all.iter().filter(|it| ability(it) == ability(&all[0])).map(|it| &it.member), name)
 }
 
 /// Returns a name for this process, such as `db7:7490/5f3a09c2`. The random part distinguishes it from its predecessors.
@@ -173,12 +175,20 @@ async fn describe(shared: &Shared, client: &Client, build: &str, mut grants: Vec
         listener.to_string()
     };
     loop {
-        let iceberg = format!("{:?} {grants:?}", shared.settings.iceberg);
-        let iceberg = blake3::hash(iceberg.as_bytes()).to_string();
+        let ability = |settings: &dyn fmt::Debug| {
+            blake3::hash(format!("{settings:?} {grants:?}").as_bytes()).to_string()
+        };
+        let (iceberg, routines) =
+            (ability(&shared.settings.iceberg), ability(&shared.transform_logs));
         let certificate = shared.certificates.current().map(|it| fingerprint(&it));
         let member =
             Member { name: shared.flock.name().to_owned(), address: address.clone(), certificate };
-        shared.flock.describe(json!(Description { member, build: build.to_owned(), iceberg }));
+        shared.flock.describe(json!(Description {
+            member,
+            build: build.to_owned(),
+            iceberg,
+            routines
+        }));
         sleep(HEARTBEAT_INTERVAL).await;
         if let Ok(current) = rights(client).await {
             grants = current.grants;
@@ -248,12 +258,19 @@ async fn read(
     frames: ActorRef<Frame>,
     membership: &Membership,
 ) -> Result<(), Failure> {
+    let mut has_warned = false;
     while let Some(batch) = consumer.next().await? {
         // The first account may have been created since the last batch.
         membership.check_secret(client).await?;
         // Other records are forged, or belong to a flock with another secret, or have a kind that a later release has added.
         let known = batch.records().filter_map(|it| membership.key.open("frame", it.value?));
-        for frame in known.collect::<Vec<Frame>>() {
+        let known: Vec<Frame> = known.collect();
+        if known.len() < batch.records().count() && !std::mem::replace(&mut has_warned, true) {
+            eprintln!(
+                "warning: ignoring a server that has another flock secret, or a later release"
+            );
+        }
+        for frame in known {
             frames.send(frame).await.ok(); // The mailbox closes only with this actor.
         }
     }

@@ -42,7 +42,7 @@ pub(super) async fn maintain(shared: Arc<Shared>) {
     let warn = |name: &str, failure: &Failure| {
         eprintln!("warning: cannot update the Iceberg table {name}: {failure}");
     };
-    let is_assigned = |name: &str| flock::owns_iceberg_table(&shared, name);
+    let is_assigned = |name: &str| flock::owns(&shared, |it| &it.iceberg, name);
     Box::pin(shared.databases.maintain_iceberg_tables(&shared.cache, &warn, &is_assigned)).await;
 }
 

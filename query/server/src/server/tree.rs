@@ -5,7 +5,7 @@
 //!   maintenance
 //!     builds          one child for each index or columnar copy that a statement has requested
 //!     views, indexes, copies, databases, feeds, iceberg, logins
-//!   routines          one child for each job, transform and actor of a module
+//!   routines          one child for each database with background routines
 //!   inspector         one child for each request that lists or kills actors
 //!   flock             a proxy for each other query server, and a relay for each session with one
 //!   postgres
@@ -39,7 +39,7 @@ use tokio::sync::Semaphore;
 use tokio::time::sleep;
 
 use super::logins::Logins;
-use super::{Shared, iceberg};
+use super::{Shared, flock, iceberg};
 use crate::limits::{
     ACCEPT_PAUSE, BUILDS_WAITING_MAX, CONNECTIONS_MAX, REFRESH_PAUSE, RESTART_DELAY_MAX,
     RESTART_DELAY_MIN, RESTART_PERIOD, RESTARTS_MAX,
@@ -100,12 +100,13 @@ pub(super) fn maintenance(shared: &Arc<Shared>) -> ChildSpec {
 }
 
 /// Returns the actor that runs the jobs, transforms and actors of all databases, at low priority.
-pub(super) fn routines(shared: &Shared, allowed_logs: Vec<String>) -> ChildSpec {
+pub(super) fn routines(shared: &Arc<Shared>) -> ChildSpec {
+    let member = Arc::clone(shared);
     let background = Arc::new(Background {
         databases: Arc::clone(&shared.databases),
         account: Arc::clone(&shared.logins) as _,
-        allowed_logs,
-        warn: |text| eprintln!("warning: {}", plain(text)),
+        allowed_logs: shared.transform_logs.clone(),
+        is_assigned: Box::new(move |name| flock::owns(&member, |it| &it.routines, name)),
     });
     ChildSpec::task("routines", move || Arc::clone(&background).run())
         .on(&shared.runtimes.analytical)

@@ -52,6 +52,74 @@ impl Shop {
 }
 
 #[test]
+fn a_query_keeps_its_order_through_later_clauses() {
+    let shop = Shop::new(&format!("USE shop; {ITEMS}"));
+    let cases = [
+        (
+            "(let [key :id way :desc] (from :items (order-by key way) (select key) (limit 1)))",
+            "((5))",
+        ),
+        ("(from :items (order-by :id) (limit 3) (offset 1) (select :id))", "((2) (3))"),
+        (
+            "(from :items (order-by :id :desc) (select :kind) (limit 3) (where (= :kind \"pen\")))",
+            "((\"pen\") (\"pen\"))",
+        ),
+        (
+            "(from [(from :items (select :id) (order-by :id :desc)) :z] (select :z.*) (limit 2))",
+            "((5) (4))",
+        ),
+        (
+            "(from :items (order-by :id :desc) (select {:id (- :id)}) (where (< :id -3)))",
+            "((-5) (-4))",
+        ),
+        (
+            "(from [:items :a] (order-by :a.price) (join [:items :b] (= :b.id (+ :a.id 2))) (select :b.id))",
+            "((3) (4) (5))",
+        ),
+        (
+            "(from :items (select {:odd (rem :id 2)} :id) (order-by :odd :price) (limit 3) (select :id))",
+            "((4) (2) (1))",
+        ),
+        (
+            "(from :items (group-by {:half (/ :id 2)}) (order-by :half :desc) (limit 2) (where true))",
+            "((2) (1))",
+        ),
+    ];
+    let program = cases.map(|it| format!("(map vals (execute {}))", it.0)).join(" ");
+    assert_eq!(
+        shop.batuta(&format!("[{program}]")),
+        format!("[{}]", cases.map(|it| it.1).join(" "))
+    );
+}
+
+#[test]
+fn a_trigger_copies_documents_exactly_and_changes_can_call_functions() {
+    let shop = Shop::new(
+        r#"USE shop; CREATE TABLE a (id INT PRIMARY KEY, doc JSONB, shown TEXT); CREATE TABLE b (id INT, doc JSONB, shown TEXT);
+           CREATE MODULE m AS $$ (deftrigger copy {:on :a :when [:insert]} [_ new] (insert! :b new))
+             (deffunction wrapped {:returns "jsonb"} [x] {:a x})
+             (deffunction whole {:returns "int"} [x] (math/floor x))
+             (defproc first-row [] (from :a (where (= :id 1)) (select :doc)))
+             (deffunction printed {:returns "text"} [x] (pr-str x)) $$;
+           INSERT INTO a (id, doc) VALUES (1, '{"n": 12345678901234567890.123456789}'), (2, '"123"'), (3, '1.5'), (4, 'true'), (5, '"a"')"#,
+    );
+    shop.check("SELECT count(*) FROM a JOIN b ON a.id = b.id AND a.doc = b.doc", "\n5\n");
+    shop.check(
+        "UPDATE a SET shown = printed(doc) WHERE id = 4; SELECT shown FROM a WHERE id = 4",
+        "\ntrue\n",
+    );
+    shop.check("INSERT INTO a (id, shown) VALUES (6, printed(7)) RETURNING shown", "\n7\n");
+    shop.check(r#"SELECT wrapped(whole(2.5)) @> '{"a": 2}'"#, "\ntrue\n");
+    assert!(shop.run("CALL first_row()").unwrap().contains("12345678901234567890.123456789"));
+    assert!(shop.batuta(r#"(delete! :a (in :id "12"))"#).contains("needs a collection"));
+    shop.check_error(
+        "CREATE MODULE n AS '(deftrigger t {:on :a :when [:insert]} [new] 1)'",
+        "must have 2 parameters",
+    );
+    assert_eq!(shop.batuta("(keys (first (execute (from :a (select :doc.n :a.id)))))"), "(:id :n)");
+}
+
+#[test]
 fn batuta_prql_and_sql_give_the_same_plan() {
     let shop = Shop::new(&format!("USE shop; {ITEMS}"));
     let plans = shop.batuta(
@@ -208,7 +276,7 @@ fn modules_have_versions_and_are_checked_before_they_are_stored() {
         ("CREATE MODULE m AS '(defjob j {:every 0} [_])'", "invalid options"),
         ("CREATE MODULE m AS '(deftrigger t {:on :none :when []} [a b])'", "no table `none`"),
         ("CREATE MODULE m AS '(ns other) (defproc p [])'", "outside the namespace"),
-        ("CREATE MODULE m AS '(execute (sql \"SELECT 1\"))'", "not available"),
+        ("CREATE MODULE m AS '(execute (sql \"SELECT 1\"))'", "cannot run statements"),
         ("DROP MODULE tax; SELECT with_tax(1)", "no function `with_tax`"),
     ] {
         shop.check_error(sql, words);
@@ -241,6 +309,7 @@ fn postgres_clients_run_triggers_procedures_and_functions() {
     let shop = Shop::new(&format!(
         r#"USE shop; {AUDITED} CREATE MODULE m AS $$
            (defproc add [id n] (insert! :parents {{:id id :n n}}) {{:entries (count (execute (from :audit)))}})
+           (defproc field [document] (:a document))
            (deffunction twice {{:returns "int"}} [n] (* 2 n)) $$"#
     ));
     let mut server = shop.serve();
@@ -261,6 +330,15 @@ fn postgres_clients_run_triggers_procedures_and_functions() {
         let result: serde_json::Value = client.query_one(&call, &[&2]).await.unwrap().get(0);
         assert_eq!(result, json!({ "entries": 3 }));
         client.execute("CALL add($1, 8)", &[&"3"]).await.unwrap();
+        let call = client
+            .prepare_typed("CALL field($1)", &[tokio_postgres::types::Type::JSONB])
+            .await
+            .unwrap();
+        let result: serde_json::Value =
+            client.query_one(&call, &[&json!({ "a": 1 })]).await.unwrap().get(0);
+        assert_eq!(result, 1);
+        let error = client.batch_execute("CREATE ICEBERG TABLE t").await.unwrap_err();
+        assert!(error.as_db_error().unwrap().message().contains("FROM"), "{error:?}");
     });
     shop.check(ENTRIES, "\np>1 p1>2 p>7 p>8\n");
 }

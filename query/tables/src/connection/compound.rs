@@ -156,7 +156,8 @@ impl Connection {
             return Err(self.no_table(session, &name).await);
         }
         let types: Vec<_> = session.parameters().iter().map(ScalarValue::data_type).collect();
-        let change = Change::plan(sql, &view.transaction.table(&name)?, planner, &types)?;
+        let (table, modules) = (view.transaction.table(&name)?, &view.transaction.catalog.modules);
+        let change = Change::plan(sql, &table, (planner, modules), &types)?;
         view.database.authorize(&session.rights().await?, &change.table, change.privileges())?;
         Ok(change)
     }

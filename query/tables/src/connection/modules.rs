@@ -1,6 +1,7 @@
 //! Runs the statements that store, list and drop modules.
 
 use std::collections::BTreeSet;
+use std::iter::successors;
 use std::sync::Arc;
 
 use datafusion::arrow::array::{ArrayRef, Int64Array, RecordBatch, StringArray};
@@ -110,8 +111,11 @@ impl Connection {
         }
         let modules = Modules::new(all);
         check_routines(session, &modules, rights)?;
+        let old = old.unwrap_or_default().routines;
+        check_supervisors(&modules, &routines)?;
+        check_flocks(&old, &routines)?;
         install_triggers(transaction, name, &routines)?;
-        schedule_jobs(transaction, &old.unwrap_or_default().routines, &routines)?;
+        schedule_jobs(transaction, &old, &routines)?;
         transaction.save_module(name, modules).map(|()| tag)
     }
 }
@@ -130,7 +134,7 @@ fn check_name(name: &str) -> Result<()> {
 fn check_routines(session: &Session, modules: &Modules, rights: &Rights) -> Result<()> {
     if modules.routines().filter(|it| it.kind.is_background()).count() > BACKGROUND_ROUTINES_MAX {
         return Err(too_large(format!(
-            "a database can have {BACKGROUND_ROUTINES_MAX} jobs, transforms and actors"
+            "a database can have {BACKGROUND_ROUTINES_MAX} background routines"
         )));
     }
     let mut names = BTreeSet::new();
@@ -153,6 +157,41 @@ fn check_routines(session: &Session, modules: &Modules, rights: &Rights) -> Resu
                 }
             }
             _ => {}
+        }
+    }
+    Ok(())
+}
+
+/// Checks that the supervisors of a module form trees of its background routines.
+fn check_supervisors(modules: &Modules, routines: &[Routine]) -> Result<()> {
+    for child in routines.iter().flat_map(|it| it.kind.children()) {
+        let invalid = |problem: &str| fail("42P13", format!("the child `{child}` {problem}"));
+        let found = routines.iter().find(|it| it.name.local == *child);
+        let found = found.filter(|it| it.kind.is_background() && !it.kind.is_flock());
+        let found = found.ok_or_else(|| {
+            invalid("is not a job, transform, actor or supervisor of this module")
+        })?;
+        if modules.supervisors_of(&found.name).count() > 1 {
+            return Err(invalid("is listed twice"));
+        }
+        let mut ancestors = successors(Some(found), |it| modules.supervisors_of(&it.name).next());
+        if ancestors.nth(routines.len()).is_some() {
+            return Err(invalid("is in a cycle of supervisors"));
+        }
+    }
+    Ok(())
+}
+
+/// Checks that no routine becomes a flock, or stops being one. It would lose its offsets, and handle all records again.
+fn check_flocks(old: &[Routine], new: &[Routine]) -> Result<()> {
+    let streams = |all| <[Routine]>::iter(all).filter(|it| it.kind.logs().is_some());
+    for Routine { name, kind } in streams(new) {
+        if streams(old).any(|it| it.name == *name && it.kind.is_flock() != kind.is_flock()) {
+            let text = format!(
+                "`{}` cannot keep its offsets if it changes to or from a flock",
+                name.local
+            );
+            return Err(fail("42P13", text).hint("rename it to handle all records again"));
         }
     }
     Ok(())

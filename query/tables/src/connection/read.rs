@@ -214,15 +214,21 @@ impl Connection {
         session: &mut Session,
         statement: &mut EngineStatement,
     ) -> Result<()> {
-        json::enable(session, statement);
-        if has_no_tables(&session.referenced(statement)?) {
-            let view =
-                self.view_for_functions(session, statement, &mut *self.state.lock().await).await?;
-            if let Some(view) = view {
-                for function in self.stored_functions(session, statement, &view).await? {
-                    session.context().register_udf(function);
-                }
+        let has_no_tables = has_no_tables(&session.referenced(statement)?);
+        let view = if has_no_tables {
+            self.view_for_functions(session, statement, &mut *self.state.lock().await).await?
+        } else {
+            None
+        };
+        if view.is_some() || json::syntax::uses_json(statement) {
+            json::enable(session, statement);
+        }
+        if let Some(view) = view {
+            for function in self.stored_functions(session, statement, &view).await? {
+                session.context().register_udf(function);
             }
+        }
+        if has_no_tables {
             visit(statement, &mut ArrayLiterals);
             series::name_used_columns(statement);
             if self.has_own_database().await {
@@ -350,6 +356,7 @@ impl Connection {
         let functions = self.stored_functions(session, statement, view).await?;
         if !functions.is_empty() {
             attached.add_functions(functions);
+            attached.has_json = true;
         }
         attached.definitions = named.iter().filter_map(|it| view.definition(it)).collect();
         let mut references = named.clone();

@@ -26,6 +26,7 @@ use super::attempts::Attempts;
 use super::control::{Modes, OpenTransaction};
 use super::{Connection, Interface, State, View};
 use crate::cell::{self, StorageId};
+use crate::change::{Clauses, assigned_parameters};
 use crate::column_type::ColumnType;
 use crate::databases::log_name;
 use crate::dialect::{last_name, parse_expression, parse_query, quoted, table_name};
@@ -61,6 +62,21 @@ impl Connection {
                 return Ok(());
             }
         }
+    }
+
+    /// Returns the positions of the parameters that a change assigns to JSON columns. Running an invalid statement reports its error.
+    pub async fn json_parameters(&self, sql: &Sql) -> BTreeSet<usize> {
+        let found = async {
+            let name = table_name(Clauses::of(sql)?.table).ok()?;
+            let view = self.view(&mut *self.state.lock().await).await.ok()??;
+            let table = view.transaction.table(&name).ok()?;
+            let is_json = |slot: usize| {
+                matches!(table.columns[slot].column_type, ColumnType::Json | ColumnType::Jsonb)
+            };
+            let assigned = assigned_parameters(sql, &table).ok()?.into_iter();
+            Some(assigned.filter(|it| is_json(it.1)).map(|it| it.0).collect())
+        };
+        found.await.unwrap_or_default()
     }
 
     /// Runs one attempt of `CALL`.
@@ -214,8 +230,16 @@ impl Connection {
             let (language, column_type) = (self.databases.language()?, result_type(returns)?);
             let texts = language.function(Arc::clone(&modules), routine.name.clone()).await?;
             let field = column_type.field(&name, &zone);
-            let body =
-                move |call: &ScalarFunctionArgs| column_type.assign(Arc::new(texts(call)?), &zone);
+            // As in an assignment, a number with a fraction is rounded to an integer.
+            let parsed = match column_type {
+                ColumnType::SmallInt | ColumnType::Integer | ColumnType::BigInt => {
+                    ColumnType::PlainNumeric
+                }
+                other => other,
+            };
+            let body = move |call: &ScalarFunctionArgs| {
+                column_type.assign(parsed.assign(Arc::new(texts(call)?), &zone)?, &zone)
+            };
             functions
                 .push(Function::new(name, field, body).with_volatility(Volatility::Stable).into());
         }
@@ -230,6 +254,12 @@ impl View {
             || !self.visible(rights).tables.is_empty();
         if may_call { Arc::clone(&self.transaction.catalog.modules) } else { Arc::default() }
     }
+}
+
+/// Returns whether a function is that of a module. The other stable functions of this type return the time, and have no arguments.
+pub(crate) fn is_stored_function(function: &ScalarUDF) -> bool {
+    function.inner().downcast_ref::<Function>().is_some()
+        && function.signature().volatility == Volatility::Stable
 }
 
 fn outcome(command: &'static str, json: String) -> Result<Outcome> {

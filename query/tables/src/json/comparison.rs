@@ -19,6 +19,7 @@ use pyralog_engine::error::external;
 
 use super::functions::{self, call};
 use super::{EQUALITY_KEY, JSONB};
+use crate::connection::is_stored_function;
 use crate::error::unsupported;
 
 const ORDER_KEY: &str = "$jsonb_order";
@@ -166,6 +167,7 @@ impl Inputs {
             {
                 super::canonical(&text.to_array()?).map_err(external)?;
             }
+            Expr::ScalarFunction(it) if is_stored_function(&it.func) => {}
             Expr::ScalarFunction(it) => self.check_call(it.name(), &it.args)?,
             Expr::AggregateFunction(it) => {
                 let (name, call) = (it.func.name(), &mut it.params);

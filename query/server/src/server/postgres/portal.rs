@@ -345,7 +345,9 @@ impl Connection {
         if let Some(statement) = system.statement(&prepared.sql, &self.session) {
             return Ok((user, Some(system), statement));
         }
-        let statement = parse_one(&prepared.sql)?;
+        // The grammar of databases has more statements, so its error is the more precise one.
+        let statement = parse_one(&prepared.sql)
+            .map_err(|it| pyralog_tables::parse(&prepared.sql).err().unwrap_or(it))?;
         if view_command(&statement).is_none() {
             check_read_only(&statement)?;
         }

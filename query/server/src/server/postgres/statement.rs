@@ -5,9 +5,9 @@ use std::sync::OnceLock;
 
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{
-    ArrayElemTypeDef, BinaryOperator, CastKind, DataType, Expr, FetchDirection, FunctionArg,
-    FunctionArgExpr, Ident, ObjectName, SelectItem, SetExpr, Statement as Sql, TableFactor, Value,
-    VisitorMut, visit_relations,
+    ArrayElemTypeDef, BinaryOperator, CastKind, DataType, Expr, FetchDirection, Function,
+    FunctionArg, FunctionArgExpr, FunctionArguments, Ident, ObjectName, SelectItem, SetExpr,
+    Statement as Sql, TableFactor, Value, VisitorMut, visit_relations,
 };
 use datafusion::sql::sqlparser::dialect::PostgreSqlDialect;
 use datafusion::sql::sqlparser::tokenizer::{Location, Token, Tokenizer};
@@ -260,6 +260,21 @@ pub(super) fn translate(statement: &mut Statement, types: &[u32]) {
 
 struct Translator<'a>(&'a [u32]);
 
+impl Translator<'_> {
+    /// Casts a JSON parameter. It is bound as text, which Cypher or a procedure would take for a string.
+    fn cast_json(&self, argument: &mut FunctionArg) {
+        if let FunctionArg::Named { arg, .. } | FunctionArg::Unnamed(arg) = argument
+            && let FunctionArgExpr::Expr(value) = arg
+            && let Some(&(oid::JSON | oid::JSONB)) =
+                placeholder_index(value).and_then(|it| self.0.get(it))
+        {
+            let (kind, expr) = (CastKind::Cast, Box::new(value.clone()));
+            *value =
+                Expr::Cast { kind, expr, data_type: DataType::JSONB, array: false, format: None };
+        }
+    }
+}
+
 impl VisitorMut for Translator<'_> {
     type Break = ();
 
@@ -272,25 +287,18 @@ impl VisitorMut for Translator<'_> {
         ControlFlow::Continue(())
     }
 
-    // A JSON parameter is bound as text, which Cypher would take for a string.
+    fn pre_visit_statement(&mut self, sql: &mut Sql) -> ControlFlow<()> {
+        if let Sql::Call(Function { args: FunctionArguments::List(list), .. }) = sql {
+            list.args.iter_mut().for_each(|it| self.cast_json(it));
+        }
+        ControlFlow::Continue(())
+    }
+
     fn pre_visit_table_factor(&mut self, table: &mut TableFactor) -> ControlFlow<()> {
-        let TableFactor::Table { args: Some(arguments), .. } = table else {
-            return ControlFlow::Continue(());
-        };
-        for argument in &mut arguments.args {
-            if let FunctionArg::Named { arg: FunctionArgExpr::Expr(value), .. } = argument
-                && let Some(&(oid::JSON | oid::JSONB)) =
-                    placeholder_index(value).and_then(|it| self.0.get(it))
-            {
-                let (kind, expr) = (CastKind::Cast, Box::new(value.clone()));
-                *value = Expr::Cast {
-                    kind,
-                    expr,
-                    data_type: DataType::JSONB,
-                    array: false,
-                    format: None,
-                };
-            }
+        if let TableFactor::Table { args: Some(arguments), .. } = table {
+            let named =
+                arguments.args.iter_mut().filter(|it| matches!(it, FunctionArg::Named { .. }));
+            named.for_each(|it| self.cast_json(it));
         }
         ControlFlow::Continue(())
     }

@@ -100,6 +100,118 @@ fn a_failing_record_stops_a_transform_until_it_has_a_dead_letter_log() {
 }
 
 #[test]
+fn a_record_whose_output_is_too_large_is_a_dead_letter() {
+    let shop = Shop::new(
+        r#"USE shop; CREATE MODULE m AS $$ (deftransform grow {:from :input :to :output :errors :dead} [n]
+             (str/join (repeat n (str/join (repeat 1024 "x"))))) $$"#,
+    );
+    shop.served.fill("input", 1, ["5000", "0"]);
+    for log in ["output", "dead"] {
+        shop.served.fill(log, 1, []);
+    }
+    let _server = start(&shop, "a");
+    wait_until(|| records(&shop, "output") == ["\"\""] && records(&shop, "dead") == ["5000"]);
+}
+
+/// Returns the number of a server's own actors whose path ends in this way.
+fn actors(server: &Program, ending: &str) -> usize {
+    let all = server.ask("GET /actors", "", "").json();
+    let own = all["actors"].as_array().unwrap().iter().filter(|it| it["server"] == all["server"]);
+    own.filter(|it| it["path"].as_str().unwrap().ends_with(ending)).count()
+}
+
+#[test]
+fn a_flock_moves_its_members_between_servers_and_handles_each_record_once() {
+    // Both servers get a member, except with a probability of 2^-31.
+    const PARTITIONS: u32 = 32;
+    let shop = Shop::new(
+        "USE shop; CREATE MODULE m AS $$
+           (defflock counts {:from :input :to :output :state 0} [seen _] (emit seen) (inc seen)) $$",
+    );
+    let member = |name: &str| {
+        Program::start_with(
+            &shop.served,
+            &["--flock", "one"],
+            &[("XDG_CACHE_HOME", shop.cache.path().join(name))],
+        )
+    };
+    let mut expected = Vec::new();
+    let mut round = |partitions: u32, outputs: &[(usize, u32)]| {
+        shop.served.fill("input", partitions, (0..partitions).map(|_| "null"));
+        for (seen, count) in outputs {
+            expected.extend((0..*count).map(|_| seen.to_string()));
+        }
+        wait_until(|| records(&shop, "output").len() >= expected.len());
+        let mut found = records(&shop, "output");
+        found.sort();
+        expected.sort();
+        assert_eq!(found, expected);
+    };
+    shop.served.fill("output", 1, []);
+    let first = member("a");
+    round(1, &[(0, 1)]);
+    shop.served.client.add_partitions("input", PARTITIONS).unwrap();
+    round(PARTITIONS, &[(1, 1), (0, PARTITIONS - 1)]);
+    let second = member("b");
+    wait_until(|| {
+        let [a, b] = [&first, &second].map(|it| actors(it, "member/instance"));
+        a > 0 && b > 0 && a + b == PARTITIONS as usize
+    });
+    round(PARTITIONS, &[(2, 1), (1, PARTITIONS - 1)]);
+    drop(first);
+    round(PARTITIONS, &[(3, 1), (2, PARTITIONS - 1)]);
+    let plain =
+        "CREATE OR REPLACE MODULE m AS '(defactor counts {:from :input :to :output} [s _] s)'";
+    shop.check_error(plain, "cannot keep its offsets");
+}
+
+#[test]
+fn a_supervisor_that_gives_up_stops_its_children_until_the_module_changes() {
+    let module = |divisor: &str| {
+        format!(
+            "CREATE OR REPLACE MODULE m AS $$
+               (deftransform invert {{:from :input :to :inverses}} [n] (/ 12 {divisor}))
+               (deftransform copy {{:from :input :to :copies}} [n] n)
+               (defsupervisor both {{:strategy :one-for-all :max-restarts 1 :max-seconds 3600}} [invert copy]) $$"
+        )
+    };
+    let shop = Shop::new(&format!("USE shop; {}", module("n")));
+    for log in ["inverses", "copies"] {
+        shop.served.fill(log, 1, []);
+    }
+    shop.served.fill("input", 1, ["4"]);
+    let server = start(&shop, "a");
+    wait_until(|| records(&shop, "inverses") == ["3"] && records(&shop, "copies") == ["4"]);
+    assert_eq!(actors(&server, "lease/supervisor/transform"), 2);
+    shop.served.fill("input", 1, ["0"]);
+    wait_until(|| {
+        server.ask("GET /actors", "", "").body.contains("lease/supervisor: too many restarts")
+    });
+    assert_eq!([actors(&server, "lease"), actors(&server, "transform")], [1, 0]);
+    shop.run(&module("(max n 1)")).unwrap();
+    wait_until(|| {
+        records(&shop, "inverses") == ["3", "12"] && records(&shop, "copies") == ["4", "0"]
+    });
+}
+
+#[test]
+fn supervisors_must_form_trees_of_background_routines() {
+    let shop = Shop::new("");
+    for (definitions, problem) in [
+        ("(defproc p [] 1) (defsupervisor s {} [p])", "is not a job"),
+        ("(defflock f {:from :a :to :b} [x] x) (defsupervisor s {} [f])", "is not a job"),
+        (
+            "(defjob j {:every 9} [_]) (defsupervisor s {} [j]) (defsupervisor t {} [j])",
+            "listed twice",
+        ),
+        ("(declare t) (defsupervisor s {} [t]) (defsupervisor t {} [s])", "in a cycle"),
+        ("(defsupervisor s {:strategy :all} [])", "one-for-all"),
+    ] {
+        shop.check_error(&format!("CREATE MODULE m AS '{definitions}'"), problem);
+    }
+}
+
+#[test]
 fn a_job_runs_once_for_each_time_on_several_servers() {
     let shop = Shop::new("USE shop; CREATE TABLE runs (at TIMESTAMPTZ)");
     let servers = ["a", "b", "c"].map(|it| start(&shop, it));
