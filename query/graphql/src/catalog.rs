@@ -130,7 +130,7 @@ impl Column {
         names.sort_unstable();
         names.dedup();
         // The name becomes a literal, so that the expression equals that of an index.
-        names.retain(|name| !name.contains(['\'', '\\']) && !name.starts_with('$'));
+        names.retain(|name| !name.contains('\\') && !name.starts_with('$'));
         let field = |name: &str| {
             let scalar = match schema["properties"][name]["type"].as_str() {
                 Some("string") => Scalar::Text,
@@ -161,7 +161,8 @@ impl Column {
             }
             (Origin::Log(column), _) => format!("{alias}.{column}"),
             (Origin::Document(column), scalar) => {
-                let document = format!("{alias}.{}", quoted(column));
+                let (document, name) =
+                    (format!("{alias}.{}", quoted(column)), name.replace('\'', "''"));
                 match scalar {
                     Scalar::Json => format!("CAST({document} -> '{name}' AS text)"),
                     _ => scalar.cast(&format!("({document} ->> '{name}')")),

@@ -5,9 +5,15 @@ use std::fmt;
 use apollo_compiler::ast::Value;
 use apollo_compiler::response::{JsonMap, JsonValue};
 use apollo_compiler::{Name, Node};
+use serde::de::Error as _;
+use serde::{Deserialize as _, Deserializer};
+use serde_json::value::RawValue;
 
 use crate::limits::VALUES_MAX;
 use crate::response::{Error, Result};
+
+/// The significant digits with which any double can be written.
+const DOUBLE_DIGITS: usize = 17;
 
 /// A value that has been validated against its type. Its `Display` is JSON.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -139,6 +145,16 @@ impl<'a> Variables<'a> {
         self.counted(input).map(Some)
     }
 
+    /// Returns a variable within a value that has no value itself.
+    pub(crate) fn missing<'v>(&self, value: &'v Value) -> Option<&'v Name> {
+        match value {
+            Value::Variable(name) => Some(name).filter(|it| !self.values.contains_key(it.as_str())),
+            Value::List(items) => items.iter().find_map(|it| self.missing(it)),
+            Value::Object(members) => members.iter().find_map(|it| self.missing(&it.1)),
+            _ => None,
+        }
+    }
+
     fn convert(&mut self, value: &JsonValue) -> Result<Input> {
         let input = match value {
             JsonValue::Null => Input::Null,
@@ -168,4 +184,31 @@ impl<'a> Variables<'a> {
         }
         Ok(input)
     }
+}
+
+/// Deserializes the variables of a request. They become 64-bit numbers, so one with more digits is an error.
+pub(crate) fn exact_variables<'de, D: Deserializer<'de>>(
+    input: D,
+) -> std::result::Result<Option<JsonMap>, D::Error> {
+    let raw = Box::<RawValue>::deserialize(input)?;
+    // Without these two escapes, every second piece between quotes is outside the strings.
+    let text = raw.get().replace(r"\\", "").replace("\\\"", "");
+    let outside = text.split('"').step_by(2);
+    let mut tokens =
+        outside.flat_map(|it| it.split(|c: char| !c.is_ascii_alphanumeric() && !".+-".contains(c)));
+    if let Some(number) = tokens.find(|it| is_rounded(it)) {
+        return Err(D::Error::custom(format!(
+            "{number:.80} has too many digits: send it as a string"
+        )));
+    }
+    serde_json::from_str(raw.get()).map_err(D::Error::custom)
+}
+
+/// Returns whether a token is a number without an exponent that has more significant digits than any 64-bit number.
+fn is_rounded(token: &str) -> bool {
+    let digits = token.replace(['-', '.'], "");
+    digits.bytes().all(|it| it.is_ascii_digit())
+        && digits.trim_matches('0').len() > DOUBLE_DIGITS
+        && token.parse::<i64>().is_err()
+        && token.parse::<u64>().is_err()
 }

@@ -1,12 +1,12 @@
 //! Translates a field of `Mutation` to statements. Its result is a query for the keys that they return.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::catalog::Table;
 use crate::execution::{Database, fetch};
 use crate::filter::{EmptyFilter, Scope};
 use crate::input::Input;
-use crate::limits::STATEMENTS_MAX;
+use crate::limits::{PARAMETERS_MAX, STATEMENTS_MAX};
 use crate::plan::{Planner, Shape};
 use crate::request::Selection;
 use crate::response::{Error, Result};
@@ -142,9 +142,9 @@ impl<'a, D: Database> Mutation<'a, D> {
                     }
                 }
             }
-            // Adjacent objects with the same columns share a statement.
-            if !children.is_empty() || batch.first().is_some_and(|it| !it.keys().eq(values.keys()))
-            {
+            // Adjacent objects share a statement, unless an upsert must assign different columns.
+            let differs = |it: &Values| insertion.is_upsert && !it.keys().eq(values.keys());
+            if !children.is_empty() || batch.first().is_some_and(differs) {
                 results.extend(self.insert_rows(insertion, std::mem::take(&mut batch)).await?);
             }
             if children.is_empty() {
@@ -200,28 +200,27 @@ impl<'a, D: Database> Mutation<'a, D> {
         .await
     }
 
-    /// Inserts rows that have the same columns.
+    /// Inserts rows with one statement.
     async fn insert_rows(
         &mut self,
         insertion: Insertion<'_>,
         rows: Vec<Values>,
     ) -> Result<Vec<Values>> {
         let (table, mut statement) = (&insertion.entity.table, Statement::default());
-        let Some(first) = rows.first() else { return Ok(Vec::new()) };
-        let name = |position: &usize| quoted(&table.columns[*position].name);
-        let mut columns: Vec<_> = first.keys().map(name).collect();
-        if columns.is_empty() {
-            columns.extend(table.columns.iter().position(|it| it.is_writable).as_ref().map(name));
+        if rows.is_empty() {
+            return Ok(Vec::new());
         }
-        let mut tuples = Vec::new();
-        for row in rows {
-            let values =
-                row.into_values().map(|it| statement.bind(it)).collect::<Result<Vec<_>>>()?;
-            tuples.push(if values.is_empty() {
-                "(DEFAULT)".to_owned()
-            } else {
-                format!("({})", values.join(", "))
-            });
+        let name = |position: &usize| quoted(&table.columns[*position].name);
+        let mut positions: BTreeSet<_> = rows.iter().flat_map(Values::keys).copied().collect();
+        if positions.is_empty() {
+            positions.extend(table.columns.iter().position(|it| it.is_writable));
+        }
+        let (columns, mut tuples): (Vec<_>, _) = (positions.iter().map(name).collect(), Vec::new());
+        for mut row in rows {
+            let values = positions
+                .iter()
+                .map(|it| row.remove(it).map_or(Ok("DEFAULT".to_owned()), |it| statement.bind(it)));
+            tuples.push(format!("({})", values.collect::<Result<Vec<_>>>()?.join(", ")));
         }
         let mut conflict = String::new();
         if insertion.is_upsert {
@@ -279,6 +278,10 @@ fn translated(row: &Values, from: &[usize], to: &[usize]) -> Values {
 /// Returns the condition that selects these rows by their primary keys.
 fn has_key(scope: &Scope<'_>, rows: &[Values], statement: &mut Statement) -> Result<String> {
     let table = &scope.entity.table;
+    if rows.len() * table.key.len() > PARAMETERS_MAX {
+        let most = PARAMETERS_MAX / table.key.len();
+        return Err(Error::limit(format!("`rows` can have {most} rows: select only `count`")));
+    }
     let mut operand =
         |row: &Values, it: usize| statement.operand(table.columns[it].scalar, row[&it].clone());
     if let ([position], [_, ..]) = (&table.key[..], rows) {

@@ -1,6 +1,6 @@
 //! Turns the names of a catalog into distinct GraphQL names.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The names that one scope has allocated.
 #[derive(Default)]
@@ -45,6 +45,22 @@ fn sanitized(name: &str) -> String {
         [] | [b'_'] | [b'_', b'_', ..] | [b'0'..=b'9', ..] => format!("x{name}"),
         _ => name,
     }
+}
+
+/// Returns the words that stand for tables in the names of their types and mutations.
+///
+/// If `users` and `Users` both exist, they get `_users` and `_Users`. Otherwise, a new table could take over `createUsers`, and
+/// receive the rows that were meant for the old one.
+pub(crate) fn nouns(fields: &[String]) -> Vec<String> {
+    let mut counts = BTreeMap::<_, usize>::new();
+    for field in fields {
+        *counts.entry(pascal_case(field)).or_default() += 1;
+    }
+    let noun = |field: &String| match pascal_case(field) {
+        unique if counts[&unique] == 1 => unique,
+        _ => format!("_{field}"),
+    };
+    fields.iter().map(noun).collect()
 }
 
 /// Converts `order_items` to `OrderItems`.

@@ -10,7 +10,7 @@ use apollo_compiler::validation::DiagnosticList;
 use apollo_compiler::{ExecutableDocument, Name, Node, introspection};
 use serde::Deserialize;
 
-use crate::input::{Input, Variables};
+use crate::input::{Input, Variables, exact_variables};
 use crate::limits::{DEPTH_MAX, ERRORS_MAX, NESTING_MAX, SELECTIONS_MAX, TOKENS_MAX};
 use crate::response::{Error, Response, Result};
 use crate::schema::Schema;
@@ -25,6 +25,7 @@ pub struct Parameters {
     /// The document.
     pub query: String,
     operation_name: Option<String>,
+    #[serde(default, deserialize_with = "exact_variables")]
     variables: Option<JsonMap>,
     #[serde(rename = "extensions")]
     _extensions: Option<JsonMap>,
@@ -171,6 +172,13 @@ impl<'a> Expansion<'a> {
         }
         let merge = |(key, fields): (&Name, Vec<&'a Node<Field>>)| {
             let (field, nested) = (fields[0], fields.iter().map(|it| &it.selection_set));
+            let filter =
+                field.specified_argument_by_name("where").filter(|_| sets[0].ty == "Mutation");
+            if let Some(name) = filter.and_then(|it| self.variables.missing(it)) {
+                return Err(Error::input(format!(
+                    "${name} has no value, so the mutation would change more rows"
+                )));
+            }
             Ok(Selection {
                 key: key.clone(),
                 name: field.name.clone(),
@@ -229,6 +237,9 @@ impl<'a> Expansion<'a> {
 }
 
 fn rejection(errors: &DiagnosticList) -> Response {
-    let errors = errors.iter().take(ERRORS_MAX).map(|it| Error::invalid(it.to_json()));
+    let mut errors: Vec<_> = errors.iter().take(ERRORS_MAX).map(|it| it.to_json()).collect();
+    // The validator drops an unknown field, and then also reports that its parent has no fields.
+    errors.sort_by_key(|it| it.message.contains("subselection set"));
+    let errors = errors.into_iter().map(Error::invalid);
     Response { data: None, errors: errors.collect() }
 }

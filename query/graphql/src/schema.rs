@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use apollo_compiler::validation::Valid;
 
 use crate::catalog::{Catalog, Column, ForeignKey, Table};
-use crate::names::{Names, pascal_case};
+use crate::names::{Names, nouns, pascal_case};
 use crate::response::{Error, Result};
 
 /// The field that has the relevance or the distance of a row that a search has found.
@@ -94,11 +94,16 @@ impl Schema {
     pub fn new(catalog: &Catalog) -> Result<Self> {
         let mut types = Names::reserving(definitions::shared_names());
         // Logs come first, so that the name of their type never changes.
-        let logs = Entity::new(Table::of_logs(), &mut types);
-        let tables = catalog.tables.iter().map(|it| Entity::new(it.clone(), &mut types));
+        let logs = Entity::new(Table::of_logs(), "LogRecord", &mut types);
+        let mut fields = Names::default();
+        let sources = catalog.tables.iter().map(|it| &it.name).chain(&catalog.logs);
+        let lists = fields.allocate_all(sources.map(String::as_str));
+        let nouns = nouns(&lists[..catalog.tables.len()]);
+        let tables = catalog.tables.iter().zip(&nouns);
+        let tables = tables.map(|(table, noun)| Entity::new(table.clone(), noun, &mut types));
         let mut entities: Vec<_> = tables.chain([logs]).collect();
         add_relations(catalog, &mut entities);
-        let roots = roots(catalog);
+        let roots = roots(catalog, (lists, &nouns), fields);
         let text = definitions::text(&entities, &roots);
         let definitions =
             apollo_compiler::Schema::parse_and_validate(text, "schema").map_err(|it| {
@@ -113,8 +118,8 @@ impl Schema {
 }
 
 impl Entity {
-    fn new(table: Table, types: &mut Names) -> Self {
-        let name = types.allocate_family(&pascal_case(&table.name), &definitions::TYPE_SUFFIXES);
+    fn new(table: Table, noun: &str, types: &mut Names) -> Self {
+        let name = types.allocate_family(noun, &definitions::TYPE_SUFFIXES);
         let columns = table.columns.iter().map(|it| it.name.as_str());
         let fields = Names::reserving(RESERVED_FIELDS).allocate_all(columns);
         Self { table, name, fields, links: BTreeMap::new() }
@@ -154,18 +159,22 @@ fn other_forms(table: &Table) -> impl Iterator<Item = (&'static str, Form)> {
     connection.into_iter().chain([("Aggregate", Form::Aggregate)])
 }
 
-fn roots(catalog: &Catalog) -> BTreeMap<String, Root> {
+/// Returns the fields of the operation types. `names` has allocated the `lists`, which are the fields of the tables and logs.
+fn roots(
+    catalog: &Catalog,
+    (lists, nouns): (Vec<String>, &[String]),
+    mut names: Names,
+) -> BTreeMap<String, Root> {
     let (tables, records) = (&catalog.tables, Table::of_logs());
     let logs = catalog.logs.iter().map(|log| (tables.len(), &records, log));
     let sources = tables.iter().enumerate().map(|(entity, it)| (entity, it, &it.name)).chain(logs);
-    let (mut names, mut roots) = (Names::default(), BTreeMap::new());
-    let lists = names.allocate_all(sources.clone().map(|it| it.2.as_str()));
+    let mut roots = BTreeMap::new();
     for ((entity, table, source), list) in sources.zip(lists) {
         let root = |action| Root { entity, source: source.clone(), action };
         let mut fields: Vec<_> = other_forms(table)
             .map(|(suffix, form)| (format!("{list}{suffix}"), Action::Read(form)))
             .collect();
-        let (noun, may) = (pascal_case(&list), table.privileges);
+        let (noun, may) = (nouns.get(entity).map_or("", String::as_str), table.privileges);
         let optional = [
             (!table.key.is_empty(), format!("{list}ByKey"), Action::Read(Form::One)),
             (may.insert && definitions::has_input(table), format!("create{noun}"), Action::Create),

@@ -142,10 +142,18 @@ impl Subscription {
         if let Action::Changes(log) = &self.root.action { log } else { &self.root.source }
     }
 
-    /// Returns a function that tests whether a later schema still has the field of this subscription.
+    /// Returns a function that tests whether a later schema still has the field and the columns of this subscription.
     pub fn availability(&self) -> impl Fn(&Schema) -> bool + Send + Sync + use<> {
         let (name, Root { source, action, .. }) = (self.name.clone(), self.root.clone());
-        move |schema| schema.root(&name).is_ok_and(|it| it.source == source && it.action == action)
+        let filtered = self.filter.iter().map(|it| it.0.clone());
+        let columns: Vec<_> = filtered.chain(column_names(&self.members)).collect();
+        move |schema| {
+            schema.root(&name).is_ok_and(|root| {
+                let known = &schema.entities[root.entity].table.columns;
+                (&root.source, &root.action) == (&source, &action)
+                    && columns.iter().all(|name| known.iter().any(|it| it.name == *name))
+            })
+        }
     }
 
     /// Returns the response for an event, unless the filter excludes it. `position` is the position after the event.
@@ -247,6 +255,15 @@ fn members(
         it.constant.clone().map_or_else(|| plan(it), |json| Ok(Member::Constant(json)))
     };
     fields.iter().map(|field| Ok((field.key.clone(), member(field)?))).collect()
+}
+
+fn column_names(members: &[(Name, Member)]) -> Vec<String> {
+    let names = members.iter().flat_map(|(_, member)| match member {
+        Member::Before(inner) | Member::After(inner) => column_names(inner),
+        Member::Column(name, _) => vec![name.clone()],
+        _ => Vec::new(),
+    });
+    names.collect()
 }
 
 fn keyed(members: &[(Name, Member)]) -> impl Iterator<Item = (&str, &Member)> {

@@ -6,7 +6,8 @@ use pyralog_engine::bridge::connect;
 use pyralog_graphql::{Request, Response};
 use pyralog_query::graphql::{Executor, Schemas};
 use pyralog_query::{Failure, Settings, Status};
-use serde_json::{Value, json};
+use serde_json::json;
+use serde_json::value::RawValue;
 
 use crate::args::Args;
 use crate::client::LocalSession;
@@ -14,15 +15,17 @@ use crate::client::LocalSession;
 /// Fails after printing the response if that has an error.
 pub(crate) fn run(args: &Args, settings: &Settings) -> Result<(), Failure> {
     let query = crate::text(args)?.ok_or_else(|| Failure::usage("--graphql needs an operation"))?;
-    let parameters = serde_json::from_str(args.variables.as_deref().unwrap_or("null")).and_then(
-        |variables: Value| {
-            serde_json::from_value(
-                json!({ "query": query, "operationName": args.operation, "variables": variables }),
-            )
-        },
-    );
-    let parameters = parameters
-        .map_err(|error| Failure::usage(format!("--variables is not a JSON object: {error}")))?;
+    let variables = args.variables.as_deref().unwrap_or("null");
+    // The variables stay text, so that their numbers keep all digits.
+    let parameters = serde_json::from_str(variables).and_then(|variables: &RawValue| {
+        let (query, name) = (json!(query), json!(args.operation));
+        serde_json::from_str(&format!(
+            r#"{{"query":{query},"operationName":{name},"variables":{variables}}}"#
+        ))
+    });
+    let parameters = parameters.map_err(|error| {
+        Failure::usage(format!("--variables is not a valid JSON object: {error}"))
+    })?;
     let request = match Request::parse(parameters) {
         Ok(request) => request,
         Err(response) => return print(&response),

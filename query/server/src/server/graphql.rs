@@ -126,7 +126,11 @@ async fn parameters(head: &Parts, body: Body) -> Result<serde_json::Result<Param
             let (status, code) = (StatusCode::UNSUPPORTED_MEDIA_TYPE, "UnsupportedMediaType");
             return Err(ApiError::new(status, code, "send Content-Type: application/json"));
         }
-        return Ok(serde_json::from_slice(&read_body(body, SQL_BYTES_MAX).await?));
+        let body = read_body(body, SQL_BYTES_MAX).await?;
+        if body.trim_ascii_start().starts_with(b"[") {
+            return Ok(Err(serde::de::Error::custom("batches of requests are not supported")));
+        }
+        return Ok(serde_json::from_slice(&body));
     }
     let pairs = form_urlencoded::parse(head.uri.query().unwrap_or_default().as_bytes());
     let member = |(name, text): (String, String)| match &*name {

@@ -186,11 +186,49 @@ fn names_that_are_invalid_or_taken_get_other_ones() {
     let api = Api::start(sql, &[]);
     api.served.fill("a.b", 1, ["x"]);
     let found = api.data("{ a_b { id } a_b_2(not_2_eq: 1) { __typename not_2 x1 q______ x__x q_ } a_b_3 { value } a_bByKey_2(id: 1) { id } query { id } }");
-    let row = json!({ "__typename": "AB", "not_2": 1, "x1": 2, "q______": 3, "x__x": 4, "q_": 5 });
+    let row = json!({ "__typename": "AB2", "not_2": 1, "x1": 2, "q______": 3, "x__x": 4, "q_": 5 });
     assert_eq!(
         found,
         json!({ "a_b": [], "a_b_2": [row, row], "a_b_3": [{ "value": "x" }], "a_bByKey_2": null, "query": [] })
     );
+}
+
+#[test]
+fn a_new_table_does_not_take_over_the_mutations_of_another() {
+    let api = Api::start(r#"CREATE TABLE users (id INT); CREATE TABLE "Users" (id INT)"#, &[]);
+    assert!(
+        api.error("mutation { createUsers(input: {id: 1}) { count } }").contains("InvalidQuery")
+    );
+    api.data("mutation { create_users(input: {id: 1}) { count } }");
+    assert_eq!(
+        api.data("{ users { id } Users { id } }"),
+        json!({ "users": [{ "id": 1 }], "Users": [] })
+    );
+}
+
+#[test]
+fn a_mutation_neither_ignores_a_condition_nor_rounds_a_variable() {
+    let api = Api::start(
+        "CREATE TABLE t (id INT PRIMARY KEY, boss INT REFERENCES t, n NUMERIC DEFAULT 7)",
+        &[],
+    );
+    let created =
+        api.data("mutation { createT(input: [{id: 1, boss: 2}, {id: 2, n: 3}]) { rows { n } } }");
+    assert_eq!(created["createT"]["rows"], json!([{ "n": "7" }, { "n": "3" }]));
+    let delete = "mutation($id: Int) { deleteT(where: {id: {eq: $id, gt: 0}}) { count } }";
+    assert!(api.error(delete).contains("$id has no value"));
+    let update = "mutation($n: Decimal) { updateT(where: {id: {eq: 1}}, set: {n: $n}) { count } }";
+    for (number, status) in
+        [("123456789012345678901234567890", 400), (r#""123456789012345678901234567890""#, 200)]
+    {
+        let body =
+            format!(r#"{{"query": "{update}", "variables": {{"n": {number}, "s": "\"\\"}}}}"#);
+        assert_eq!(
+            api.program.ask("POST /graphql", "Content-Type: application/json\r\n", &body).status,
+            status
+        );
+    }
+    assert!(api.error("{ t { nmae } }").contains("nmae"));
 }
 
 #[test]

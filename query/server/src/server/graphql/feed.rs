@@ -255,5 +255,12 @@ async fn consumer(
 }
 
 fn failed(error: ClientError) -> Error {
-    crate::graphql::error(&error.into())
+    let ended = |text| Error::new("SubscriptionEnded", text);
+    match error {
+        ClientError::UnknownLog { .. } => ended("the log has been deleted"),
+        ClientError::OutOfRange { .. } => {
+            ended("the log no longer has the next event: subscribe without a cursor")
+        }
+        _ => crate::graphql::error(&error.into()),
+    }
 }

@@ -50,6 +50,9 @@ type Outcome = Result<(), String>;
 /// Tests whether a schema still has the field of a subscription.
 type Availability = Box<dyn Fn(&Schema) -> bool + Send + Sync>;
 
+/// The current schema, and the id of the newest operation that started before it was loaded.
+type LoadedSchema = (Result<Arc<Schema>, Failure>, u64);
+
 /// A message of the client.
 #[derive(Deserialize)]
 struct Incoming {
@@ -79,6 +82,8 @@ struct Dispatcher {
     operations: BTreeMap<String, (Actor, Option<Availability>)>,
     /// The id, the actor's id and the outcome of each operation that has not been reported.
     outcomes: FuturesUnordered<BoxFuture<'static, (String, u64, Outcome)>>,
+    /// At most one load of the schema. It can wait for the log server, while the client needs its pongs.
+    loads: FuturesUnordered<BoxFuture<'static, LoadedSchema>>,
 }
 
 /// Upgrades an HTTP connection. The client logs in later, because a browser cannot set the headers of a WebSocket.
@@ -211,8 +216,8 @@ impl Dispatcher {
         outgoing: mpsc::Sender<Message>,
     ) -> Self {
         let [queries, catch_ups] = [(); 2].map(|()| Arc::new(Semaphore::new(GRAPHQL_TURNS)));
-        let (operations, outcomes) = Default::default();
-        Self { user, database, listener, outgoing, queries, catch_ups, operations, outcomes }
+        let (operations, outcomes, loads) = Default::default();
+        Self { user, database, listener, outgoing, queries, catch_ups, operations, outcomes, loads }
     }
 
     async fn serve(mut self, stream: &mut SplitStream<WebSocket>) -> Close {
@@ -245,8 +250,10 @@ impl Dispatcher {
                         self.outgoing.send(Message::Ping(Vec::new().into())).await.ok(); // The writer may have ended.
                         heard = Instant::now();
                     }
-                    self.check_subscriptions().await
+                    self.begin_check();
+                    Ok(())
                 }
+                Some(loaded) = self.loads.next() => self.check_subscriptions(loaded).await,
             };
             if let Err(close) = result {
                 self.operations.values().for_each(|it| it.0.cancel());
@@ -344,22 +351,29 @@ impl Dispatcher {
         send(&self.outgoing, text).await;
     }
 
+    fn begin_check(&mut self) {
+        let subscriptions = self.operations.values().filter(|it| it.1.is_some());
+        let newest = subscriptions.map(|it| it.0.id()).max();
+        let Some(newest) = newest.filter(|_| self.loads.is_empty()) else { return };
+        let (user, database) = (self.user.clone(), self.database.clone());
+        let schema = async move { load_schema(&user.again().await?, database.as_deref()).await };
+        self.loads.push(schema.map(move |it| (it, newest)).boxed());
+    }
+
     /// Ends the subscriptions whose fields have left the schema, as after a `REVOKE`.
-    async fn check_subscriptions(&mut self) -> Result<(), Close> {
-        if self.operations.values().all(|it| it.1.is_none()) {
-            return Ok(());
-        }
-        let schema =
-            async { load_schema(&self.user.again().await?, self.database.as_deref()).await };
-        let schema = match Box::pin(schema).await {
+    async fn check_subscriptions(&mut self, (schema, newest): LoadedSchema) -> Result<(), Close> {
+        let schema = match schema {
             Err(failure) if failure.is_refusal() => return Err(FORBIDDEN),
             Err(failure) if failure.sqlstate() != Some("3D000") => return Ok(()), // The log server may be back soon.
             schema => schema.ok(),
         };
         let is_gone = |test: &Availability| !schema.as_ref().is_some_and(|it| test(it));
-        let gone = self.operations.iter().filter(|(_, it)| it.1.as_ref().is_some_and(is_gone));
+        let gone = self
+            .operations
+            .iter()
+            .filter(|(_, it)| it.0.id() <= newest && it.1.as_ref().is_some_and(is_gone));
         for id in gone.map(|it| it.0.clone()).collect::<Vec<_>>() {
-            let text = "the field of the subscription no longer exists, or the account may no longer read it";
+            let text = "a field of the subscription no longer exists, or the account may no longer read it";
             self.end(&id, Err(json!([Error::new("SubscriptionEnded", text)]).to_string())).await;
         }
         Ok(())

@@ -9,17 +9,18 @@ use tungstenite::{Message, WebSocket, client};
 
 use super::Api;
 use crate::accounts::{ANN, Protocol, ROOT, Who, World, basic};
+use crate::databases::Shop;
 use crate::http::Program;
 
 struct Socket(WebSocket<TcpStream>);
 
 impl Socket {
     /// Connects, and returns the reply to `connection_init`.
-    fn open(program: &Program, who: Who) -> (Self, Value) {
+    fn open(program: &Program, database: &str, who: Who) -> (Self, Value) {
         let stream = TcpStream::connect(program.address()).unwrap();
         stream.set_read_timeout(Some(Duration::from_mins(1))).unwrap();
         let mut request =
-            format!("ws://{}/graphql", program.address()).into_client_request().unwrap();
+            format!("ws://{}/graphql/{database}", program.address()).into_client_request().unwrap();
         request
             .headers_mut()
             .insert("sec-websocket-protocol", "graphql-transport-ws".parse().unwrap());
@@ -33,7 +34,11 @@ impl Socket {
 
     /// Sends a subscription on a new socket. It has started if it has neither failed nor old events.
     fn subscribe(program: &Program, who: Who, field: &str) -> Self {
-        let (mut socket, reply) = Self::open(program, who);
+        Self::subscribe_in(program, "pyralog", who, field)
+    }
+
+    fn subscribe_in(program: &Program, database: &str, who: Who, field: &str) -> Self {
+        let (mut socket, reply) = Self::open(program, database, who);
         assert_eq!(reply["type"], "connection_ack");
         socket.send(&json!({ "type": "subscribe", "id": "1", "payload": { "query": format!("subscription {{ e: {field} }}") } }));
         socket
@@ -96,6 +101,24 @@ fn changes_are_filtered_and_have_the_values_of_queries() {
 }
 
 #[test]
+fn the_shop_pushes_the_stock_that_its_procedure_and_its_trigger_change() {
+    let shop = Shop::new(
+        &include_str!("../../../src/example/shop.sql").replace("CREATE DATABASE shop;", ""),
+    );
+    let (program, field) =
+        (shop.serve(), r#"stockChanges(where: {key: "p2"}) { after { value } }"#);
+    let mut socket = Socket::subscribe_in(&program, "shop", None, field).started();
+    assert!(shop.run(r#"CALL checkout(1, '{"p2": 1, "p4": 500}')"#).is_err());
+    shop.run(
+        r#"CALL checkout(1, '{"p2": 2}'); UPDATE orders SET status = 'returned' WHERE id = 1001"#,
+    )
+    .unwrap();
+    for available in [0, 2] {
+        assert_eq!(socket.event()["after"]["value"], json!({ "available": available }).to_string());
+    }
+}
+
+#[test]
 fn a_cursor_resumes_in_every_partition_of_its_own_log() {
     let api = Api::start("", &[]);
     api.served.fill("l", 2, ["0", "1", "2", "3"]);
@@ -117,6 +140,21 @@ fn a_cursor_resumes_in_every_partition_of_its_own_log() {
     assert!(second.event().is_string());
     api.served.fill("l", 2, ["6"]);
     assert_eq!(Socket::subscribe(&api.program, None, &resume).event(), "InvalidInput");
+}
+
+#[test]
+fn a_subscription_ends_if_its_column_or_its_next_record_is_gone() {
+    let api = Api::start("CREATE TABLE t (s TEXT); CREATE CHANGEFEED FOR t", &[]);
+    let mut changes =
+        Socket::subscribe(&api.program, None, r#"tChanges(where: {s: "a"}) { op }"#).started();
+    api.sql("ALTER TABLE t RENAME COLUMN s TO renamed");
+    assert_eq!(changes.event(), "SubscriptionEnded");
+    api.served.fill("l", 1, ["0", "1", "2"]);
+    let first =
+        Socket::subscribe(&api.program, None, "lRecords(from: EARLIEST) { cursor }").event();
+    api.served.truncate("l", 0, 2);
+    let resume = format!("lRecords(after: {}) {{ cursor }}", first["cursor"]);
+    assert_eq!(Socket::subscribe(&api.program, None, &resume).event(), "SubscriptionEnded");
 }
 
 #[test]
@@ -163,7 +201,7 @@ fn a_subscription_needs_its_permissions_until_it_ends() {
     );
     world.grant(&["read:query"]);
     for who in [None, Some(("ann", "guess"))] {
-        assert_eq!(Socket::open(&world.program, who).1, 4403);
+        assert_eq!(Socket::open(&world.program, "pyralog", who).1, 4403);
     }
     let subscribe = |field| Socket::subscribe(&world.program, ANN, field);
     for field in ["tChanges { op }", "secretRecords { cursor }"] {
