@@ -94,6 +94,10 @@ pub(crate) const GRAPHQL_TURNS: usize = 4;
 /// Messages of a GraphQL WebSocket that wait to be written. They are written together.
 pub(crate) const GRAPHQL_MESSAGES_MAX: usize = 32;
 
+/// The time for which the events of a GraphQL WebSocket are collected after a flush. It is a tenth of the 100 ms in which
+/// thousands of subscriptions should receive a change.
+pub(crate) const GRAPHQL_LINGER: Duration = Duration::from_millis(10);
+
 /// Bytes of records after which `consume` reads no further batch.
 pub const CONSUME_BYTES: usize = 1 << 20;
 

@@ -50,6 +50,7 @@ impl SharedRead {
     }
 
     /// Returns once a read that started after `arrival` has succeeded. Calls `read` unless another caller provides one.
+    /// Other callers may wait for this future, so its task must keep polling it, or drop it.
     ///
     /// # Errors
     /// Fails if such a read does. Otherwise, during an outage, each caller would wait for the timeouts of all callers before it.

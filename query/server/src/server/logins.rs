@@ -22,7 +22,8 @@ use crate::limits::{
 };
 use crate::server::Catalog;
 use async_trait::async_trait;
-use pyralog_engine::bridge::{self, SharedCell};
+use futures_util::FutureExt as _;
+use pyralog_engine::bridge::{self, SharedCell, internal_error};
 use pyralog_engine::failure::refused;
 use pyralog_engine::failure::{Failure, Status};
 use pyralog_engine::session::{ServerAccount, rights};
@@ -203,6 +204,18 @@ impl Logins {
     pub(crate) async fn own(self: &Arc<Self>) -> Result<(Arc<Login>, Rights), Failure> {
         let key = self.hash(&[]);
         self.enter(key, key, &self.settings.security).await
+    }
+
+    /// Runs a check that a task polls beside its other work. All requests of a login wait for a read of its rights, so the read
+    /// must continue while that task computes, blocks, or waits for the same read.
+    pub(crate) fn spawn_check<T: Send + 'static, F>(
+        &self,
+        check: F,
+    ) -> impl Future<Output = Result<T, Failure>> + use<T, F>
+    where
+        F: Future<Output = Result<T, Failure>> + Send + 'static,
+    {
+        self.runtime.spawn(check).map(|joined| joined.unwrap_or_else(|_| Err(internal_error())))
     }
 
     /// Closes the clients that no request has used for a while: they count against the quotas of their users.

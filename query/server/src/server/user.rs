@@ -104,7 +104,9 @@ impl User {
     pub(super) async fn revoked(&self) -> Failure {
         loop {
             sleep(RIGHTS_PAUSE).await;
-            let now = match self.again().await {
+            let user = self.clone();
+            let now = match self.shared.logins.spawn_check(async move { user.again().await }).await
+            {
                 Ok(now) => now.rights,
                 Err(failure) if failure.is_refusal() => return failure,
                 Err(_) => continue, // The log server may be back soon.

@@ -4,7 +4,9 @@
 //! before the next message is read, so the `pong` for a following `ping` confirms it.
 
 use std::collections::BTreeMap;
+use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::extract::FromRequestParts as _;
 use axum::extract::ws::{CloseFrame, Message, WebSocket, WebSocketUpgrade};
@@ -24,13 +26,13 @@ use serde::Deserialize;
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
 use tokio::sync::{Semaphore, mpsc, oneshot};
-use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 
 use super::feed::Subscriber;
 use crate::graphql::error;
 use crate::limits::{
-    GRAPHQL_INIT_TIME_MAX, GRAPHQL_MESSAGES_MAX, GRAPHQL_TURNS, RIGHTS_PAUSE, SILENCE_MAX,
-    SQL_BYTES_MAX,
+    GRAPHQL_INIT_TIME_MAX, GRAPHQL_LINGER, GRAPHQL_MESSAGES_MAX, GRAPHQL_TURNS, RIGHTS_PAUSE,
+    SILENCE_MAX, SQL_BYTES_MAX,
 };
 use crate::server::user::User;
 use crate::server::{HttpError, Shared};
@@ -62,11 +64,18 @@ struct Incoming {
     payload: Option<Box<RawValue>>,
 }
 
+/// A message for the client.
+enum Outgoing {
+    /// A result of an operation. It may wait for further ones.
+    Next(String),
+    Control(Message),
+}
+
 /// The sender of the results of one operation.
 pub(super) struct Responder {
     /// The id of the operation as a JSON string.
     id: String,
-    outgoing: mpsc::Sender<Message>,
+    outgoing: mpsc::Sender<Outgoing>,
     /// Limits the subscriptions of the socket that read old records at once.
     pub(super) catch_ups: Arc<Semaphore>,
 }
@@ -76,7 +85,7 @@ struct Dispatcher {
     user: User,
     database: Option<String>,
     listener: Actor,
-    outgoing: mpsc::Sender<Message>,
+    outgoing: mpsc::Sender<Outgoing>,
     queries: Arc<Semaphore>,
     catch_ups: Arc<Semaphore>,
     operations: BTreeMap<String, (Actor, Option<Availability>)>,
@@ -122,10 +131,8 @@ pub(super) async fn connect(
                             Err(close) => close,
                         },
                     };
-                outgoing
-                    .send(Message::Close(Some(CloseFrame { code, reason: reason.into() })))
-                    .await
-                    .ok(); // The writer may have ended.
+                let close = Message::Close(Some(CloseFrame { code, reason: reason.into() }));
+                outgoing.send(Outgoing::Control(close)).await.ok(); // The writer may have ended.
                 std::future::pending::<()>().await;
             };
             tokio::select! {
@@ -137,18 +144,36 @@ pub(super) async fn connect(
     }))
 }
 
-/// Writes messages until the last one, or until the client stops reading. Those that are ready share a system call.
-async fn write(mut sink: SplitSink<WebSocket, Message>, mut queued: mpsc::Receiver<Message>) {
-    while let Some(message) = queued.recv().await {
-        let is_last = matches!(message, Message::Close(_));
+/// Writes messages until the last one, or until the client stops reading.
+///
+/// A change wakes the subscriptions of a socket one at a time, so each event would have a system call of its own. The results that
+/// follow a flush within [`GRAPHQL_LINGER`] therefore share the next one.
+async fn write(mut sink: SplitSink<WebSocket, Message>, mut queued: mpsc::Receiver<Outgoing>) {
+    let (mut linger, mut has_unflushed) = (pin!(sleep(Duration::ZERO)), false);
+    loop {
+        let (message, may_wait) = tokio::select! {
+            outgoing = queued.recv() => match outgoing {
+                Some(Outgoing::Next(text)) => (Some(Message::Text(text.into())), Instant::now() < linger.deadline()),
+                Some(Outgoing::Control(message)) => (Some(message), false),
+                None => return,
+            },
+            () = &mut linger, if has_unflushed => (None, false),
+        };
+        let is_last = matches!(message, Some(Message::Close(_)));
+        has_unflushed = !is_last && (may_wait || message.is_some() && !queued.is_empty());
         let written = async {
-            sink.feed(message).await?;
-            if is_last || queued.is_empty() { sink.flush().await } else { Ok(()) }
+            if let Some(message) = message {
+                sink.feed(message).await?;
+            }
+            if has_unflushed { Ok(()) } else { sink.flush().await }
         };
         if !matches!(timeout(SILENCE_MAX, written).await, Ok(Ok(()))) || is_last {
             // This replies to the client's close frame, after which no message can be written.
             timeout(RIGHTS_PAUSE, sink.close()).await.ok();
             return;
+        }
+        if !has_unflushed {
+            linger.as_mut().reset(Instant::now() + GRAPHQL_LINGER);
         }
     }
 }
@@ -168,7 +193,7 @@ fn decode(frame: Option<Result<Message, axum::Error>>) -> Result<Option<Incoming
 /// Waits for `connection_init`, and returns its payload.
 async fn initialization(
     stream: &mut SplitStream<WebSocket>,
-    outgoing: &mpsc::Sender<Message>,
+    outgoing: &mpsc::Sender<Outgoing>,
 ) -> Result<Value, Close> {
     loop {
         let Some(Incoming { kind, payload, .. }) = decode(stream.next().await)? else { continue };
@@ -197,14 +222,14 @@ async fn log_in(shared: &Arc<Shared>, mut head: Parts, payload: &Value) -> Resul
 }
 
 /// Sends a text message, unless the socket has closed.
-async fn send(outgoing: &mpsc::Sender<Message>, text: String) {
-    outgoing.send(Message::Text(text.into())).await.ok();
+async fn send(outgoing: &mpsc::Sender<Outgoing>, text: String) {
+    outgoing.send(Outgoing::Control(Message::Text(text.into()))).await.ok();
 }
 
 impl Responder {
     pub(super) async fn next(&self, response: &str) {
-        send(&self.outgoing, format!(r#"{{"id":{},"type":"next","payload":{response}}}"#, self.id))
-            .await;
+        let text = format!(r#"{{"id":{},"type":"next","payload":{response}}}"#, self.id);
+        self.outgoing.send(Outgoing::Next(text)).await.ok(); // The writer may have ended.
     }
 }
 
@@ -213,7 +238,7 @@ impl Dispatcher {
         user: User,
         database: Option<String>,
         listener: Actor,
-        outgoing: mpsc::Sender<Message>,
+        outgoing: mpsc::Sender<Outgoing>,
     ) -> Self {
         let [queries, catch_ups] = [(); 2].map(|()| Arc::new(Semaphore::new(GRAPHQL_TURNS)));
         let (operations, outcomes, loads) = Default::default();
@@ -247,7 +272,8 @@ impl Dispatcher {
                         if std::mem::replace(&mut is_ping_pending, true) {
                             return (1001, "No response to a ping");
                         }
-                        self.outgoing.send(Message::Ping(Vec::new().into())).await.ok(); // The writer may have ended.
+                        let ping = Outgoing::Control(Message::Ping(Vec::new().into()));
+                        self.outgoing.send(ping).await.ok(); // The writer may have ended.
                         heard = Instant::now();
                     }
                     self.begin_check();
@@ -357,6 +383,7 @@ impl Dispatcher {
         let Some(newest) = newest.filter(|_| self.loads.is_empty()) else { return };
         let (user, database) = (self.user.clone(), self.database.clone());
         let schema = async move { load_schema(&user.again().await?, database.as_deref()).await };
+        let schema = self.user.shared.logins.spawn_check(schema);
         self.loads.push(schema.map(move |it| (it, newest)).boxed());
     }
 

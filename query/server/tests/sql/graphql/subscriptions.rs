@@ -158,6 +158,21 @@ fn a_subscription_ends_if_its_column_or_its_next_record_is_gone() {
 }
 
 #[test]
+fn the_periodic_check_completes_while_a_socket_starts_other_subscriptions() {
+    let api = Api::start("CREATE TABLE t (s TEXT); CREATE CHANGEFEED FOR t", &[]);
+    let mut socket = Socket::subscribe(&api.program, None, "tChanges { after { s } }").started();
+    api.sql("ALTER TABLE t RENAME COLUMN s TO renamed");
+    let payload = json!({ "query": "subscription { tChanges { op } }" });
+    let subscribe = json!({ "type": "subscribe", "id": "2", "payload": payload });
+    let round = [subscribe, json!({ "type": "complete", "id": "2" }), json!({ "type": "ping" })];
+    // The server always has unread messages, and each of them needs the rights that the check reads.
+    round.iter().cycle().take(8 * round.len()).for_each(|it| socket.send(it));
+    while socket.event() != "SubscriptionEnded" {
+        round.iter().for_each(|it| socket.send(it));
+    }
+}
+
+#[test]
 fn a_slow_subscriber_fails_without_delaying_others_and_resumes() {
     const RECORDS: u64 = 96;
     let api = Api::start("", &[]);
