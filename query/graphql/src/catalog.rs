@@ -51,8 +51,6 @@ pub struct Column {
     pub is_required: bool,
     /// Whether statements can assign a value.
     pub is_writable: bool,
-    /// The tokenizer of its full-text index, if it has one.
-    pub tokenizer: Option<String>,
     origin: Origin,
 }
 
@@ -117,7 +115,7 @@ impl Column {
     #[must_use]
     pub fn new(name: &str, scalar: Scalar) -> Self {
         let (name, origin) = (name.to_owned(), Origin::Stored);
-        Self { name, scalar, is_required: false, is_writable: false, tokenizer: None, origin }
+        Self { name, scalar, is_required: false, is_writable: false, origin }
     }
 
     /// Returns the top-level fields that a JSON Schema names for the documents in `column`.

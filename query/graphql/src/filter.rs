@@ -151,7 +151,8 @@ impl<'s> Scope<'s> {
         let (scalar, value) = (column.scalar, self.value_at(column, comparisons, statement)?);
         let left = if scalar == Scalar::Json { scalar.cast(&value) } else { value.clone() };
         let mut conditions = Vec::new();
-        for (name, operand) in comparisons.object()?.iter().filter(|it| it.0 != "path") {
+        let is_option = |name: &str| matches!(name, "path" | "tokenizer");
+        for (name, operand) in comparisons.object()?.iter().filter(|it| !is_option(&it.0)) {
             let mut bind = |it: &Input| match it {
                 Input::Null => Err(null_operand(name)),
                 it => statement.operand(scalar, scalar.parameter(it)?),
@@ -174,8 +175,8 @@ impl<'s> Scope<'s> {
                     continue;
                 }
                 "match" => {
-                    let query = bind(operand)?;
-                    conditions.push(self.text_function("match", column, &query, statement)?);
+                    let arguments = self.text_arguments(column, &bind(operand)?, comparisons);
+                    conditions.push(format!("match({arguments})"));
                     continue;
                 }
                 "ne" => "<>",
@@ -208,16 +209,11 @@ impl<'s> Scope<'s> {
         Ok(format!("json_extract({value}, {})", statement.bind_text(path)?))
     }
 
-    /// Returns a call of `match` or `bm25`, with the tokenizer of the column's index.
-    pub(crate) fn text_function(
-        &self,
-        name: &str,
-        column: &Column,
-        query: &str,
-        statement: &mut Statement,
-    ) -> Result<String> {
-        let tokenizer = statement.bind_text(column.tokenizer.as_deref().unwrap_or("default"))?;
-        Ok(format!("{name}({}, {query}, {tokenizer})", column.searchable(&self.alias)))
+    /// Returns the arguments of `match` or `bm25`. `options` selects the tokenizer, so that an index never changes a result.
+    pub(crate) fn text_arguments(&self, column: &Column, query: &str, options: &Input) -> String {
+        let tokenizer =
+            if options.text("tokenizer") == Some("ENGLISH") { "english" } else { "default" };
+        format!("{}, {query}, '{tokenizer}'", column.searchable(&self.alias))
     }
 }
 

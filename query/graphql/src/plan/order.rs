@@ -41,13 +41,9 @@ impl<'s> Planner<'s> {
             (None, None) => None,
             (Some(search), None) if column(search)?.scalar.is_text() => {
                 let query = statement.bind(Scalar::Text.parameter(search.require("query")?)?)?;
-                subquery.conditions.push(scope.text_function(
-                    "match",
-                    column(search)?,
-                    &query,
-                    statement,
-                )?);
-                let relevance = scope.text_function("bm25", column(search)?, &query, statement)?;
+                let call = scope.text_arguments(column(search)?, &query, search);
+                subquery.conditions.push(format!("match({call})"));
+                let relevance = format!("bm25({call})");
                 if arguments.get("orderBy").is_none() {
                     subquery.order.push((relevance.clone(), Direction::Descending));
                 }

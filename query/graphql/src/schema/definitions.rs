@@ -38,6 +38,7 @@ const SHARED: &str = r#"
 directive @transaction on MUTATION
 enum Direction { ASC DESC }
 enum Metric { COSINE L2 INNER_PRODUCT }
+enum Tokenizer { DEFAULT ENGLISH }
 enum ChangeOperation { INSERT UPDATE DELETE TRUNCATE }
 enum StartPosition { EARLIEST LATEST }
 type PageInfo { hasNextPage: Boolean! hasPreviousPage: Boolean! startCursor: String endCursor: String }
@@ -51,8 +52,7 @@ struct Definitions<'a> {
 
 /// Returns the names of the types that do not belong to an entity.
 pub(super) fn shared_names() -> impl Iterator<Item = String> {
-    let names =
-        "Query Mutation Subscription ID Direction Metric ChangeOperation StartPosition PageInfo";
+    let names = "Query Mutation Subscription ID Direction Metric Tokenizer ChangeOperation StartPosition PageInfo";
     let scalars = scalars().flat_map(|it| [it.name().to_owned(), format!("{}Filter", it.name())]);
     names.split(' ').map(str::to_owned).chain(scalars)
 }
@@ -73,7 +73,7 @@ pub(super) fn text(entities: &[Entity], roots: &BTreeMap<String, Root>) -> Strin
     for scalar in scalars().filter(|it| it.is_comparable()) {
         let name = scalar.name();
         let own = match scalar {
-            Scalar::Text => "like: String ilike: String match: String",
+            Scalar::Text => "like: String ilike: String match: String tokenizer: Tokenizer",
             Scalar::Json => "path: String",
             _ => "",
         };
@@ -187,7 +187,7 @@ impl Definitions<'_> {
         };
         input("Order", "direction: Direction = ASC");
         if entity.table.columns.iter().any(|it| it.scalar.is_text()) {
-            input("Search", "query: String!");
+            input("Search", "query: String! tokenizer: Tokenizer = DEFAULT");
         }
         if entity.table.columns.iter().any(|it| it.scalar == Scalar::Vector) {
             input("Nearest", "vector: Vector! metric: Metric = COSINE");

@@ -36,21 +36,12 @@ fn table(readable: &ReadableTable, all: &[ReadableTable]) -> Table {
             stored.fill,
             Fill::Generated(_) | Fill::Version | Fill::Identity(Identity { is_always: true, .. })
         );
-        column.tokenizer = readable.text_indexes().find(|it| it.0 == name).map(|it| it.1);
         column
     });
     let mut columns: Vec<_> = columns.collect();
     // The slot of a collection's documents never changes, unlike their name.
-    for mut field in
-        readable.document_schema().iter().flat_map(|it| Column::fields(table.label(1), it))
-    {
-        let expression = format!("{} ->> '{}'", table.label(1), field.name);
-        let mut indexes = readable.text_indexes();
-        field.tokenizer = indexes
-            .find(|it| it.0.trim_matches(['(', ')']).replace('"', "") == expression)
-            .map(|it| it.1);
-        columns.push(field);
-    }
+    let schema = readable.document_schema();
+    columns.extend(schema.iter().flat_map(|it| Column::fields(table.label(1), it)));
     let key =
         table.indexes[0].slots.iter().map(|slot| table.visible().position(|it| it.0 == *slot));
     let foreign_keys = table.foreign_keys.iter().filter_map(|key| {

@@ -270,9 +270,14 @@ fn logs_graphs_documents_and_searches_are_fields() {
             json!([{ "doc": "tea" }]),
         ),
         (
-            r#"notes(search: {field: body, query: "boiling"}) { id }"#,
+            r#"notes(search: {field: body, query: "boiling", tokenizer: ENGLISH}) { id }"#,
             json!([{ "id": 2 }, { "id": 1 }]),
         ),
+        (
+            r#"notes(where: {body: {match: "boiled", tokenizer: ENGLISH}}) { id }"#,
+            json!([{ "id": 1 }, { "id": 2 }]),
+        ),
+        (r#"notes(where: {body: {match: "boiled"}}) { id }"#, json!([{ "id": 2 }])),
         (
             "notes(nearest: {field: v, vector: [0, 2]}, limit: 1) { v _score }",
             json!([{ "v": [0, 1], "_score": 0.0 }]),

@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use datafusion::sql::sqlparser::ast::{Expr, FunctionArg, FunctionArgExpr, FunctionArguments};
 use pyralog_client::Rights;
-use pyralog_search::Method;
 
 use super::Connection;
 use crate::catalog::{Catalog, Model, Privilege, Table};
@@ -86,16 +85,6 @@ impl ReadableTable {
             let is_schema = last_name(&call.name) == "json_matches_schema"
                 && document.to_string().trim_matches('"') == self.table.label(Table::CONTENT_SLOT);
             serde_json::from_str(&schema.value.clone().into_string().filter(|_| is_schema)?).ok()
-        })
-    }
-
-    /// Returns the column or the expression of each full-text index, and its tokenizer.
-    pub fn text_indexes(&self) -> impl Iterator<Item = (&str, String)> {
-        self.table.search_indexes.iter().filter_map(|index| match index.method {
-            Method::Inverted(tokenizer) => {
-                Some((self.table.label(index.slot), tokenizer.to_string()))
-            }
-            Method::Hnsw(_) => None,
         })
     }
 }
