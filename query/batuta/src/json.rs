@@ -17,6 +17,9 @@ const FLOAT_DIGITS: usize = 15;
 const PLACES_MAX: u32 = 100;
 
 impl Value {
+    /// The name of the keyword that is written as `null`. A host uses it where `nil` means that there is no document.
+    pub const JSON_NULL: &str = "json/null";
+
     /// Parses one JSON document.
     ///
     /// # Errors
@@ -40,6 +43,7 @@ impl Value {
         }
         match self {
             Self::Nil => meter.write(out, "null"),
+            Self::Keyword(name) if **name == *Self::JSON_NULL => meter.write(out, "null"),
             Self::False | Self::True | Self::Int(_) => print(self, Style::Plain, out, meter),
             Self::Float(float) if float.get().is_finite() => {
                 meter.write(out, &format!("{:?}", float.get()))

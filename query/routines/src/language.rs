@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use datafusion::arrow::array::{ArrayRef, RecordBatch, StringArray};
-use datafusion::arrow::datatypes::FieldRef;
 use datafusion::logical_expr::ScalarFunctionArgs;
 use pyralog_batuta::{Cancellation, Error, Host, Limits, Meter, Source, Task, Value};
 use pyralog_client::Rights;
@@ -73,8 +72,8 @@ impl Language for Batuta {
         Ok(Box::new(move |call: &ScalarFunctionArgs| {
             let arrays = call.args.iter().map(|it| it.to_array(call.number_rows));
             let arrays = arrays.collect::<Result<Vec<_>, _>>()?;
-            let (task, columns) = (program.interpreter.task(), call.arg_fields.iter().zip(&arrays));
-            let texts = run_blocking(|| apply(task, &function, &columns, call.number_rows));
+            let texts =
+                run_blocking(|| apply(program.interpreter.task(), &function, call, &arrays));
             texts.map_err(|it| failure(it).within(&name.in_sql()))
         }))
     }
@@ -176,23 +175,24 @@ impl Host for Sandbox {
 }
 
 /// Calls a function for each row of a batch. Nothing can cancel it, so the limits of one call also apply to the whole batch.
-fn apply<'a>(
+fn apply(
     mut task: Task,
     function: &Value,
-    columns: &(impl Iterator<Item = (&'a FieldRef, &'a ArrayRef)> + Clone),
-    count: usize,
+    call: &ScalarFunctionArgs,
+    arrays: &[ArrayRef],
 ) -> Result<StringArray, Error> {
     let (meter, mut bytes) = (&mut Meter::new(Limits::default()), 0);
+    let is_document = values::is_document(&call.return_field);
     let row = |index: usize| {
         let mut arguments = Vec::new();
-        for (field, array) in columns.clone() {
+        for (field, array) in call.arg_fields.iter().zip(arrays) {
             arguments.extend(values::column(field, &array.slice(index, 1), meter)?);
         }
         let result = unless_error(task.call(function, arguments, &mut Isolated("a function"))?)?;
-        let text = values::text(&result, meter)?;
+        let text = values::text(&result, is_document, meter)?;
         bytes += text.as_ref().map_or(0, String::len);
         meter.reserve(bytes)?;
         meter.charge(pyralog_batuta::limits::STEPS_PER_CHECK).map(|()| text)
     };
-    (0..count).map(row).collect()
+    (0..call.number_rows).map(row).collect()
 }

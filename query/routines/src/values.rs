@@ -1,7 +1,7 @@
 //! Converts between Batuta's values and those of SQL, and between their errors.
 
 use datafusion::arrow::array::{Array, RecordBatch};
-use datafusion::arrow::datatypes::{DataType, FieldRef};
+use datafusion::arrow::datatypes::{DataType, Field, FieldRef};
 use datafusion::arrow::json::writer::make_encoder;
 use pyralog_batuta::{Error, ErrorKind, Map, Meter, Result, Value};
 use pyralog_engine::failure::{Failure, Status};
@@ -33,7 +33,7 @@ pub(crate) fn column(field: &FieldRef, array: &dyn Array, meter: &mut Meter) -> 
     let options = JsonEncoders::options().with_explicit_nulls(true);
     let mut encoder = make_encoder(field, array, &options).map_err(host_error)?;
     let (data_type, mut json) = (padded::value_type(field.data_type()), Vec::new());
-    let is_document = is_json(field) || *data_type == JSONB;
+    let is_document = is_document(field);
     let value = |row| {
         if encoder.is_null(row) {
             return Ok(Value::Nil);
@@ -47,7 +47,10 @@ pub(crate) fn column(field: &FieldRef, array: &dyn Array, meter: &mut Meter) -> 
         Ok(match Value::from_json(&text, meter)? {
             Value::String(text) if is_document => match Value::from_json(&text, meter) {
                 // A file can have other strings of the Arrow type that tables use for `jsonb`.
-                Err(error) if error.kind() == ErrorKind::Syntax => Value::String(text),
+                Err(error) if error.kind() == ErrorKind::Syntax && !is_json(field) => {
+                    Value::String(text)
+                }
+                Ok(Value::Nil) => Value::keyword(Value::JSON_NULL),
                 document => document?,
             },
             Value::String(text) if data_type.is_floating() => {
@@ -62,10 +65,18 @@ pub(crate) fn column(field: &FieldRef, array: &dyn Array, meter: &mut Meter) -> 
     (0..array.len()).map(value).collect()
 }
 
-/// Returns the text from which SQL reads a value, or `None` for `nil`. The text of a collection is JSON.
-pub(crate) fn text(value: &Value, meter: &mut Meter) -> Result<Option<String>> {
+/// Returns whether a column has JSON documents.
+pub(crate) fn is_document(field: &Field) -> bool {
+    is_json(field) || *padded::value_type(field.data_type()) == JSONB
+}
+
+/// Returns the text from which SQL reads a value, or `None` for `nil`. The text of a collection is JSON. As a document, even a string
+/// or a number is written as JSON text.
+pub(crate) fn text(value: &Value, is_document: bool, meter: &mut Meter) -> Result<Option<String>> {
     Ok(match value {
         Value::Nil => None,
+        _ if is_document => Some(json(value, meter)?),
+        Value::Keyword(name) if **name == *Value::JSON_NULL => None,
         Value::String(text) | Value::Keyword(text) => Some(text.to_string()),
         Value::Symbol(symbol) => Some(symbol.text.to_string()),
         Value::Char(letter) => Some(letter.get().to_string()),
@@ -74,23 +85,20 @@ pub(crate) fn text(value: &Value, meter: &mut Meter) -> Result<Option<String>> {
     })
 }
 
-/// Returns a value as the argument of a statement. As a document, even a string or a number is written as JSON text.
+/// Returns a value as the argument of a statement.
 pub(crate) fn argument(
     value: &Value,
     is_document: bool,
     meter: &mut Meter,
 ) -> Result<Box<RawValue>> {
-    if is_document && !matches!(value, Value::Nil) {
-        return to_raw_value(&json(value, meter)?).map_err(host_error);
+    use Value::{False, Float, Int, Rational, True};
+    match (text(value, is_document, meter)?, value) {
+        (Some(text), Int(_) | Float(_) | Rational(_) | True | False) if !is_document => {
+            RawValue::from_string(text)
+        }
+        (text, _) => to_raw_value(&text),
     }
-    let json = match (text(value, meter)?, value) {
-        (
-            Some(text),
-            Value::Int(_) | Value::Float(_) | Value::Rational(_) | Value::True | Value::False,
-        ) => text,
-        (text, _) => serde_json::Value::from(text).to_string(),
-    };
-    RawValue::from_string(json).map_err(host_error)
+    .map_err(host_error)
 }
 
 pub(crate) fn json(value: &Value, meter: &mut Meter) -> Result<String> {

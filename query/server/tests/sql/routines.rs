@@ -98,12 +98,15 @@ fn a_trigger_copies_documents_exactly_and_changes_can_call_functions() {
         r#"USE shop; CREATE TABLE a (id INT PRIMARY KEY, doc JSONB, shown TEXT); CREATE TABLE b (id INT, doc JSONB, shown TEXT);
            CREATE MODULE m AS $$ (deftrigger copy {:on :a :when [:insert]} [_ new] (insert! :b new))
              (deffunction wrapped {:returns "jsonb"} [x] {:a x})
+             (deffunction same {:returns "jsonb"} [x] x)
              (deffunction whole {:returns "int"} [x] (math/floor x))
              (defproc first-row [] (from :a (where (= :id 1)) (select :doc)))
              (deffunction printed {:returns "text"} [x] (pr-str x)) $$;
-           INSERT INTO a (id, doc) VALUES (1, '{"n": 12345678901234567890.123456789}'), (2, '"123"'), (3, '1.5'), (4, 'true'), (5, '"a"')"#,
+           INSERT INTO a (id, doc) VALUES (1, '{"n": 12345678901234567890.123456789}'), (2, '"123"'), (3, '1.5'), (4, 'true'), (5, '"a"'), (0, 'null')"#,
     );
-    shop.check("SELECT count(*) FROM a JOIN b ON a.id = b.id AND a.doc = b.doc", "\n5\n");
+    shop.check("SELECT count(*) FROM a JOIN b ON a.id = b.id AND a.doc = b.doc", "\n6\n");
+    shop.check("SELECT count(*) FROM a WHERE same(doc) = doc", "\n6\n");
+    shop.check(r#"SELECT wrapped(doc) = '{"a": null}' FROM a WHERE id = 0"#, "\ntrue\n");
     shop.check(
         "UPDATE a SET shown = printed(doc) WHERE id = 4; SELECT shown FROM a WHERE id = 4",
         "\ntrue\n",
