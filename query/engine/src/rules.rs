@@ -207,7 +207,11 @@ pub(crate) fn rewrite_expressions(
     let names = NamePreserver::new(&node);
     let mut rewrite = |expr: Expr| {
         let name = names.save(&expr);
-        let rewritten = expr.transform_up(|expr| rewrite(expr).map(Transformed::yes))?;
+        let rewritten = expr.transform_up(|expr| {
+            // Finding the type of each operand of a very long expression can take minutes.
+            check_time_limit()?;
+            rewrite(expr).map(Transformed::yes)
+        })?;
         Ok(rewritten.update_data(|expr| name.restore(expr)))
     };
     let rewritten = node.map_expressions(|expr| match expr {

@@ -9,6 +9,7 @@ mod graphql_command;
 mod progress;
 mod shell;
 
+use std::ffi::OsString;
 use std::io::{self, IsTerminal as _};
 use std::net::SocketAddr;
 use std::path;
@@ -48,7 +49,7 @@ fn main() -> ExitCode {
 }
 
 fn run_and_report() -> ExitCode {
-    let args = Args::parse();
+    let args = Args::parse_from(std::env::args_os().map(escape_comment));
     let result = run(&args);
     remove_encrypted_files();
     let Err((failure, sql)) = result else { return ExitCode::SUCCESS };
@@ -56,6 +57,15 @@ fn run_and_report() -> ExitCode {
         report_failure(&args, &failure, &sql);
     }
     ExitCode::from(failure.status() as u8)
+}
+
+/// Keeps a statement that starts with a comment from being read as an option. The name of an option has no white space.
+fn escape_comment(argument: OsString) -> OsString {
+    let name = argument.to_str().and_then(|it| it.strip_prefix("--")?.split('=').next());
+    if name.is_some_and(|it| it.contains(char::is_whitespace)) {
+        return [OsString::from(" "), argument].into_iter().collect();
+    }
+    argument
 }
 
 /// Runs the statements. A failure is returned together with the SQL text that it refers to.

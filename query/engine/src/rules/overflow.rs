@@ -182,12 +182,20 @@ pub(super) fn mixed_as_number(value: Expr, function: &str, to: &DataType) -> Exp
         .call(vec![value])
 }
 
+/// Returns an operation that fails on overflow. A chain such as `a + b + c` is one call, because `DataFusion` formats the name of
+/// every nested call to find the type of the outer one. Planning then takes cubic time.
 pub(super) fn checked(operator: Operator, left: Expr, right: Expr) -> Expr {
-    let signature = Signature::any(2, Volatility::Immutable);
-    ScalarUDF::from(CheckedArithmetic { operator, signature }).call(vec![left, right])
+    let signature = Signature::variadic_any(Volatility::Immutable);
+    let function = ScalarUDF::from(CheckedArithmetic { operator, signature });
+    let mut operands = match left {
+        Expr::ScalarFunction(chain) if *chain.func == function => chain.args,
+        left => vec![left],
+    };
+    operands.push(right);
+    function.call(operands)
 }
 
-/// An operation on two integers of the same type that fails on overflow.
+/// An operation on integers of the same type, from left to right, that fails on overflow.
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct CheckedArithmetic {
     operator: Operator,
@@ -222,7 +230,8 @@ impl ScalarUDFImpl for CheckedArithmetic {
             Operator::Minus => numeric::sub,
             _ => numeric::mul,
         };
-        apply(&call.args[0], &call.args[1], operation)
+        let (first, rest) = call.args.split_first().expect("an operation has operands");
+        rest.iter().try_fold(first.clone(), |left, right| apply(&left, right, operation))
     }
 }
 

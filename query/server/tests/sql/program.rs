@@ -77,6 +77,7 @@ fn statements_come_from_files_and_standard_input() {
     std::fs::write(file.path(), "SELECT 1 AS a;\n-- a comment\nSELECT 2 AS b;").unwrap();
     let from_file = text(run(&["--format", "csv", "--file", file.path().to_str().unwrap()]));
     assert_eq!(from_file, "a\n1\nb\n2\n");
+    assert_eq!(text(run(&["-- a = 1\nSELECT 1 AS a", "--format=csv"])), "a\n1\n");
     let mut child =
         program(&["--format", "csv"]).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
     child.stdin.take().unwrap().write_all(b"SELECT 3 AS c").unwrap();
@@ -113,8 +114,12 @@ fn the_time_limit_applies_to_planning() {
     let doubled = (1..=30).map(|it| format!(", t{it} AS (FROM t{0} UNION ALL FROM t{0})", it - 1));
     let sql =
         format!("WITH t0 AS (SELECT 1){} SELECT * FROM t30", doubled.collect::<Vec<_>>().concat());
-    let stderr = failed(&run(&[&sql, "--max-time", "200ms"]), 1);
-    assert!(stderr.contains("query.max_time"), "{stderr}");
+    // The time for nested calls is cubic in their number.
+    let nested = format!("SELECT value{} FROM range(1)", " + 1 - value".repeat(1000));
+    for sql in [sql, nested] {
+        let stderr = failed(&run(&[&sql, "--max-time", "200ms"]), 1);
+        assert!(stderr.contains("query.max_time"), "{stderr}");
+    }
 }
 
 #[test]
