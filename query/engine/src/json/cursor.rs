@@ -289,7 +289,12 @@ fn quote_or_backslash(text: &[u8]) -> usize {
     let is_special = |byte: u8| matches!(byte, b'"' | b'\\');
     let (blocks, tail) = text.as_chunks::<16>();
     for (index, block) in blocks.iter().enumerate() {
-        let found = u128::from_le_bytes(block.map(|it| if is_special(it) { u8::MAX } else { 0 }));
+        // With several codegen units, `block.map` is not inlined, and then takes a third of the time of a scan.
+        let mut flags = [0; 16];
+        for at in 0..16 {
+            flags[at] = if is_special(block[at]) { u8::MAX } else { 0 };
+        }
+        let found = u128::from_le_bytes(flags);
         if found != 0 {
             return index * 16 + found.trailing_zeros() as usize / 8;
         }
