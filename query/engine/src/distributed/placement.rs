@@ -13,16 +13,31 @@ pub(super) fn place(
     ranges: &[PartitionRange],
     servers: &[&CopiedChunks],
 ) -> Vec<Vec<PartitionRange>> {
-    let share = ranges.iter().map(PartitionRange::len).sum::<u64>().div_ceil(servers.len() as u64);
-    let mut pieces = Vec::new();
+    let mut chunks = Vec::new();
     for (partition, mut offsets) in ranges.iter().map(PartitionRange::numbers) {
         while !offsets.is_empty() {
             let chunk = offsets.start - offsets.start % CHUNK_RECORDS;
             let holders =
                 (0..servers.len()).filter(|it| servers[*it].contains(&(partition, chunk)));
-            let end = offsets.end.min(chunk + CHUNK_RECORDS).min(offsets.start + share);
+            let end = offsets.end.min(chunk + CHUNK_RECORDS);
             let piece = PartitionRange::new(partition, offsets.start..end);
-            pieces.push((holders.collect::<Vec<_>>(), piece));
+            chunks.push((holders.collect::<Vec<_>>(), piece));
+            offsets.start = end;
+        }
+    }
+    // The end of a log never has a copy, and can cost as much as all its other chunks. Several servers can therefore share a chunk.
+    let uncopied: u64 = chunks.iter().filter(|it| it.0.is_empty()).map(|it| it.1.len()).sum();
+    let mut pieces = Vec::new();
+    for (holders, chunk) in chunks {
+        let share = if holders.is_empty() {
+            uncopied.div_ceil(servers.len() as u64)
+        } else {
+            CHUNK_RECORDS
+        };
+        let (partition, mut offsets) = chunk.numbers();
+        while !offsets.is_empty() {
+            let end = offsets.end.min(offsets.start + share);
+            pieces.push((holders.clone(), PartitionRange::new(partition, offsets.start..end)));
             offsets.start = end;
         }
     }
@@ -63,7 +78,8 @@ mod tests {
         };
         assert_eq!(placed([chunks([]), chunks([])]), [[0, 2], [1, 3]]);
         assert_eq!(placed([chunks(0..4), chunks([0, 1])]), [[2, 3], [0, 1]]);
-        assert_eq!(placed([chunks(0..3), chunks([])]), [vec![0, 1, 2], vec![3]]);
+        assert_eq!(placed([chunks(0..2), chunks([])]), [vec![0, 1, 3], vec![2]]);
+        assert_eq!(placed([chunks(0..3), chunks(0..3)]), [vec![0, 2, 3], vec![1, 3]]);
     }
 
     quickcheck! {
