@@ -161,6 +161,20 @@ impl Lake {
 }
 
 #[test]
+fn floats_have_no_bounds_by_which_a_reader_could_skip_a_nan() {
+    let lake = Lake::new();
+    lake.shop.served.fill("a", 1, [r#"{"f":1.5,"o":{"g":NaN}}"#, r#"{"f":NaN,"o":{"g":1.5}}"#]);
+    lake.create("a", "");
+    let [file] = &data_files(&lake.snapshot())[..] else { panic!() };
+    let reader = ParquetRecordBatchReaderBuilder::try_new(Bytes::from(read(&file.path))).unwrap();
+    let has_statistics = |path: &str| {
+        let mut chunks = reader.metadata().row_group(0).columns().iter();
+        chunks.find(|it| it.column_path().string() == path).unwrap().statistics().is_some()
+    };
+    assert_eq!(["_offset", "f", "o.g"].map(has_statistics), [true, false, false]);
+}
+
+#[test]
 fn old_and_new_records_are_exported_once() {
     let lake = Lake::new();
     lake.append(3, 0..10);
