@@ -55,8 +55,14 @@ pub(crate) fn block_on<T>(future: impl Future<Output = T>) -> T {
 }
 
 /// A value that is shared by all queries of a process.
-#[derive(Clone, Debug, Default)]
+#[derive(Debug, Default)]
 pub struct SharedCell<T>(watch::Sender<T>);
+
+impl<T> Clone for SharedCell<T> {
+    fn clone(&self) -> Self {
+        Self(self.0.clone())
+    }
+}
 
 impl<T> SharedCell<T> {
     /// Calls `reader` with the value. Writers are blocked during the call.

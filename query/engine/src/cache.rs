@@ -5,19 +5,19 @@ use std::path::Path;
 use std::sync::{Arc, OnceLock};
 
 use crate::bridge::SharedCell;
-use crate::copied::Footers;
+use crate::copied::CopyCache;
 use crate::derived::{DerivedRoot, SharedCache};
 use crate::inference::LogSchema;
 use crate::limits::CACHED_SCHEMAS_MAX;
 use crate::search::log_index::OpenIndexes;
 use crate::settings::Settings;
 
-/// The schemas of logs, the footers of their columnar copies, and their open indexes. Clones share their content.
+/// The schemas of logs, the footers and columns of their columnar copies, and their open indexes. Clones share their content.
 #[derive(Clone, Debug, Default)]
 pub struct QueryCache {
     /// The schemas by log identity. They may be newer than those in the catalog.
     schemas: SharedCell<BTreeMap<String, LogSchema>>,
-    pub(crate) footers: Footers,
+    pub(crate) copies: CopyCache,
     pub(crate) indexes: OpenIndexes,
     /// The directory for the derived files of encrypted logs, once one has been read. It is `None` if it is not writable.
     encrypted: Arc<OnceLock<Option<Arc<DerivedRoot>>>>,
@@ -25,6 +25,12 @@ pub struct QueryCache {
 }
 
 impl QueryCache {
+    /// Creates a cache that also keeps this many bytes of decoded columns, for a process that runs many queries.
+    #[must_use]
+    pub fn with_columns(bytes_max: usize) -> Self {
+        Self { copies: CopyCache::new(bytes_max), ..Self::default() }
+    }
+
     /// Returns the client for the shared cache, if the settings name one.
     pub(crate) fn shared(&self, settings: &Settings) -> Option<Arc<SharedCache>> {
         let url = settings.shared_cache.as_ref()?;

@@ -3,10 +3,11 @@
 //! A copy stores the schema of its own records. Its columns are cast to the types that the query needs. If the copy
 //! cannot supply a column in that type, the scan reads the chunk from the log.
 
+mod decoded;
+
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::SystemTime;
 
 use datafusion::arrow::array::{
     Array as _, ArrayRef, AsArray as _, BooleanArray, Int32Array, RecordBatch, RecordBatchOptions,
@@ -16,10 +17,8 @@ use datafusion::arrow::compute::{CastOptions, filter_record_batch};
 use datafusion::arrow::datatypes::{Int64Type, SchemaRef, TimestampMicrosecondType};
 use datafusion::common::nested_struct::cast_column;
 use datafusion::common::{DataFusionError, Result};
-use datafusion::parquet::arrow::ProjectionMask;
 use datafusion::parquet::arrow::arrow_reader::{
-    ArrowReaderMetadata, ArrowReaderOptions, ParquetRecordBatchReader,
-    ParquetRecordBatchReaderBuilder,
+    ArrowReaderMetadata, ArrowReaderOptions, ParquetRecordBatchReaderBuilder,
 };
 
 use crate::bounds::ScanBounds;
@@ -28,30 +27,39 @@ use crate::condition::{Condition, groups};
 use crate::copies::{SCHEMA_KEY, copy_columns};
 use crate::derived::{DerivedFile, DerivedReader};
 use crate::json::Kind;
-use crate::limits::{CHUNK_RECORDS, FOOTERS_MAX};
+use crate::limits::FOOTERS_MAX;
 use crate::log::PartitionRange;
 use crate::scan::Output;
 use crate::schema::{RecordSchema, Source, TableColumn};
+use decoded::{ColumnCache, ColumnReader, FileVersion};
 
-/// A cache of the footers of copies, keyed by path. Clones share the cache.
+/// The footers and the decoded columns of copies. Clones share their content.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Footers(SharedCell<BTreeMap<PathBuf, Arc<Footer>>>);
+pub(crate) struct CopyCache {
+    footers: SharedCell<BTreeMap<PathBuf, Arc<Footer>>>,
+    columns: ColumnCache,
+}
 
 #[derive(Debug)]
 struct Footer {
-    /// The length and modification time of the file, which detect that a copy has been rewritten.
-    file: (u64, SystemTime),
+    file: FileVersion,
     metadata: ArrowReaderMetadata,
     /// The schema of the records in the copy.
     schema: RecordSchema,
     columns: Vec<TableColumn>,
 }
 
-impl Footers {
+impl CopyCache {
+    /// Creates a cache that keeps this many bytes of decoded columns.
+    pub(crate) fn new(column_bytes_max: usize) -> Self {
+        Self { footers: SharedCell::default(), columns: ColumnCache::new(column_bytes_max) }
+    }
+
     /// Returns the footer of an open file, or `None` if the file is not a valid copy.
-    fn of(&self, path: &Path, file: &DerivedReader) -> Option<Arc<Footer>> {
-        let now = file.file.metadata().and_then(|now| Ok((now.len(), now.modified()?))).ok()?;
-        let known = self.0.read(|known| known.get(path).cloned());
+    fn footer(&self, path: &Path, file: &DerivedReader) -> Option<Arc<Footer>> {
+        let now = file.file.metadata().ok()?;
+        let now = (path.to_owned(), now.len(), now.modified().ok()?);
+        let known = self.footers.read(|known| known.get(path).cloned());
         if let Some(known) = known.filter(|known| known.file == now) {
             return Some(known);
         }
@@ -61,7 +69,7 @@ impl Footers {
         let schema = serde_json::from_str(schema).ok()?;
         let footer =
             Arc::new(Footer { file: now, metadata, columns: copy_columns(&schema), schema });
-        self.0.change(|known| {
+        self.footers.change(|known| {
             if known.len() >= FOOTERS_MAX {
                 known.clear();
             }
@@ -76,7 +84,9 @@ impl Footers {
 pub(crate) struct Copy {
     pub(crate) file: DerivedFile,
     pub(crate) piece: PartitionRange,
-    pub(crate) footers: Footers,
+    /// Whether the range has all offsets of the copy.
+    pub(crate) is_whole: bool,
+    pub(crate) cache: CopyCache,
 }
 
 impl Copy {
@@ -84,16 +94,16 @@ impl Copy {
     /// Such a file is removed, so that it is written again.
     fn open(&self) -> Option<(DerivedReader, Arc<Footer>)> {
         let file = self.file.open().ok()?;
-        let footer = self.footers.of(&self.file.path, &file);
+        let footer = self.cache.footer(&self.file.path, &file);
         if footer.is_none() {
             self.file.remove();
         }
         Some((file, footer?))
     }
 
-    /// Returns the schema and the number of the records to read, if they are the whole chunk.
+    /// Returns the schema and the number of the records to read, if they are the whole copy.
     pub(crate) fn record_schema(&self) -> Option<(RecordSchema, u64)> {
-        let (_, footer) = self.open().filter(|_| self.piece.len() == CHUNK_RECORDS)?;
+        let (_, footer) = self.open().filter(|_| self.is_whole)?;
         let records = footer.metadata.metadata().file_metadata().num_rows();
         Some((footer.schema.clone(), records.try_into().ok()?))
     }
@@ -112,13 +122,12 @@ pub(crate) struct CopyReader {
     /// The number of rows in pruned row groups.
     pub(crate) skipped: usize,
     file: DerivedFile,
-    reader: ParquetRecordBatchReader,
+    /// The reader of each [`CopySource::Column`], followed by the offset and the time if some rows must be filtered out.
+    reader: ColumnReader,
     columns: Vec<CopySource>,
     schema: SchemaRef,
     piece: PartitionRange,
     bounds: ScanBounds,
-    /// Whether some rows may be outside the requested offsets or times, and must be filtered out.
-    is_partial: bool,
 }
 
 /// The source of an output column when a copy is read.
@@ -165,7 +174,7 @@ pub(crate) fn locate(source: &Source, copied: &[TableColumn]) -> Option<CopySour
 }
 
 impl CopyReader {
-    /// Opens a copy to read a range of offsets within its chunk. Returns `None` if the log must be read instead.
+    /// Opens a copy to read a range of offsets within its span. Returns `None` if the log must be read instead.
     pub(crate) fn open(
         copy: &Copy,
         ScanRequest { output, bounds, conditions }: ScanRequest<'_>,
@@ -174,50 +183,34 @@ impl CopyReader {
         let (piece, schema) = (&copy.piece, &footer.columns);
         let columns = output.columns.iter().map(|column| locate(&column.source, schema));
         let columns = columns.collect::<Option<Vec<_>>>()?;
-        let offsets = &piece.offsets;
-        let is_partial = offsets.end.since(offsets.start) < CHUNK_RECORDS
-            || bounds.times != ScanBounds::default().times;
-        let mut wanted: Vec<&[String]> = Vec::new();
-        let system = ["_offset".to_owned(), "_time".to_owned()];
-        if is_partial {
-            wanted.extend(system.iter().map(std::slice::from_ref));
-        }
-        wanted.extend(columns.iter().filter_map(|column| match column {
+        let is_partial = !copy.is_whole || bounds.times != ScanBounds::default().times;
+        let paths = columns.iter().filter_map(|column| match column {
             CopySource::Column(path) => Some(path.as_slice()),
             _ => None,
-        }));
+        });
+        let system = ["_offset".to_owned(), "_time".to_owned()];
+        let system = system.iter().map(std::slice::from_ref).filter(|_| is_partial);
+        let paths: Vec<&[String]> = paths.chain(system).collect();
         let builder =
             ParquetRecordBatchReaderBuilder::new_with_metadata(file, footer.metadata.clone());
-        let leaves = builder.parquet_schema().columns().iter().enumerate();
-        let leaves = leaves
-            .filter(|(_, leaf)| wanted.iter().any(|path| leaf.path().parts().starts_with(path)));
-        let leaves: Vec<usize> = leaves.map(|(index, _)| index).collect();
-        let mask = ProjectionMask::leaves(builder.parquet_schema(), leaves);
+        let rows = usize::try_from(builder.metadata().file_metadata().num_rows()).ok()?;
         let groups = groups(&builder, schema, conditions);
-        let rows = |group: usize| builder.metadata().row_group(group).num_rows();
-        let read: i64 = groups.iter().map(|group| rows(*group)).sum();
-        let skipped = builder.metadata().file_metadata().num_rows() - read;
-        let builder = builder.with_projection(mask).with_row_groups(groups);
-        let reader = builder.with_batch_size(8192).build().ok()?;
+        let reader =
+            ColumnReader::new(&copy.cache.columns, (&footer.file, builder), groups, &paths)?;
         Some(Self {
-            skipped: usize::try_from(skipped).unwrap_or(0),
+            skipped: rows.saturating_sub(reader.rows),
             file: copy.file.clone(),
             reader,
             columns,
             schema: Arc::clone(&output.schema),
             piece: piece.clone(),
             bounds: bounds.clone(),
-            is_partial,
         })
     }
 
     /// Returns the next batch of rows, or `None` at the end.
     pub(crate) fn next(&mut self) -> Result<Option<RecordBatch>> {
-        let Some(rows) = self.reader.next() else { return Ok(None) };
-        let rows = rows.and_then(|rows| {
-            if self.is_partial { filter_record_batch(&rows, &self.within(&rows)) } else { Ok(rows) }
-        });
-        let rows = rows.map_err(|error| {
+        let batch = self.reader.next().map_err(|error| {
             self.file.remove(); // The next query reads the log.
             let what = format!(
                 "{} was corrupt and has been removed: run the query again",
@@ -225,15 +218,16 @@ impl CopyReader {
             );
             DataFusionError::from(error).context(what)
         })?;
-        let fields = self.schema.fields().iter();
+        let Some((count, arrays)) = batch else { return Ok(None) };
+        let (fields, mut arrays) = (self.schema.fields().iter(), arrays.into_iter());
         let columns = self.columns.iter().zip(fields).map(|(source, field)| {
             let column = match source {
                 CopySource::Partition => {
                     let partition = i32::try_from(self.piece.partition.get()).unwrap_or(i32::MAX);
-                    Arc::new(Int32Array::from_value(partition, rows.num_rows()))
+                    Arc::new(Int32Array::from_value(partition, count))
                 }
-                CopySource::Nulls => new_null_array(field.data_type(), rows.num_rows()),
-                CopySource::Column(path) => column(&rows, path)?,
+                CopySource::Nulls => new_null_array(field.data_type(), count),
+                CopySource::Column(_) => arrays.next().expect("each column has an array"),
             };
             if column.data_type() == field.data_type() {
                 return Ok(column);
@@ -241,14 +235,18 @@ impl CopyReader {
             cast_column(&column, field.data_type(), &CastOptions::default())
         });
         let columns = columns.collect::<Result<Vec<_>>>()?;
-        let count = RecordBatchOptions::new().with_row_count(Some(rows.num_rows()));
-        Ok(Some(RecordBatch::try_new_with_options(Arc::clone(&self.schema), columns, &count)?))
+        let count = RecordBatchOptions::new().with_row_count(Some(count));
+        let rows = RecordBatch::try_new_with_options(Arc::clone(&self.schema), columns, &count)?;
+        Ok(Some(match arrays.as_slice() {
+            [offsets, times] => filter_record_batch(&rows, &self.within(offsets, times))?,
+            _ => rows,
+        }))
     }
 
     /// Returns a mask of the rows that are within the requested offsets and times.
-    fn within(&self, rows: &RecordBatch) -> BooleanArray {
-        let offsets = rows["_offset"].as_primitive::<Int64Type>().values();
-        let times = rows["_time"].as_primitive::<TimestampMicrosecondType>().values();
+    fn within(&self, offsets: &ArrayRef, times: &ArrayRef) -> BooleanArray {
+        let offsets = offsets.as_primitive::<Int64Type>().values();
+        let times = times.as_primitive::<TimestampMicrosecondType>().values();
         let (start, end) = (self.piece.offsets.start.get(), self.piece.offsets.end.get());
         let are_within = offsets.iter().zip(times).map(|(offset, time)| {
             let offset = u64::try_from(*offset).unwrap_or(u64::MAX);
@@ -256,15 +254,4 @@ impl CopyReader {
         });
         are_within.map(Some).collect()
     }
-}
-
-/// Returns the top-level or nested column at `path`.
-fn column(rows: &RecordBatch, path: &[String]) -> Result<ArrayRef> {
-    let missing = || DataFusionError::Internal(format!("a copy has no column {}", path.join(".")));
-    let (first, inner) = path.split_first().ok_or_else(missing)?;
-    let mut column = rows.column_by_name(first).ok_or_else(missing)?;
-    for name in inner {
-        column = column.as_struct().column_by_name(name).ok_or_else(missing)?;
-    }
-    Ok(Arc::clone(column))
 }

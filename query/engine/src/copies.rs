@@ -2,7 +2,8 @@
 //!
 //! A copy is a [derived file](crate::derived) in Parquet format with one *chunk* of a partition: a span of
 //! [`CHUNK_RECORDS`] offsets. A scan reads each chunk either from its copy or from the log, and filters out the rows
-//! that are outside its snapshot.
+//! that are outside its snapshot. `ANALYZE` also writes *small copies* of [`SPAN_RECORDS`] offsets for the incomplete last chunk,
+//! because parsing that chunk takes as long as reading dozens of copies.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -27,7 +28,7 @@ use std::future::ready;
 use std::pin::pin;
 
 use crate::bridge::detach;
-use crate::copied::Footers;
+use crate::copied::{Copy, CopyCache};
 use crate::derived::{
     DerivedFile, DerivedFiles, DerivedRoot, DerivedSource, Span, lock, remove_folders,
 };
@@ -40,6 +41,7 @@ use crate::inference::{Progress, infer};
 use crate::insert::write_count;
 use crate::limits::{
     CHUNK_RECORDS, COPY_DICTIONARY_BYTES, COPY_FLOAT_DICTIONARY_BYTES, COPY_GROUP_BYTES,
+    SPAN_RECORDS,
 };
 use crate::log::{Log, PartitionRange, identity};
 use crate::schema::{RecordSchema, Source, TableColumn};
@@ -59,29 +61,36 @@ const FOLDER: &str = "copies";
 pub(crate) struct Copies {
     files: DerivedFiles,
     root: Arc<DerivedRoot>,
-    pub(crate) footers: Footers,
+    cache: CopyCache,
     /// The servers that share the work of writing copies, with this one first. Without any, this process writes all.
     writers: Arc<[Member]>,
 }
 
 impl Copies {
-    pub(crate) fn open(source: &DerivedSource, footers: Footers) -> Self {
+    pub(crate) fn open(source: &DerivedSource, cache: CopyCache) -> Self {
         let files =
             DerivedFiles::open(source, &format!("{FOLDER}/{}", source.log), "parquet", SCHEMA_KEY);
-        Self { files, root: Arc::clone(&source.root), footers, writers: Arc::default() }
+        Self { files, root: Arc::clone(&source.root), cache, writers: Arc::default() }
     }
 
     /// Splits a range into consecutive parts, each with its copy, or `None` if it must be read from the log.
-    pub(crate) fn cut(&self, range: &PartitionRange) -> Vec<(PartitionRange, Option<DerivedFile>)> {
+    pub(crate) fn cut(&self, range: &PartitionRange) -> Vec<(PartitionRange, Option<Copy>)> {
         let (partition, Range { mut start, end }) = range.numbers();
-        let mut parts = Vec::<(PartitionRange, Option<DerivedFile>)>::new();
+        let mut parts = Vec::<(PartitionRange, Option<Copy>)>::new();
         while start < end {
-            let chunk = Span::at(partition, 1, start);
-            let next = end.min(chunk.range().offsets.end.get());
-            let copy = self.files.has(chunk).then(|| self.files.file(chunk));
+            let [chunk, small] = [1, 0].map(|level| Span::at(partition, level, start));
+            let span = if self.files.has(chunk) { chunk } else { small };
+            let next = end.min(span.range().offsets.end.get());
+            let piece = PartitionRange::new(partition, start..next);
+            let copy = self.files.has(span).then(|| Copy {
+                file: self.files.file(span),
+                piece: piece.clone(),
+                is_whole: piece == span.range(),
+                cache: self.cache.clone(),
+            });
             match parts.last_mut() {
                 Some((last, None)) if copy.is_none() => last.offsets.end = next.into(),
-                _ => parts.push((PartitionRange::new(partition, start..next), copy)),
+                _ => parts.push((piece, copy)),
             }
             start = next;
         }
@@ -90,7 +99,7 @@ impl Copies {
 
     /// Returns the partition and the first offset of each chunk that has a copy.
     pub(crate) fn chunks(&self) -> BTreeSet<(u32, u64)> {
-        self.files.stored().map(first_offset).collect()
+        self.files.stored().filter(|it| is_chunk(*it)).map(first_offset).collect()
     }
 
     /// Returns the complete chunks of a snapshot that have no copy, and that this process is to write.
@@ -104,15 +113,34 @@ impl Copies {
         chunks.filter(|chunk| is_owner(&*self.writers, (log, first_offset(*chunk)))).collect()
     }
 
-    /// Removes the outdated copies, and those whose records have all been deleted. The caller must hold the lock.
+    /// Returns the missing chunks, and the missing small copies after them.
+    fn missing_with_small(&self, snapshot: &[Range<u64>]) -> Vec<Span> {
+        let small = (0_u32..).zip(snapshot).flat_map(|(partition, offsets)| {
+            let start = offsets.start.max(offsets.end - offsets.end % CHUNK_RECORDS);
+            let numbers = start.div_ceil(SPAN_RECORDS)..offsets.end / SPAN_RECORDS;
+            numbers.map(move |number| Span::at(partition, 0, number * SPAN_RECORDS))
+        });
+        let small = small.filter(|span| !self.files.has(*span) && self.files.can_store(*span));
+        self.missing(snapshot).into_iter().chain(small).collect()
+    }
+
+    /// Removes the outdated copies, those whose records have all been deleted, and the small ones that a chunk has replaced.
+    /// The caller must hold the lock.
     fn clean(&mut self, snapshot: &[Range<u64>]) {
         self.files.reload();
-        self.files.retain(|chunk| {
-            let (partition, offsets) = chunk.numbers();
+        let chunks = self.chunks();
+        self.files.retain(|span| {
+            let (partition, offsets) = span.numbers();
+            let chunk = (partition, offsets.start - offsets.start % CHUNK_RECORDS);
             snapshot.get(partition as usize).is_some_and(|it| it.start < offsets.end)
+                && (span.len() == CHUNK_RECORDS || !chunks.contains(&chunk))
         });
         self.files.clean([&self.files]);
     }
+}
+
+fn is_chunk(span: Span) -> bool {
+    span.range().len() == CHUNK_RECORDS
 }
 
 fn first_offset(chunk: Span) -> (u32, u64) {
@@ -188,7 +216,8 @@ impl Session {
         let has_indexes = Box::pin(self.update_indexes(&log)).await?;
         self.clean_copies().await?;
         let (name, threads) = (log.name.clone(), self.settings().threads);
-        let written = write_copies(log, copies, self.single_stream_state(), threads).await;
+        let state = self.single_stream_state();
+        let written = write_copies(log, copies, Copies::missing_with_small, state, threads).await;
         if let Err(failure) = self.clean_shared_cache(Some(&name)).await {
             self.warn(failure.to_string());
         }
@@ -211,7 +240,7 @@ impl Session {
             detach("log_copy", async move {
                 for (log, copies) in incomplete {
                     // Queries read the log if there are no copies.
-                    write_copies(log, copies, state.clone(), 1).await.ok();
+                    write_copies(log, copies, Copies::missing, state.clone(), 1).await.ok();
                 }
             });
         }
@@ -227,10 +256,9 @@ impl Session {
                 // Errors are ignored, because queries read the log if there are no copies.
                 if copies.root.is_encrypted() {
                     // Only this process has the key.
-                    detach(
-                        "log_copy",
-                        write_copies(log.clone(), copies.clone(), self.single_stream_state(), 1),
-                    );
+                    let (log, copies, state) =
+                        (log.clone(), copies.clone(), self.single_stream_state());
+                    detach("log_copy", write_copies(log, copies, Copies::missing, state, 1));
                 } else {
                     copy_in_background(self.settings(), &log.name).ok();
                 }
@@ -239,17 +267,18 @@ impl Session {
     }
 }
 
-/// Writes the missing copies of a log, unless others are being written. Returns the number of records that were converted.
+/// Writes the missing copies of a log, unless others are being written. Returns the number of records in the converted chunks.
 async fn write_copies(
     log: Log,
     mut copies: Copies,
+    missing: fn(&Copies, &[Range<u64>]) -> Vec<Span>,
     state: SessionState,
     threads: usize,
 ) -> Result<u64, DataFusionError> {
     let Some(all) = lock(&copies.root.path.join(FOLDER))? else { return Ok(0) };
     let locks = Arc::new((all, lock(&copies.files.folder)?));
     copies.files.reload();
-    let missing = copies.files.in_build_order(copies.missing(&log.snapshot));
+    let missing = copies.files.in_build_order(missing(&copies, &log.snapshot));
     let log = Log { copies: None, ..log };
     let chunks =
         stream::iter(missing).take_while(|_| ready(copies.files.room() > 0)).map(|chunk| {
@@ -257,7 +286,9 @@ async fn write_copies(
             let locks = Arc::clone(&locks);
             SpawnedTask::spawn(async move {
                 let _locks = locks; // An aborted task may outlive this call.
-                copy_chunk(log, chunk, &state, &file).await
+                let copied = copy_chunk(log, chunk, &state, &file).await;
+                // A small copy saves little, so a record that it cannot hold is not worth an error.
+                if is_chunk(chunk) { copied } else { Ok(0) }
             })
         });
     let (mut copying, mut records) = (pin!(chunks.buffer_unordered(threads)), 0);
@@ -366,10 +397,11 @@ mod tests {
             segments: None,
             shared: None,
         };
-        let mut copies = Copies::open(&source, Footers::default());
+        let mut copies = Copies::open(&source, CopyCache::default());
         for (partition, number) in [(0, 1), (0, 4), (1, 2)] {
             copies.files.add(Span::at(partition, 1, number * chunk));
         }
+        copies.files.add(Span::at(0, 0, 6 * chunk));
         let cut = |offsets| -> Vec<(u64, u64, bool)> {
             let parts = copies.cut(&PartitionRange::new(0, offsets)).into_iter();
             parts
@@ -388,6 +420,14 @@ mod tests {
             ]
         );
         assert_eq!(cut(chunk + 1..chunk + 2), [(chunk + 1, chunk + 2, true)]);
+        let (end, small) = (5 * chunk, SPAN_RECORDS);
+        let (start, next) = (6 * chunk, 6 * chunk + small);
+        assert_eq!(
+            cut(start - 1..next + 1),
+            [(start - 1, start, false), (start, next, true), (next, next + 1, false)]
+        );
+        let spans = [0, 1].map(|it| Span::at(0, 0, end + it * small));
+        assert_eq!(copies.missing_with_small(&[4 * chunk..end + 2 * small + 1, 0..1]), spans);
         assert_eq!(copies.missing(&[1..3 * chunk - 1, 2 * chunk..3 * chunk]), []);
         let missing = [(0, 0), (0, 2 * chunk), (1, 0)].map(|(it, offset)| Span::at(it, 1, offset));
         assert_eq!(copies.missing(&[0..3 * chunk, 0..chunk]), missing);

@@ -168,6 +168,9 @@ pub const COPY_DICTIONARY_BYTES: usize = 2 << 20;
 /// The maximum size of the dictionary of a column of doubles: 8,192 values. With more, it saves little space.
 pub const COPY_FLOAT_DICTIONARY_BYTES: usize = 64 << 10;
 
+/// The maximum size of one decoded column of a copy that is cached: 256 bytes per row. It bounds what a scan holds for the cache.
+pub const DECODED_COLUMN_BYTES_MAX: usize = 16 << 20;
+
 /// The maximum number of cached footers of copies. Each takes some tens of kilobytes.
 pub const FOOTERS_MAX: usize = 4096;
 

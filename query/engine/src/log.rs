@@ -14,7 +14,6 @@ use pyralog_client::{
 
 use crate::bounds::ScanBounds;
 use crate::cache::QueryCache;
-use crate::copied::Copy;
 use crate::copies::Copies;
 use crate::derived::{DerivedRoot, DerivedSource, SegmentVersion};
 use crate::error::external;
@@ -146,7 +145,7 @@ impl Log {
         let shared =
             shared.map(|it| it.log(self.client.server().cluster, &self.name, &self.identity));
         let source = DerivedSource { root, log: self.identity.clone(), segments, shared };
-        self.copies = Some(Copies::open(&source, cache.footers.clone()));
+        self.copies = Some(Copies::open(&source, cache.copies.clone()));
         Ok(Self { derived: Some(source), ..self })
     }
 
@@ -373,9 +372,7 @@ impl ScanTask for LogScanTask {
 
     fn parts(&self) -> Vec<Part> {
         let Some(copies) = &self.copies else { return Vec::new() };
-        let parts = self.pieces.iter().flat_map(|piece| copies.cut(piece)).map(|(piece, file)| {
-            let footers = copies.footers.clone();
-            let copy = file.map(|file| Copy { file, piece: piece.clone(), footers });
+        let parts = self.pieces.iter().flat_map(|piece| copies.cut(piece)).map(|(piece, copy)| {
             let (client, log, registry) =
                 (self.client.clone(), self.log.clone(), self.registry.clone());
             let records = Self {

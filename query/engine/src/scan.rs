@@ -320,7 +320,7 @@ pub(crate) fn records_read(plan: &dyn ExecutionPlan) -> usize {
 }
 
 /// The target number of rows per batch, as in other plan nodes. A fetched batch is never split, so it may be exceeded.
-const BATCH_ROWS: usize = 8192;
+pub(crate) const BATCH_ROWS: usize = 8192;
 
 /// Returns whether a value may contain all `words`. A value with escapes always may, since an escape can hide a word.
 fn may_contain(words: &mut [Finder<'_>], value: Option<&[u8]>) -> bool {

@@ -242,7 +242,7 @@ pub async fn serve(
         flock: Flock::new(flock::member_name(console.port())?, inspector),
         membership: server.flock.map(|it| Membership::new(it, server.queries)),
         databases,
-        cache: QueryCache::default(),
+        cache: QueryCache::with_columns(settings.memory),
         logins,
         settings,
         access: HttpConfig { address: console, names: server.names, insecure: server.insecure },

@@ -8,6 +8,7 @@ use pyralog_client::{LogChanges, LogConfig, ProducerConfig, Record};
 use pyralog_query::output::Format;
 use pyralog_shard::{DataConfig, ServerConfig};
 
+use crate::http::Program;
 use crate::server::Served;
 
 /// The number of records: two chunks and a remainder.
@@ -89,6 +90,29 @@ fn copies_give_the_same_results_as_the_log() {
     agree(&QUERIES[..1]);
 }
 
+#[test]
+fn small_copies_and_cached_columns_give_the_results_of_the_log() {
+    let folder = tempfile::tempdir().unwrap();
+    let served = Served::start_with(DataConfig::Dir(folder.path().join("data")));
+    let records: Vec<String> = (0..13_000).map(|n| record(11 * n)).collect();
+    served.fill("a", 1, records.iter().map(String::as_str));
+    let program = Program::start_with(&served, &[], &[("XDG_CACHE_HOME", folder.path().into())]);
+    let query = |sql: &str| {
+        let request = serde_json::json!({ "sql": sql, "format": "csv" }).to_string();
+        program.ask("POST /sql", "Content-Type: application/json\r\n", &request).body
+    };
+    let (mut session, _) = served.session_in(Some(folder.path().join("pyralog")));
+    served.ask_in(&mut session, "ANALYZE a", Format::Csv).unwrap();
+    assert!(query("EXPLAIN ANALYZE SELECT sum(n) FROM a").contains("rows_copied=12.29 K"));
+    // A later query finds some of its columns in the cache, and a repeated one all.
+    for sql in QUERIES[2..].iter().filter(|it| !it.contains("OFFSET")) {
+        let expected = served.ask(sql, Format::Csv).unwrap();
+        assert_eq!([query(sql), query(sql)], [&*expected; 2], "{sql}");
+    }
+    served.truncate("a", 0, 5000);
+    assert_eq!(query("SELECT count(*), min(n) AS n FROM a"), "count(*),n\n8000,55000\n");
+}
+
 /// Lists the files below a directory, except for locks.
 pub(crate) fn derived_files(path: &Path) -> Vec<PathBuf> {
     match fs::read_dir(path) {
@@ -110,12 +134,12 @@ fn the_derived_files_of_an_encrypted_log_are_encrypted_and_end_with_their_key() 
     assert_eq!(query(&format!("INSERT INTO a {rows}")), "count\n70000\n");
     assert_eq!(query("ANALYZE a"), "count\n65536\n");
     assert_eq!(query("SELECT n FROM a WHERE secret = 'secret'"), "n\n33333\n");
-    assert!(query("EXPLAIN ANALYZE SELECT sum(n) FROM a").contains("rows_copied=65.54 K"));
+    assert!(query("EXPLAIN ANALYZE SELECT sum(n) FROM a").contains("rows_copied=69.63 K"));
     query("CREATE MATERIALIZED VIEW v AS SELECT max(secret) AS m, count(*) AS n FROM a");
     assert_eq!(query("SELECT * FROM v"), "m,n\nsecret,70000\n");
     assert!(query("EXPLAIN SELECT * FROM v").contains("States: records=69632"));
     let files = derived_files(&cache);
-    assert_eq!(files.len(), 3, "{files:?}");
+    assert_eq!(files.len(), 4, "{files:?}");
     for file in files {
         let bytes = fs::read(&file).unwrap();
         assert!(!bytes.windows(6).any(|it| it == b"secret" || it == b"ARROW1"), "{file:?}");
@@ -163,13 +187,13 @@ fn derived_files_never_return_what_compaction_has_removed() {
         assert_eq!([query(totals), query("SELECT * FROM v")], [&*expected; 2]);
         expected
     };
-    append_and_compact(&served, 0..140_000, 1);
+    append_and_compact(&served, 0..135_000, 1);
     assert_eq!(query("ANALYZE a"), "count\n131072\n");
     query(&format!("CREATE MATERIALIZED VIEW v AS {totals}"));
-    assert!(agree().contains("\n140000,"));
+    assert!(agree().contains("\n135000,"));
 
     // This supersedes half of the first chunk, and then closes the segments that hold the new versions.
-    append_and_compact(&served, (0..20_000).map(|n| 2 * n).chain(200_000..240_000), 160_000);
+    append_and_compact(&served, (0..20_000).map(|n| 2 * n).chain(200_000..245_000), 160_000);
     assert!(
         query("EXPLAIN SELECT n FROM a").contains("(65536 copied)"),
         "the second chunk is unchanged"

@@ -150,8 +150,11 @@ fn the_index_of_an_encrypted_log_has_no_plaintext() {
     let search = "SELECT _offset FROM a WHERE match(msg, 'secret')";
     assert_eq!(query(search), "_offset\n3333\n");
     assert!(query(&format!("EXPLAIN {search}")).contains("(4096 in index"));
-    let [file] = &derived_files(&shop.cache.path().join("own"))[..] else { panic!() };
-    assert!(!fs::read(file).unwrap().windows(5).any(|it| it == b"bloom"));
+    let files = derived_files(&shop.cache.path().join("own"));
+    assert_eq!(files.len(), 2, "an index file and a small copy");
+    for file in files {
+        assert!(!fs::read(file).unwrap().windows(5).any(|it| it == b"bloom"));
+    }
 }
 
 #[test]

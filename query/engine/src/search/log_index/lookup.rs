@@ -258,7 +258,8 @@ async fn narrow(
             return Vec::new();
         }
         let prefers_copy = rows.len() >= COPY_CANDIDATES_MIN && range.len() > SPAN_RECORDS;
-        let copy = prefers_copy.then(|| chosen.log.task(vec![range]).parts().pop()?.copy).flatten();
+        let copy = prefers_copy.then(|| chosen.log.task(vec![range.clone()]).parts().pop()?.copy);
+        let copy = copy.flatten().filter(|it| it.piece == range);
         return vec![Part { copy, records: Box::new(chosen.task(span, &rows)) }];
     }
     let task = chosen.log.task(vec![range]);

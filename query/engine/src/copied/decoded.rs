@@ -1,0 +1,209 @@
+//! Decodes the columns of a copy, and keeps them in memory for later queries.
+//!
+//! A full cache evicts columns at random. If it evicted the least recently used one, repeated scans of a log that is slightly larger
+//! than the cache would never find a column.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use datafusion::arrow::array::{Array as _, ArrayData, ArrayRef, AsArray as _, RecordBatch};
+use datafusion::arrow::error::ArrowError;
+use datafusion::parquet::arrow::ProjectionMask;
+use datafusion::parquet::arrow::arrow_reader::{
+    ParquetRecordBatchReader, ParquetRecordBatchReaderBuilder,
+};
+
+use crate::bridge::SharedCell;
+use crate::derived::{DerivedReader, hash};
+use crate::limits::DECODED_COLUMN_BYTES_MAX;
+use crate::scan::BATCH_ROWS;
+
+/// A cache of decoded columns. Clones share their content. The default one keeps nothing.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct ColumnCache {
+    bytes_max: usize,
+    content: SharedCell<CachedColumns>,
+}
+
+#[derive(Debug, Default)]
+struct CachedColumns {
+    /// Each column and its size. The hash of a key comes first, so that its successor is a random column.
+    columns: BTreeMap<(u64, ColumnKey), (Arc<[ArrayRef]>, usize)>,
+    bytes: usize,
+}
+
+/// The path, the length and the modification time of a file. They change when a copy is written again.
+pub(super) type FileVersion = (PathBuf, u64, SystemTime);
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+struct ColumnKey {
+    file: FileVersion,
+    row_groups: Vec<usize>,
+    path: Vec<String>,
+}
+
+/// A reader for some columns of a copy. It decodes only those that the cache lacks.
+pub(super) struct ColumnReader {
+    cache: ColumnCache,
+    columns: Vec<(ColumnKey, ColumnState)>,
+    decoder: Option<ParquetRecordBatchReader>,
+    /// The number of rows that have been returned.
+    position: usize,
+    /// The number of rows in the selected row groups.
+    pub(super) rows: usize,
+}
+
+/// All batches but the last have [`BATCH_ROWS`] rows, so the columns from different readers match.
+enum ColumnState {
+    Cached(Arc<[ArrayRef]>),
+    /// The batches that have been decoded so far.
+    Collected(Vec<ArrayRef>),
+    /// The column is too large for the cache.
+    Uncached,
+}
+
+impl ColumnCache {
+    pub(crate) fn new(bytes_max: usize) -> Self {
+        Self { bytes_max, content: SharedCell::default() }
+    }
+
+    fn get(&self, key: &ColumnKey) -> Option<Arc<[ArrayRef]>> {
+        let key = (hash(key), key.clone());
+        self.content.read(|content| content.columns.get(&key).map(|it| Arc::clone(&it.0)))
+    }
+
+    /// Adds a column, unless that is larger than the cache.
+    fn insert(&self, key: ColumnKey, batches: Arc<[ArrayRef]>) {
+        let (key, size) = ((hash(&key), key), size_of_column(&batches));
+        self.content.change(|CachedColumns { columns, bytes }| {
+            if size > self.bytes_max || columns.contains_key(&key) {
+                return;
+            }
+            while *bytes + size > self.bytes_max {
+                let mut successors = columns.range(&key..).chain(&*columns);
+                let evicted = successors.next().expect("the cache is not empty").0.clone();
+                *bytes -= columns.remove(&evicted).map_or(0, |it| it.1);
+            }
+            *bytes += size;
+            columns.insert(key, (batches, size));
+        });
+    }
+}
+
+impl ColumnReader {
+    /// Creates a reader for the top-level or nested columns at `paths`. Returns `None` if the file is not valid.
+    pub(super) fn new(
+        cache: &ColumnCache,
+        (file, builder): (&FileVersion, ParquetRecordBatchReaderBuilder<DerivedReader>),
+        row_groups: Vec<usize>,
+        paths: &[&[String]],
+    ) -> Option<Self> {
+        let columns = paths.iter().map(|path| {
+            let (file, row_groups) = (file.clone(), row_groups.clone());
+            let key = ColumnKey { file, row_groups, path: path.to_vec() };
+            let state =
+                cache.get(&key).map_or(ColumnState::Collected(Vec::new()), ColumnState::Cached);
+            (key, state)
+        });
+        let columns: Vec<_> = columns.collect();
+        let missing = columns.iter().filter(|it| !matches!(it.1, ColumnState::Cached(_)));
+        let is_missing = |leaf: &[String]| missing.clone().any(|it| leaf.starts_with(&it.0.path));
+        let leaves = builder.parquet_schema().columns().iter().enumerate();
+        let leaves: Vec<usize> =
+            leaves.filter(|(_, leaf)| is_missing(leaf.path().parts())).map(|it| it.0).collect();
+        let rows = row_groups.iter().map(|it| builder.metadata().row_group(*it).num_rows());
+        let rows = usize::try_from(rows.sum::<i64>()).ok()?;
+        let decoder = if leaves.is_empty() {
+            None
+        } else {
+            let mask = ProjectionMask::leaves(builder.parquet_schema(), leaves);
+            let builder = builder.with_projection(mask).with_row_groups(row_groups);
+            Some(builder.with_batch_size(BATCH_ROWS).build().ok()?)
+        };
+        Some(Self { cache: cache.clone(), columns, decoder, position: 0, rows })
+    }
+
+    /// Returns the number of rows in the next batch and its columns, or `None` at the end.
+    pub(super) fn next(&mut self) -> Result<Option<(usize, Vec<ArrayRef>)>, ArrowError> {
+        let (batch, count) =
+            (self.position / BATCH_ROWS, BATCH_ROWS.min(self.rows - self.position));
+        if count == 0 {
+            return Ok(None);
+        }
+        self.position += count;
+        let decoded = self.decoder.as_mut().and_then(Iterator::next).transpose()?;
+        let bytes_max = self.cache.bytes_max.min(DECODED_COLUMN_BYTES_MAX);
+        let arrays = self.columns.iter_mut().map(|(key, state)| {
+            if let ColumnState::Cached(batches) = state {
+                return Ok(Arc::clone(&batches[batch]));
+            }
+            let array = decoded.as_ref().and_then(|it| column(it, &key.path));
+            let array = array.filter(|it| it.len() == count).ok_or_else(|| {
+                ArrowError::ParquetError(format!("the column {} lacks rows", key.path.join(".")))
+            })?;
+            if let ColumnState::Collected(batches) = state {
+                batches.push(Arc::clone(array));
+                if size_of_column(batches) > bytes_max {
+                    *state = ColumnState::Uncached;
+                } else if self.position == self.rows {
+                    self.cache.insert(key.clone(), std::mem::take(batches).into());
+                }
+            }
+            Ok(Arc::clone(array))
+        });
+        Ok(Some((count, arrays.collect::<Result<_, ArrowError>>()?)))
+    }
+}
+
+/// Returns the top-level or nested column at `path`.
+fn column<'a>(rows: &'a RecordBatch, path: &[String]) -> Option<&'a ArrayRef> {
+    let (first, inner) = path.split_first()?;
+    let top = rows.column_by_name(first)?;
+    inner.iter().try_fold(top, |parent, name| parent.as_struct_opt()?.column_by_name(name))
+}
+
+/// Returns the memory of a column. Its batches of strings share the buffers of their dictionary, which count once.
+fn size_of_column(batches: &[ArrayRef]) -> usize {
+    fn collect(data: &ArrayData, sizes: &mut BTreeMap<usize, usize>) {
+        let buffers = data.buffers().iter().chain(data.nulls().map(|it| it.inner().inner()));
+        sizes.extend(buffers.map(|it| (it.data_ptr().addr().get(), it.capacity().max(it.len()))));
+        for child in data.child_data() {
+            collect(child, sizes);
+        }
+    }
+    let mut sizes = BTreeMap::new();
+    for batch in batches {
+        collect(&batch.to_data(), &mut sizes);
+    }
+    sizes.values().sum()
+}
+
+#[cfg(test)]
+mod tests {
+    use datafusion::arrow::array::Int64Array;
+
+    use super::*;
+
+    #[test]
+    fn a_cache_stays_within_its_size_and_serves_part_of_a_larger_scan() {
+        let cache = ColumnCache::new(100 * 8000);
+        let key = |number: usize| ColumnKey {
+            file: (number.to_string().into(), 0, SystemTime::UNIX_EPOCH),
+            row_groups: vec![0],
+            path: Vec::new(),
+        };
+        let scan = || {
+            let is_cached = |number: &usize| {
+                let found = cache.get(&key(*number)).is_some();
+                cache.insert(key(*number), [Arc::new(Int64Array::from(vec![0; 1000])) as _].into());
+                found
+            };
+            (0..120).filter(is_cached).count()
+        };
+        assert_eq!(scan(), 0);
+        assert!((50..=100).contains(&scan()));
+        assert_eq!(cache.content.read(|it| (it.columns.len(), it.bytes)), (100, 100 * 8000));
+    }
+}
