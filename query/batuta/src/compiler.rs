@@ -79,6 +79,13 @@ pub(crate) fn compile(
     Ok(Value::Closure(Arc::new(Closure { function, captures: Cells::default() })))
 }
 
+/// Returns the `fn` form for `(defn name forms…)`, without the docstring.
+pub(crate) fn function_form(name: &Value, forms: &[Value]) -> Result<Value> {
+    let ([Value::String(_), forms @ ..] | forms) = forms;
+    let head = [Value::symbol("batuta/fn"), Value::symbol(name_of(name)?.split_name().1)];
+    Ok(Value::list([&head, forms].concat()))
+}
+
 /// Returns the text of a symbol.
 pub(crate) fn name_of(form: &Value) -> Result<&Text> {
     let symbol =

@@ -5,11 +5,12 @@ use std::sync::{Arc, LazyLock};
 use crate::builtins;
 use crate::compiler::{self, SPECIAL_FORMS, name_of};
 use crate::error::{Location, Result, Source, error};
+use crate::library;
 use crate::limits::REQUIRE_DEPTH_MAX;
 use crate::machine::Machine;
 use crate::memory::Cells;
 use crate::meter::{Cancellation, Limits, Meter, Metered};
-use crate::namespace::{Binding, Definition, Namespaces};
+use crate::namespace::{Binding, Definition, Global, Namespaces};
 use crate::reader::Reader;
 use crate::task::{Host, NoHost, Task, run_to_end};
 use crate::value::{Text, Value};
@@ -26,7 +27,7 @@ const PRELUDE: [&str; 4] = [
 const CLOJURE_NAMESPACES: [(&str, &str); 3] =
     [("clojure.string", "str"), ("clojure.set", "set"), ("clojure.math", "math")];
 
-/// The standard library. A process compiles it once, and all interpreters share it.
+/// The standard library. A process loads it once, and all interpreters share it.
 static LIBRARY: LazyLock<Namespaces> = LazyLock::new(|| {
     let mut namespaces = Namespaces::new();
     for name in SPECIAL_FORMS {
@@ -47,14 +48,24 @@ fn add_library(
     for &name in host_functions {
         namespaces.bind(&name.into(), Binding::Constant(Value::HostFunction(name.into())));
     }
-    let meter = Meter::new(Limits { time: std::time::Duration::MAX, ..Limits::default() });
+    let meter = library::meter();
     let mut evaluation =
         Evaluation { namespaces: &mut namespaces, host: &mut NoHost, meter, loading: Vec::new() };
-    for text in texts {
-        evaluation.source(Reader::without_locations(Source::new("", *text)))?;
+    for mut text in texts.iter().copied() {
+        while !text.is_empty() {
+            let form;
+            (form, text) = library::split_form(library::declare(text, evaluation.namespaces)?);
+            evaluation.source(Reader::without_locations(Source::new("", form)))?;
+        }
     }
     namespaces.seal();
     Ok(namespaces)
+}
+
+/// Compiles the lazy definitions from the slot `first` on.
+fn compile_all(globals: &[Global], first: usize) -> Result<()> {
+    let meter = &mut library::meter();
+    (first..globals.len()).try_for_each(|slot| Global::load(globals, slot, meter).map(drop))
 }
 
 /// A set of definitions, and the means to evaluate source text in it.
@@ -77,12 +88,19 @@ impl Interpreter {
     /// Creates an interpreter whose standard library also has these host functions and the definitions in `texts`. The first text
     /// starts in the namespace `batuta`, whose names are visible everywhere.
     ///
+    /// Functions and macros are compiled on first use. So that they can be found without reading them, each top-level form must
+    /// start with a parenthesis in the first column, and no other line may.
+    ///
     /// # Errors
-    /// Fails if a text does.
+    /// Fails if a text does. An error inside a function or a macro is reported here only in a build with debug assertions, and
+    /// otherwise to the program that uses it.
     pub fn with_library(host_functions: &[&str], texts: &[&str]) -> Result<Self> {
         let mut interpreter = Self::new(Limits::default());
         interpreter.namespaces.unseal();
         interpreter.namespaces = add_library(interpreter.namespaces, host_functions, texts)?;
+        if cfg!(debug_assertions) {
+            compile_all(&interpreter.namespaces.globals, LIBRARY.globals.len())?;
+        }
         Ok(interpreter)
     }
 
@@ -193,18 +211,8 @@ impl Evaluation<'_> {
             ("def", [name, value] | [name, Value::String(_), value]) => {
                 self.define(name, Definition::Public, value, location)
             }
-            (
-                "defn" | "defn-" | "defmacro",
-                [symbol, Value::String(_), rest @ ..] | [symbol, rest @ ..],
-            ) => {
-                let definition = match name {
-                    "defn" => Definition::Public,
-                    "defn-" => Definition::Private,
-                    _ => Definition::Macro,
-                };
-                let head =
-                    [Value::symbol("batuta/fn"), Value::symbol(name_of(symbol)?.split_name().1)];
-                self.define(symbol, definition, &Value::list([&head, rest].concat()), location)
+            (_, [symbol, rest @ ..]) if let Some(definition) = Definition::of_function(name) => {
+                self.define(symbol, definition, &compiler::function_form(symbol, rest)?, location)
             }
             ("declare", names) => names.iter().try_fold(Value::Nil, |nil, name| {
                 self.namespaces.declare(name_of(name)?, Definition::Public).map(|_| nil)
@@ -297,5 +305,13 @@ impl Evaluation<'_> {
             self.namespaces.remove(namespace);
         }
         self.namespaces.enter(&caller).and(result).map(drop)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn every_definition_of_the_prelude_compiles() {
+        super::compile_all(&super::LIBRARY.globals, 0).unwrap();
     }
 }

@@ -28,6 +28,7 @@ mod compiler;
 mod error;
 mod interpreter;
 mod json;
+mod library;
 pub mod limits;
 mod machine;
 mod memory;

@@ -7,7 +7,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::error::{Result, error};
+use crate::library::{self, LazyValue};
 use crate::memory::Charge;
+use crate::meter::Meter;
 use crate::value::{Text, Value};
 
 /// The namespace whose public names are visible everywhere.
@@ -23,14 +25,26 @@ const NAMESPACE_BYTES: usize = 2048;
 #[derive(Clone, Debug)]
 pub(crate) struct Global {
     name: Text,
-    value: Option<Value>,
+    content: Content,
+}
+
+#[derive(Clone, Debug)]
+enum Content {
+    Declared,
+    Assigned(Value),
+    Lazy(LazyValue),
 }
 
 impl Global {
     #[inline]
-    pub(crate) fn load(globals: &[Self], slot: usize) -> Result<&Value> {
+    pub(crate) fn load<'a>(
+        globals: &'a [Self],
+        slot: usize,
+        meter: &mut Meter,
+    ) -> Result<&'a Value> {
         match globals.get(slot) {
-            Some(Self { value: Some(value), .. }) => Ok(value),
+            Some(Self { content: Content::Assigned(value), .. }) => Ok(value),
+            Some(Self { content: Content::Lazy(lazy), .. }) => lazy.force(meter),
             Some(Self { name, .. }) => Err(error!(Compile, "{name} has no value yet")),
             None => Err(error!(
                 Host,
@@ -57,6 +71,18 @@ pub(crate) enum Definition {
     Public,
     Private,
     Macro,
+}
+
+impl Definition {
+    /// Returns the kind of a form that defines a function or a macro.
+    pub(crate) fn of_function(form: &str) -> Option<Self> {
+        match form {
+            "defn" => Some(Self::Public),
+            "defn-" => Some(Self::Private),
+            "defmacro" => Some(Self::Macro),
+            _ => None,
+        }
+    }
 }
 
 #[derive(Clone, Debug, Default)]
@@ -87,7 +113,7 @@ pub(crate) struct Namespaces {
     current: Text,
     pub(crate) globals: Arc<Vec<Global>>,
     /// The number of generated symbols and compiled functions.
-    serial: u64,
+    pub(crate) serial: u64,
 }
 
 impl Namespaces {
@@ -155,7 +181,8 @@ impl Namespaces {
         {
             *slot
         } else {
-            Arc::make_mut(&mut self.globals).push(Global { name: symbol.clone(), value: None });
+            let global = Global { name: symbol.clone(), content: Content::Declared };
+            Arc::make_mut(&mut self.globals).push(global);
             self.globals.len() - 1
         };
         let binding = if definition == Definition::Macro {
@@ -170,7 +197,11 @@ impl Namespaces {
     }
 
     pub(crate) fn assign(&mut self, slot: usize, value: Value) {
-        Arc::make_mut(&mut self.globals)[slot].value = Some(value);
+        Arc::make_mut(&mut self.globals)[slot].content = Content::Assigned(value);
+    }
+
+    pub(crate) fn assign_lazy(&mut self, slot: usize, value: LazyValue) {
+        Arc::make_mut(&mut self.globals)[slot].content = Content::Lazy(value);
     }
 
     pub(crate) fn alias(&mut self, alias: &str, namespace: &Text) {
@@ -203,7 +234,9 @@ impl Namespaces {
     pub(crate) fn value<'a>(&'a self, symbol: &'a Text) -> Option<&'a Value> {
         match self.resolve(symbol)?.1 {
             Binding::Constant(value) => Some(value),
-            Binding::Variable(slot) => self.globals[*slot].value.as_ref(),
+            Binding::Variable(slot) => {
+                Global::load(&self.globals, *slot, &mut library::meter()).ok()
+            }
             Binding::Macro(_) | Binding::Special(_) => None,
         }
     }
@@ -233,7 +266,10 @@ impl Namespaces {
 
     fn find<'a>(&'a self, namespace: &'a str, name: &str) -> Option<(&'a str, &'a Binding)> {
         let entry = self.spaces.get(namespace)?.names.get(name)?;
-        (!entry.is_private || *namespace == *self.current).then_some((namespace, &entry.binding))
+        // The table of globals is truncated while a library definition is compiled, which hides the later definitions.
+        let is_later = matches!(entry.binding, Binding::Variable(slot) | Binding::Macro(slot) if slot >= self.globals.len());
+        let is_visible = !is_later && (!entry.is_private || *namespace == *self.current);
+        is_visible.then_some((namespace, &entry.binding))
     }
 
     fn space(&mut self, namespace: &str) -> &mut Namespace {

@@ -30,7 +30,7 @@ pub(crate) fn expand(
     };
     meter.charge(list.len())?;
     let (globals, mut machine) = (Arc::clone(&namespaces.globals), Machine::default());
-    machine.start(Global::load(&globals, slot)?.clone(), list.elements().skip(1).cloned());
+    machine.start(Global::load(&globals, slot, meter)?.clone(), list.elements().skip(1).cloned());
     let expansion = run_to_end(&mut machine, &globals, &mut MacroHost(namespaces), meter);
     expansion.map(Some).map_err(|error| error.within("the expansion of a macro", form.location()))
 }

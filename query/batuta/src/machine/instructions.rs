@@ -39,7 +39,7 @@ impl Frame {
             match *op {
                 Op::Int(to, int) => r.set(to, Value::Int(int)),
                 Op::Constant(to, index) => r.set(to, constant(index).copy()),
-                Op::Global(to, slot) => r.set(to, Global::load(globals, slot)?.clone()),
+                Op::Global(to, slot) => r.set(to, Global::load(globals, slot, meter)?.clone()),
                 Op::Capture(to, index) => r.set(to, self.closure.captures[index].copy()),
                 Op::Current(to) => r.set(to, Value::Closure(Arc::clone(&self.closure))),
                 Op::Copy(to, from) => r.set(to, r.get(from).copy()),
