@@ -44,9 +44,9 @@ pub(crate) enum Op {
     Builtin(Window, &'static Builtin),
     /// Creates a closure from a nested function, and captures the arguments of the window.
     Closure(Window, u16),
-    Call(Window),
+    Call(Window, Callee),
     /// Calls a closure in place of the running one. For other callees it acts as `Call`, so a `Return` must follow.
-    TailCall(Window),
+    TailCall(Window, Callee),
     Return(Register),
     Jump(u16),
     JumpUnless(Register, u16),
@@ -63,6 +63,17 @@ pub(crate) enum Op {
 }
 
 const _: () = assert!(size_of::<Op>() == 16);
+
+/// The location of the function of a call. Reading it in place saves two atomic changes of its reference count.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Callee {
+    /// A register that is not used again, such as the head of the window.
+    Moved(Register),
+    Local(Register),
+    Global(u32),
+    /// The running closure.
+    Current,
+}
 
 /// A comparison. The discriminant has a bit for each ordering that satisfies it: less, equal and greater.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -108,7 +119,7 @@ impl Arguments {
     pub(crate) const COUNT_MAX: usize = 3;
 }
 
-/// The registers of a call: `head` holds the callee and receives the result, and the arguments follow it. The call consumes them.
+/// The registers of a call: `head` receives the result, and the arguments follow it. The call consumes them.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Window {
     pub(crate) head: Register,
@@ -158,6 +169,13 @@ pub struct Closure {
 }
 
 impl Function {
+    /// Returns the parameter list that accepts this many arguments.
+    #[inline]
+    pub(crate) fn arity(&self, count: usize) -> Option<Arity> {
+        let accepts = |it: &&Arity| count == it.required || it.is_variadic && count > it.required;
+        self.arities.iter().find(accepts).copied()
+    }
+
     pub(crate) fn name(&self) -> &str {
         self.name.as_deref().unwrap_or("fn")
     }

@@ -16,10 +16,10 @@ mod instructions;
 use std::mem;
 use std::sync::Arc;
 
-use instructions::Slots;
+use instructions::{Slots, execute};
 
-use crate::builtins::{self, Body, wrong_count};
-use crate::bytecode::{Closure, Register, Window};
+use crate::builtins::{self, BinaryFn, Body, wrong_count};
+use crate::bytecode::{Callee, Closure, Op};
 use crate::error::{Error, Result, error};
 use crate::limits::REGISTERS_MAX;
 use crate::memory::{Cells, Charge};
@@ -32,7 +32,11 @@ use crate::value::{List, Value, Vector};
 #[derive(Debug, Default)]
 pub(crate) struct Machine {
     stack: Vec<Value>,
+    /// The unfinished calls, followed by frames that have returned and capture nothing. A repeated call reuses such a frame,
+    /// and so does not change the reference count of its closure.
     frames: Vec<Frame>,
+    /// The number of unfinished calls.
+    depth: usize,
     /// The call that has not been started yet, or that waits for the host.
     pending: Option<Call>,
     charge: Charge,
@@ -54,18 +58,10 @@ struct Call {
     is_tail: bool,
 }
 
-/// The reason why a frame has stopped executing.
-enum Exit {
-    Call(Window),
-    TailCall(Window),
-    Return(Register),
-    Pause,
-}
-
 impl Machine {
     /// Abandons any unfinished call and prepares a new one.
     pub(crate) fn start(&mut self, function: Value, arguments: impl IntoIterator<Item = Value>) {
-        if self.pending.is_some() || !self.frames.is_empty() {
+        if self.pending.is_some() || self.depth > 0 {
             *self = Self::default();
         }
         let mut count = 0;
@@ -108,31 +104,69 @@ impl Machine {
         {
             return Ok(Progress::Request);
         }
-        while let Some(frame) = self.frames.last_mut() {
+        while let ([.., frame], returned) = self.frames.split_at_mut(self.depth) {
             if meter.should_pause {
                 meter.should_pause = false;
                 return Ok(Progress::Paused);
             }
-            let base = frame.base;
+            let (base, room) = (frame.base, self.stack.len() - frame.base);
             let slots = self.stack[base..].first_chunk_mut().expect("`enter` has made room");
-            let (window, is_tail) = match frame.execute(&mut Slots(slots), globals, meter)? {
-                Exit::Call(window) => (window, false),
-                Exit::TailCall(window) => (window, true),
-                Exit::Pause => continue,
-                Exit::Return(register) => {
-                    let result = mem::take(&mut slots[usize::from(register)]);
+            let mut next = frame.next;
+            let last = execute(&frame.closure, &mut next, &mut Slots(slots), globals, meter);
+            frame.next = next;
+            let (window, callee, is_tail) = match last? {
+                Op::Return(register) => {
+                    let result = mem::take(&mut slots[usize::from(*register)]);
                     clear(&mut slots[..frame.closure.function.registers]);
                     self.stack[base - 1].replace(result);
-                    self.frames.truncate(self.frames.len() - 1);
+                    self.depth -= 1;
+                    if !frame.closure.captures.is_empty() {
+                        self.frames.truncate(self.depth);
+                    }
                     continue;
                 }
+                Op::Call(window, callee) => (window, callee, false),
+                Op::TailCall(window, callee) => (window, callee, true),
+                _ => continue,
             };
-            let head = base + usize::from(window.head);
-            let call = Call { head, count: window.count.into(), is_tail };
-            if let Some(closure) = take_closure(&mut slots[usize::from(window.head)]) {
-                self.enter(closure, call, meter)?;
-            } else if !self.call(call, meter)? {
-                return Ok(Progress::Request);
+            let head = usize::from(window.head);
+            let borrowed = match *callee {
+                Callee::Current => Ok(&frame.closure),
+                Callee::Local(from) | Callee::Moved(from) => as_closure(&slots[usize::from(from)]),
+                Callee::Global(slot) => as_closure(Global::load(globals, slot as usize, meter)?),
+            };
+            match (borrowed, returned) {
+                (Ok(closure), [reused, ..])
+                    if !is_tail
+                        && Arc::ptr_eq(closure, &reused.closure)
+                        && room > head + REGISTERS_MAX
+                        && let Some(arity) = closure.function.arity(window.count.into())
+                        && !arity.is_variadic =>
+                {
+                    meter.charge(1)?;
+                    (reused.next, reused.base) = (arity.entry.into(), base + head + 1);
+                    slots[head].replace(Value::Nil);
+                    self.depth += 1;
+                }
+                (Err(other), _)
+                    if let Some(result) =
+                        call_simple(other, &slots[window.arguments()], meter)? =>
+                {
+                    clear(&mut slots[window.arguments()]);
+                    slots[head].replace(result);
+                }
+                _ => {
+                    let owned = match (*callee, borrowed) {
+                        (Callee::Moved(from), _) => mem::take(&mut slots[usize::from(from)]),
+                        (_, Ok(closure)) => Value::Closure(Arc::clone(closure)),
+                        (_, Err(other)) => other.clone(),
+                    };
+                    slots[head].replace(owned);
+                    let call = Call { head: base + head, count: window.count.into(), is_tail };
+                    if !self.call(call, meter)? {
+                        return Ok(Progress::Request);
+                    }
+                }
             }
         }
         Ok(Progress::Done(self.stack.first_mut().map(mem::take).unwrap_or_default()))
@@ -177,10 +211,7 @@ impl Machine {
     fn enter(&mut self, closure: Arc<Closure>, call: Call, meter: &mut Meter) -> Result<()> {
         meter.charge(1)?;
         let (function, base, mut count) = (&*closure.function, call.head + 1, call.count);
-        let mut arities = function.arities.iter();
-        let arity =
-            arities.find(|it| count == it.required || it.is_variadic && count > it.required);
-        let arity = *arity.ok_or_else(|| wrong_count(function.name(), count))?;
+        let arity = function.arity(count).ok_or_else(|| wrong_count(function.name(), count))?;
         if self.stack.len() < base + REGISTERS_MAX || self.frames.len() == self.frames.capacity() {
             self.grow(base + REGISTERS_MAX, meter)?;
         }
@@ -190,9 +221,9 @@ impl Machine {
             self.stack[base + arity.required] = builtins::nil_if_empty(rest);
             count = arity.required + 1;
         }
-        let (is_library, depth) = (function.is_library, self.frames.len());
+        let (is_library, depth) = (function.is_library, self.depth);
         let next = arity.entry.into();
-        match self.frames.last_mut() {
+        match self.frames[..depth].last_mut() {
             // A user's frame stays while the library runs, so that an error can point at the user's source.
             Some(caller) if call.is_tail && (!is_library || caller.closure.function.is_library) => {
                 for index in 0..count {
@@ -206,9 +237,12 @@ impl Machine {
                 return Err(error!(Depth, "calls are nested more than {depth} deep"));
             }
             _ => {
-                // Knowing this, the compiler writes the frame in place instead of building and copying it.
-                assert!(self.frames.len() < self.frames.capacity(), "`grow` has made room");
-                self.frames.push(Frame { closure, next, base });
+                let frame = Frame { closure, next, base };
+                match self.frames.get_mut(depth) {
+                    Some(returned) => *returned = frame,
+                    None => self.frames.push(frame),
+                }
+                self.depth += 1;
             }
         }
         Ok(())
@@ -242,7 +276,8 @@ impl Machine {
     /// Adds the unfinished calls to an error, and frees their values.
     #[cold]
     fn unwind(&mut self, error: Error) -> Error {
-        mem::take(self).frames.iter().rev().fold(error, |error, frame| {
+        let Self { frames, depth, .. } = mem::take(self);
+        frames[..depth].iter().rev().fold(error, |error, frame| {
             let function = &frame.closure.function;
             let location = function.locations[frame.next.saturating_sub(1)].as_ref();
             match &function.name {
@@ -251,6 +286,23 @@ impl Machine {
             }
         })
     }
+}
+
+/// Calls a keyword, or a built-in function that does not consume its arguments. Returns `None` for other calls.
+#[inline]
+fn call_simple(callee: &Value, arguments: &[Value], meter: &mut Meter) -> Result<Option<Value>> {
+    let (function, a, b): (BinaryFn, _, _) = match (callee, arguments) {
+        (Value::Keyword(_), [collection]) => (builtins::get, collection, callee),
+        (Value::Builtin(builtin), [a, b]) if let Some(binary) = builtin.binary() => (binary, a, b),
+        _ => return Ok(None),
+    };
+    meter.charge(1)?;
+    function(a, b, meter).map(Some)
+}
+
+#[inline]
+fn as_closure(value: &Value) -> Result<&Arc<Closure>, &Value> {
+    if let Value::Closure(closure) = value { Ok(closure) } else { Err(value) }
 }
 
 #[inline]

@@ -202,10 +202,17 @@ impl Value {
     #[expect(clippy::inline_always, reason = "it is a part of almost every instruction")]
     #[inline(always)]
     pub(crate) fn replace(&mut self, value: Self) {
-        let old = std::mem::replace(self, value);
-        if old.is_inline() {
-            std::mem::forget(old);
+        if self.is_inline() {
+            std::mem::forget(std::mem::replace(self, value));
+        } else {
+            self.drop_and_replace(value);
         }
+    }
+
+    /// Is not inlined, because the caller would then save both values on its stack even if neither has a destructor.
+    #[inline(never)]
+    fn drop_and_replace(&mut self, value: Self) {
+        *self = value;
     }
 
     /// Returns the number, if the value is a float.

@@ -6,7 +6,7 @@
 
 use std::mem;
 
-use super::{Function, Op, Register};
+use super::{Callee, Function, Op, Register};
 use crate::error::Result;
 use crate::limits::REGISTERS_MAX;
 use crate::meter::Meter;
@@ -147,6 +147,12 @@ impl Op {
         let mut needed = self.result().into_iter().fold(live, Registers::without);
         match self {
             Self::Copy(to, from) if !needed.contains(*from) => *self = Self::Move(*to, *from),
+            Self::Call(_, callee) | Self::TailCall(_, callee)
+                if let Callee::Local(from) = *callee
+                    && !needed.contains(from) =>
+            {
+                *callee = Callee::Moved(from);
+            }
             Self::Short(_, arguments, _) => {
                 for index in (0..arguments.count).rev() {
                     let register = arguments.registers[usize::from(index)];
@@ -193,11 +199,15 @@ impl Op {
                 .into_iter()
                 .take(arguments.count.into())
                 .fold(none, Registers::with),
-            Self::Builtin(window, _) | Self::Closure(window, _) => {
-                (1..=window.count).map(|n| window.head + n).fold(none, Registers::with)
+            Self::Call(window, Callee::Moved(a) | Callee::Local(a))
+            | Self::TailCall(window, Callee::Moved(a) | Callee::Local(a)) => {
+                (1..=window.count).map(|n| window.head + n).fold(none.with(a), Registers::with)
             }
-            Self::Call(window) | Self::TailCall(window) => {
-                (window.head..=window.head + window.count).fold(none, Registers::with)
+            Self::Builtin(window, _)
+            | Self::Closure(window, _)
+            | Self::Call(window, _)
+            | Self::TailCall(window, _) => {
+                (1..=window.count).map(|n| window.head + n).fold(none, Registers::with)
             }
         }
     }
@@ -206,8 +216,8 @@ impl Op {
         match self {
             Self::Builtin(window, _)
             | Self::Closure(window, _)
-            | Self::Call(window)
-            | Self::TailCall(window) => Some(window.head),
+            | Self::Call(window, _)
+            | Self::TailCall(window, _) => Some(window.head),
             _ => self.result_mut().copied(),
         }
     }

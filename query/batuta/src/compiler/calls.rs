@@ -2,7 +2,7 @@
 
 use super::{Compiler, Position, Target};
 use crate::builtins::{self, Body, Builtin};
-use crate::bytecode::{Arguments, Op, Register, Relation, Shortcut, Window};
+use crate::bytecode::{Arguments, Callee, Op, Register, Relation, Shortcut, Window};
 use crate::error::Result;
 use crate::value::Value;
 
@@ -26,10 +26,14 @@ impl Compiler<'_> {
             }
             _ => {
                 let head = self.window_head(target.to)?;
-                self.expression(callee, Target::inner(head))?;
+                let callee = self.callee(callee, head)?;
                 let window = self.arguments(head, arguments.iter())?;
                 let is_tail = target.position == Position::FunctionTail;
-                self.emit(if is_tail { Op::TailCall(window) } else { Op::Call(window) })?;
+                self.emit(if is_tail {
+                    Op::TailCall(window, callee)
+                } else {
+                    Op::Call(window, callee)
+                })?;
                 self.copy(target.to, head)
             }
         }
@@ -59,6 +63,21 @@ impl Compiler<'_> {
 
     pub(super) fn copy(&mut self, to: Register, from: Register) -> Result<()> {
         if to == from { Ok(()) } else { self.emit(Op::Copy(to, from)) }
+    }
+
+    /// Compiles the function of a call into `head`, unless the call can read it in place.
+    fn callee(&mut self, form: &Value, head: Register) -> Result<Callee> {
+        self.expression(form, Target::inner(head))?;
+        let function = &mut self.scope.function;
+        let callee = match form.as_symbol().and(function.code.last()) {
+            Some(&Op::Copy(_, from)) => Callee::Local(from),
+            Some(&Op::Global(_, slot)) if let Ok(slot) = slot.try_into() => Callee::Global(slot),
+            Some(Op::Current(_)) => Callee::Current,
+            _ => return Ok(Callee::Moved(head)),
+        };
+        function.code.pop();
+        function.locations.pop();
+        Ok(callee)
     }
 
     fn call_builtin<'a>(

@@ -1,9 +1,9 @@
 //! Executes the instructions of one frame.
 
-use std::mem;
 use std::sync::Arc;
+use std::{hint, mem};
 
-use super::{Exit, Frame, clear};
+use super::clear;
 use crate::builtins::{self, Builtin};
 use crate::bytecode::{Arguments, Closure, Function, Op, Register, Relation, Shortcut, Window};
 use crate::error::Result;
@@ -14,83 +14,81 @@ use crate::namespace::Global;
 use crate::number::{self, ADD, MULTIPLY, Operation, SUBTRACT};
 use crate::value::{Value, equal};
 
-impl Frame {
-    /// Executes instructions until the frames have to change.
-    #[inline]
-    pub(super) fn execute(
-        &mut self,
-        r: &mut Slots<'_>,
-        globals: &[Global],
-        meter: &mut Meter,
-    ) -> Result<Exit> {
-        let (function, mut next) = (&*self.closure.function, self.next);
-        let constant = |index: u16| &function.constants[usize::from(index)];
-        let types = |index: u16| &function.annotations[usize::from(index)];
-        let code = &*function.code;
-        loop {
-            let op = &code[next];
-            next += 1;
-            self.next = next;
-            let mut jump_unless = |holds: bool, target: u16| {
-                if !holds {
-                    next = target.into();
-                }
-            };
-            match *op {
-                Op::Int(to, int) => r.set(to, Value::Int(int)),
-                Op::Constant(to, index) => r.set(to, constant(index).copy()),
-                Op::Global(to, slot) => r.set(to, Global::load(globals, slot, meter)?.clone()),
-                Op::Capture(to, index) => r.set(to, self.closure.captures[index].copy()),
-                Op::Current(to) => r.set(to, Value::Closure(Arc::clone(&self.closure))),
-                Op::Copy(to, from) => r.set(to, r.get(from).copy()),
-                Op::Move(to, from) => r.transfer(to, from),
-                Op::AddInt(to, a, int) => r.add(to, a, int, meter)?,
-                Op::Add(to, a, b) => r.arithmetic([to, a, b], &ADD, meter)?,
-                Op::Subtract(to, a, b) => r.arithmetic([to, a, b], &SUBTRACT, meter)?,
-                Op::Multiply(to, a, b) => r.arithmetic([to, a, b], &MULTIPLY, meter)?,
-                Op::Compare(to, a, b, relation) => {
-                    r.set(to, holds(r.get(a), r.get(b), relation, meter)?.into());
-                }
-                Op::Nth(to, a, b) => r.nth([to, a, b], meter)?,
-                Op::Count(to, a) => r.set(to, builtins::count(r.get(a))?.into()),
-                Op::Key(to, a, key) => r.set(to, builtins::get(r.get(a), constant(key), meter)?),
-                Op::Test(to, a, test) => r.set(to, test(r.get(a)).into()),
-                Op::Unary(to, a, unary) => {
-                    meter.charge(1)?;
-                    r.set(to, unary(r.get(a), meter)?);
-                }
-                Op::Binary(to, a, b, binary) => {
-                    meter.charge(1)?;
-                    r.set(to, binary(r.get(a), r.get(b), meter)?);
-                }
-                Op::Short(to, arguments, builtin) => r.call_short(to, arguments, builtin, meter)?,
-                Op::Builtin(window, builtin) => r.call(window, builtin, meter)?,
-                Op::Closure(window, index) => r.close(window, function, index, meter)?,
-                Op::Call(window) => return Ok(Exit::Call(window)),
-                Op::TailCall(window) => return Ok(Exit::TailCall(window)),
-                Op::Return(register) => return Ok(Exit::Return(register)),
-                Op::Jump(target) => next = target.into(),
-                Op::JumpUnless(a, target) => jump_unless(r.get(a).is_truthy(), target),
-                Op::BranchTest(a, test, target) => jump_unless(test(r.get(a)), target),
-                Op::Branch(a, b, relation, target) => {
-                    jump_unless(holds(r.get(a), r.get(b), relation, meter)?, target);
-                }
-                Op::BranchInt(a, int, relation, target) => {
-                    jump_unless(holds_for_int(r.get(a), int, relation, meter)?, target);
-                }
-                Op::Loop(target) => {
-                    meter.charge(1)?;
-                    next = target.into();
-                    if meter.should_pause {
-                        self.next = next;
-                        return Ok(Exit::Pause);
-                    }
-                }
-                Op::HasType(to, a, index) => {
-                    r.set(to, types(index).accepts(r.get(a), meter)?.into());
-                }
-                Op::Check(a, index) => types(index).check(r.get(a), meter)?,
+/// Executes the code of a closure from the index `next` on, until a call, a return or a pause. Returns that instruction.
+#[expect(clippy::inline_always, reason = "`next` then stays in a register of the CPU")]
+#[inline(always)]
+pub(super) fn execute<'a>(
+    closure: &'a Arc<Closure>,
+    next: &mut usize,
+    r: &mut Slots<'_>,
+    globals: &[Global],
+    meter: &mut Meter,
+) -> Result<&'a Op> {
+    let function = &*closure.function;
+    let constant = |index: u16| &function.constants[usize::from(index)];
+    let types = |index: u16| &function.annotations[usize::from(index)];
+    let code = &*function.code;
+    loop {
+        let op = &code[*next];
+        *next += 1;
+        let mut jump_unless = |holds: bool, target: u16| {
+            if !holds {
+                // The hint prevents a conditional move, after which the next dispatch would have to wait for the test.
+                hint::cold_path();
+                *next = target.into();
             }
+        };
+        match *op {
+            Op::Int(to, int) => r.set(to, Value::Int(int)),
+            Op::Constant(to, index) => r.set(to, constant(index).copy()),
+            Op::Global(to, slot) => r.set(to, Global::load(globals, slot, meter)?.clone()),
+            Op::Capture(to, index) => r.set(to, closure.captures[index].copy()),
+            Op::Current(to) => r.set(to, Value::Closure(Arc::clone(closure))),
+            Op::Copy(to, from) => r.set(to, r.get(from).copy()),
+            Op::Move(to, from) => r.transfer(to, from),
+            Op::AddInt(to, a, int) => r.add(to, a, int, meter)?,
+            Op::Add(to, a, b) => r.arithmetic([to, a, b], &ADD, meter)?,
+            Op::Subtract(to, a, b) => r.arithmetic([to, a, b], &SUBTRACT, meter)?,
+            Op::Multiply(to, a, b) => r.arithmetic([to, a, b], &MULTIPLY, meter)?,
+            Op::Compare(to, a, b, relation) => {
+                r.set(to, holds(r.get(a), r.get(b), relation, meter)?.into());
+            }
+            Op::Nth(to, a, b) => r.nth([to, a, b], meter)?,
+            Op::Count(to, a) => r.set(to, builtins::count(r.get(a))?.into()),
+            Op::Key(to, a, key) => r.set(to, builtins::get(r.get(a), constant(key), meter)?),
+            Op::Test(to, a, test) => r.set(to, test(r.get(a)).into()),
+            Op::Unary(to, a, unary) => {
+                meter.charge(1)?;
+                r.set(to, unary(r.get(a), meter)?);
+            }
+            Op::Binary(to, a, b, binary) => {
+                meter.charge(1)?;
+                r.set(to, binary(r.get(a), r.get(b), meter)?);
+            }
+            Op::Short(to, arguments, builtin) => r.call_short(to, arguments, builtin, meter)?,
+            Op::Builtin(window, builtin) => r.call(window, builtin, meter)?,
+            Op::Closure(window, index) => r.close(window, function, index, meter)?,
+            Op::Call(..) | Op::TailCall(..) | Op::Return(_) => return Ok(op),
+            Op::Jump(target) => *next = target.into(),
+            Op::JumpUnless(a, target) => jump_unless(r.get(a).is_truthy(), target),
+            Op::BranchTest(a, test, target) => jump_unless(test(r.get(a)), target),
+            Op::Branch(a, b, relation, target) => {
+                jump_unless(holds(r.get(a), r.get(b), relation, meter)?, target);
+            }
+            Op::BranchInt(a, int, relation, target) => {
+                jump_unless(holds_for_int(r.get(a), int, relation, meter)?, target);
+            }
+            Op::Loop(target) => {
+                meter.charge(1)?;
+                *next = target.into();
+                if meter.should_pause {
+                    return Ok(op);
+                }
+            }
+            Op::HasType(to, a, index) => {
+                r.set(to, types(index).accepts(r.get(a), meter)?.into());
+            }
+            Op::Check(a, index) => types(index).check(r.get(a), meter)?,
         }
     }
 }
