@@ -42,6 +42,8 @@ pub(crate) enum Op {
     /// Calls a built-in function with a few arguments from any registers.
     Short(Register, Arguments, &'static Builtin),
     Builtin(Window, &'static Builtin),
+    /// Creates a map with the keys of a constant, and the arguments of the window as their values.
+    Record(Window, u16),
     /// Creates a closure from a nested function, and captures the arguments of the window.
     Closure(Window, u16),
     Call(Window, Callee),

@@ -307,6 +307,10 @@ impl Compiler<'_> {
     }
 
     fn branch(&mut self, [test, then, otherwise]: [&Value; 3], target: Target) -> Result<()> {
+        // The `:else` of a `cond` needs no test.
+        if let (Value::Keyword(_), Value::Nil) = (test, otherwise) {
+            return self.expression(then, target);
+        }
         let test = self.scoped(|this| this.operand(test))?;
         let skip_then = self.jump(Op::JumpUnless(test, 0))?;
         self.expression(then, target)?;

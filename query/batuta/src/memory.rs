@@ -149,8 +149,13 @@ impl DerefMut for Cells {
 
 impl Drop for Cells {
     fn drop(&mut self) {
-        if !self.values.is_empty() {
-            release(mem::take(&mut self.values));
+        // Scalars and keywords contain no other values, so they need no protection from deep recursion.
+        while let Some(value) = self.values.pop() {
+            match value {
+                Value::Keyword(text) => drop(text),
+                _ if value.is_inline() => mem::forget(value),
+                _ => return release((value, mem::take(&mut self.values))),
+            }
         }
     }
 }

@@ -194,6 +194,8 @@ impl Value {
             Self::True => Self::True,
             Self::Int(int) => Self::Int(*int),
             Self::Float(float) => Self::Float(*float),
+            Self::Keyword(text) => Self::Keyword(text.clone()),
+            Self::Map(map) => Self::Map(map.clone()),
             _ => self.clone(),
         }
     }

@@ -84,6 +84,7 @@ pub(super) static FUNCTIONS: &[Builtin] = &[
     binary("repeat", |count, v, meter| {
         Cells::gather(std::iter::repeat_n(v, amount(count)?).map(Value::copy), meter).map(list)
     }),
+    binary("internal/look-up-all", look_up_all),
     binary("internal/sort", sort),
     binary("internal/group", group),
 ];
@@ -335,6 +336,16 @@ fn range(arguments: &mut [Value], meter: &mut Meter) -> Result<Value> {
         cells.push(mem::replace(&mut next, following));
     }
     Ok(list(cells))
+}
+
+/// Implements `mapv` for a keyword or a collection as the function.
+fn look_up_all(callee: &Value, arguments: &Value, meter: &mut Meter) -> Result<Value> {
+    let mut results = Cells::default();
+    for argument in arguments.to_vector(meter)?.elements() {
+        meter.charge(1)?;
+        results.push(call_collection(callee, std::slice::from_ref(argument), meter)?);
+    }
+    Ok(Value::Vector(results.into()))
 }
 
 /// Sorts values by their keys, and keeps the order of equal keys.

@@ -204,6 +204,7 @@ impl Op {
                 (1..=window.count).map(|n| window.head + n).fold(none.with(a), Registers::with)
             }
             Self::Builtin(window, _)
+            | Self::Record(window, _)
             | Self::Closure(window, _)
             | Self::Call(window, _)
             | Self::TailCall(window, _) => {
@@ -215,6 +216,7 @@ impl Op {
     fn result(mut self) -> Option<Register> {
         match self {
             Self::Builtin(window, _)
+            | Self::Record(window, _)
             | Self::Closure(window, _)
             | Self::Call(window, _)
             | Self::TailCall(window, _) => Some(window.head),

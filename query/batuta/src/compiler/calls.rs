@@ -42,6 +42,14 @@ impl Compiler<'_> {
     /// Compiles a vector, a map or a set that is not constant.
     pub(super) fn collection(&mut self, form: &Value, to: Register) -> Result<()> {
         match form {
+            Value::Map(map) if map.is_record() => {
+                let head = self.window_head(to)?;
+                let window = self.arguments(head, map.entries().map(|(_, value)| value))?;
+                let keys = map.with_values(&mut vec![Value::Nil; map.len()]);
+                let keys = self.intern(&Value::Map(keys))?;
+                self.emit(Op::Record(window, keys))?;
+                self.copy(to, head)
+            }
             Value::Map(map) => self.call_builtin(builtins::named("hash-map"), map.flatten(), to),
             Value::Set(set) => self.call_builtin(
                 builtins::named("hash-set"),

@@ -67,6 +67,7 @@ pub(super) fn execute<'a>(
             }
             Op::Short(to, arguments, builtin) => r.call_short(to, arguments, builtin, meter)?,
             Op::Builtin(window, builtin) => r.call(window, builtin, meter)?,
+            Op::Record(window, keys) => r.record(window, constant(keys), meter)?,
             Op::Closure(window, index) => r.close(window, function, index, meter)?,
             Op::Call(..) | Op::TailCall(..) | Op::Return(_) => return Ok(op),
             Op::Jump(target) => *next = target.into(),
@@ -240,6 +241,14 @@ impl Slots<'_> {
         let result = builtin.call(arguments, meter)?;
         clear(arguments);
         self.set(window.head, result);
+        Ok(())
+    }
+
+    fn record(&mut self, window: Window, keys: &Value, meter: &mut Meter) -> Result<()> {
+        meter.charge(1)?;
+        let Value::Map(keys) = keys else { unreachable!("the compiler has stored a map") };
+        let record = keys.with_values(&mut self.0[window.arguments()]);
+        self.set(window.head, Value::Map(record));
         Ok(())
     }
 

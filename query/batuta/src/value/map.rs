@@ -6,7 +6,7 @@
 //! insertions, logarithmically.
 
 use std::cmp::Ordering;
-use std::slice;
+use std::{mem, slice};
 
 use triomphe::Arc;
 
@@ -77,18 +77,16 @@ impl Map {
     /// Fails if comparing keys exceeds a limit of `meter`.
     #[inline]
     pub fn get(&self, key: &Value, meter: &mut Meter) -> Result<Option<&Value>> {
-        let mut node = &*self.0;
-        if let (Value::Keyword(name), ..ABBREVIATED_MIN, false) = (key, node.len, node.is_branch)
+        let node = &*self.0;
+        if let Value::Keyword(name) = key
+            && node.is_small_leaf()
             && name.is_short()
         {
             let is_field =
                 |key: &Value| matches!(key, Value::Keyword(it) if name.equals_if_short(it));
             return Ok(node.pairs().iter().find(|[key, _]| is_field(key)).map(|[_, value]| value));
         }
-        while node.is_branch {
-            node = as_node(&node.pairs()[node.child_index(key, meter)?][1]);
-        }
-        Ok(node.search(key, meter)?.ok().map(|index| &node.pairs()[index][1]))
+        node.get(key, meter)
     }
 
     /// Adds an entry or replaces its value. Clones of this map do not change.
@@ -128,6 +126,19 @@ impl Map {
         Ok(map)
     }
 
+    /// Returns whether the map is one small leaf, and all its keys are keywords.
+    pub(crate) fn is_record(&self) -> bool {
+        self.0.is_small_leaf()
+            && self.0.pairs().iter().all(|[key, _]| matches!(key, Value::Keyword(_)))
+    }
+
+    /// Creates a map with the keys of this [record](Self::is_record), and moves one value for each key out of a slice.
+    pub(crate) fn with_values(&self, values: &mut [Value]) -> Self {
+        let pairs = self.0.pairs().iter().zip(values);
+        let pairs: Vec<_> = pairs.map(|([key, _], value)| [key.copy(), mem::take(value)]).collect();
+        Self(Arc::new(Node::leaf(pairs.into_flattened().into())))
+    }
+
     /// Creates the map that represents a set.
     pub(crate) fn from_keys<'a>(
         keys: impl Iterator<Item = &'a Value>,
@@ -161,19 +172,33 @@ impl Node {
         self.cells.as_chunks().0
     }
 
-    /// Returns the index of the key, or the index at which it would be inserted.
+    fn is_small_leaf(&self) -> bool {
+        self.len < ABBREVIATED_MIN && !self.is_branch
+    }
+
+    #[inline(never)]
+    fn get(&self, key: &Value, meter: &mut Meter) -> Result<Option<&Value>> {
+        let (mut node, wanted) = (self, key.abbreviation());
+        while node.is_branch {
+            node = as_node(&node.pairs()[node.child_index(key, wanted, meter)?][1]);
+        }
+        Ok(node.search(key, wanted, meter)?.ok().map(|index| &node.pairs()[index][1]))
+    }
+
+    /// Returns the index of the key, or the index at which it would be inserted. `wanted` is its abbreviation.
     #[expect(clippy::inline_always, reason = "the call would cost as much as a small search")]
     #[inline(always)]
-    fn search(&self, key: &Value, meter: &mut Meter) -> Result<Result<usize, usize>> {
-        let (pairs, first, wanted) =
-            (self.pairs(), usize::from(self.is_branch), key.abbreviation());
+    fn search(&self, key: &Value, wanted: u64, meter: &mut Meter) -> Result<Result<usize, usize>> {
+        let (pairs, first) = (self.pairs(), usize::from(self.is_branch));
         let lower = match self.abbreviations.get(first..).filter(|it| !it.is_empty()) {
             Some(abbreviations) => abbreviations.partition_point(|it| *it < wanted),
             None => pairs[first..].iter().take_while(|[it, _]| it.abbreviation() < wanted).count(),
         };
         let (mut low, mut high) = (first + lower, pairs.len());
-        if self.abbreviations.get(low).is_some_and(|it| *it > wanted) {
-            return Ok(Err(low));
+        match self.abbreviations.get(low) {
+            Some(&it) if it > wanted => return Ok(Err(low)),
+            Some(_) if key.has_unique_abbreviation() => return Ok(Ok(low)),
+            _ => {}
         }
         // The first candidate is usually the key, or its successor.
         let mut middle = low;
@@ -188,8 +213,10 @@ impl Node {
         Ok(Err(low))
     }
 
-    fn child_index(&self, key: &Value, meter: &mut Meter) -> Result<usize> {
-        Ok(self.search(key, meter)?.unwrap_or_else(|gap| gap - 1))
+    #[expect(clippy::inline_always, reason = "the call would cost as much as a small search")]
+    #[inline(always)]
+    fn child_index(&self, key: &Value, wanted: u64, meter: &mut Meter) -> Result<usize> {
+        Ok(self.search(key, wanted, meter)?.unwrap_or_else(|gap| gap - 1))
     }
 
     /// Changes a child of a branch, and keeps the length up to date.
@@ -212,13 +239,13 @@ impl Node {
         meter: &mut Meter,
     ) -> Result<Option<[Value; 2]>> {
         let (index, [key, value]) = if self.is_branch {
-            let index = self.child_index(&key, meter)?;
+            let index = self.child_index(&key, key.abbreviation(), meter)?;
             let split = self.edit_child(index, |child| child.insert(key, value, meter))?;
             let Some(pair) = split else { return Ok(None) };
             self.len += as_node(&pair[1]).len;
             (index + 1, pair)
         } else {
-            match self.search(&key, meter)? {
+            match self.search(&key, key.abbreviation(), meter)? {
                 Ok(index) => {
                     self.cells[2 * index + 1].replace(value);
                     return Ok(None);
@@ -252,12 +279,12 @@ impl Node {
 
     fn remove(&mut self, key: &Value, meter: &mut Meter) -> Result<()> {
         let emptied = if self.is_branch {
-            let index = self.child_index(key, meter)?;
+            let index = self.child_index(key, key.abbreviation(), meter)?;
             let len =
                 self.edit_child(index, |child| child.remove(key, meter).map(|()| child.len))?;
             (len == 0).then_some(index)
         } else {
-            let found = self.search(key, meter)?.ok();
+            let found = self.search(key, key.abbreviation(), meter)?.ok();
             self.len -= usize::from(found.is_some());
             found
         };

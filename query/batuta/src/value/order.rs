@@ -102,13 +102,22 @@ impl Value {
     pub(super) fn abbreviation(&self) -> u64 {
         let join = |detail: u64| u64::from(self.rank()) << 60 | detail >> 4;
         match self {
-            Self::Keyword(text) | Self::String(text) => join(text.0.prefix),
+            Self::Keyword(text) | Self::String(text) => {
+                // The first seven bytes, and then the length up to eight.
+                join(text.0.prefix & !0xff | (text.len().min(8) as u64) << 4)
+            }
             _ => join(number::approximate(self).map_or(0, |float| {
                 // The bits of a float are in its order once the sign is flipped, and the rest as well if it is negative.
                 let bits = if float.is_nan() { u64::MAX >> 1 } else { (float + 0.0).to_bits() };
                 if bits >> 63 == 0 { bits | 1 << 63 } else { !bits }
             })),
         }
+    }
+
+    /// Returns whether no other value has the same abbreviation.
+    #[inline]
+    pub(super) fn has_unique_abbreviation(&self) -> bool {
+        matches!(self, Self::Keyword(text) | Self::String(text) if text.len() < 8)
     }
 
     /// Returns the position of the value's type in the total order.

@@ -60,7 +60,8 @@ impl Vector {
         let mut node = self.node_mut();
         while node.shift > 0 {
             if node.len >> node.shift == node.cells.len() {
-                let child = Node { shift: node.shift - BITS, ..Node::default() };
+                let cells = Vec::with_capacity(WIDTH).into();
+                let child = Node { len: 0, shift: node.shift - BITS, cells };
                 node.cells.push(Value::Vector(Self(Arc::new(child))));
             }
             node.len += 1;
