@@ -107,7 +107,8 @@ impl Meter {
     /// Fails if the program has exceeded a limit or is cancelled.
     #[inline]
     pub fn charge(&mut self, steps: usize) -> Result<()> {
-        self.unchecked_steps = self.unchecked_steps.saturating_add(steps);
+        // Unlike a saturating addition, this bound costs nothing for a constant.
+        self.unchecked_steps += steps.min(usize::MAX - STEPS_PER_CHECK);
         if self.unchecked_steps < STEPS_PER_CHECK { Ok(()) } else { self.check() }
     }
 

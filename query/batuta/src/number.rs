@@ -106,7 +106,8 @@ pub(crate) struct Operation {
 }
 
 impl Operation {
-    #[inline]
+    #[expect(clippy::inline_always, reason = "the call of `int` is then direct")]
+    #[inline(always)]
     pub(crate) fn apply(&self, a: &Value, b: &Value, meter: &mut Meter) -> Result<Value> {
         match (a, b) {
             (Value::Int(a), Value::Int(b)) if let Some(int) = (self.int)(*a, *b) => {

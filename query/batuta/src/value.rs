@@ -190,12 +190,11 @@ impl Value {
     #[inline(always)]
     pub(crate) fn copy(&self) -> Self {
         match self {
+            Self::Nil => Self::Nil,
             Self::False => Self::False,
             Self::True => Self::True,
             Self::Int(int) => Self::Int(*int),
             Self::Float(float) => Self::Float(*float),
-            Self::Keyword(text) => Self::Keyword(text.clone()),
-            Self::Map(map) => Self::Map(map.clone()),
             _ => self.clone(),
         }
     }
@@ -387,4 +386,14 @@ pub struct Handle {
     pub id: u64,
     /// The object. Its memory does not count against the limit of a program.
     pub object: Box<dyn Any + Send + Sync>,
+}
+
+/// Returns a node of a collection for a change. Unlike `Arc::make_mut`, the usual case is small enough to be inlined.
+#[expect(clippy::inline_always, reason = "a change calls it for each level")]
+#[inline(always)]
+fn unshare<Node: Clone>(node: &mut triomphe::Arc<Node>) -> &mut Node {
+    if !node.is_unique() {
+        return triomphe::Arc::make_mut(node);
+    }
+    triomphe::Arc::get_mut(node).expect("there is no other reference")
 }

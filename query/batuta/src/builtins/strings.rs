@@ -109,7 +109,7 @@ pub(super) static FUNCTIONS: &[Builtin] = &[
 
 /// Implements `str`.
 pub(super) fn concatenate(values: &[Value], meter: &mut Meter) -> Result<String> {
-    let mut out = String::new();
+    let mut out = String::with_capacity(16);
     values.iter().try_for_each(|value| append(value, &mut out, meter)).map(|()| out)
 }
 
@@ -118,7 +118,8 @@ fn append(value: &Value, out: &mut String, meter: &mut Meter) -> Result<()> {
         Value::Nil => meter.charge(1),
         Value::Float(float) => meter.write(out, &print_float(float.get())),
         Value::Regex(regex) => meter.write(out, &regex.pattern),
-        Value::String(_) | Value::Char(_) => print(value, Style::Plain, out, meter),
+        Value::String(text) => meter.write(out, text),
+        Value::Char(_) => print(value, Style::Plain, out, meter),
         _ => print(value, Style::Readable, out, meter),
     }
 }

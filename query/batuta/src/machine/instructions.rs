@@ -31,13 +31,6 @@ pub(super) fn execute<'a>(
     loop {
         let op = &code[*next];
         *next += 1;
-        let mut jump_unless = |holds: bool, target: u16| {
-            if !holds {
-                // The hint prevents a conditional move, after which the next dispatch would have to wait for the test.
-                hint::cold_path();
-                *next = target.into();
-            }
-        };
         match *op {
             Op::Int(to, int) => r.set(to, Value::Int(int)),
             Op::Constant(to, index) => r.set(to, constant(index).copy()),
@@ -51,7 +44,8 @@ pub(super) fn execute<'a>(
             Op::Subtract(to, a, b) => r.arithmetic([to, a, b], &SUBTRACT, meter)?,
             Op::Multiply(to, a, b) => r.arithmetic([to, a, b], &MULTIPLY, meter)?,
             Op::Compare(to, a, b, relation) => {
-                r.set(to, holds(r.get(a), r.get(b), relation, meter)?.into());
+                let holds = compare(r.get(a), r.get(b), relation, meter, Value::from)?;
+                r.set(to, holds);
             }
             Op::Nth(to, a, b) => r.nth([to, a, b], meter)?,
             Op::Count(to, a) => r.set(to, builtins::count(r.get(a))?.into()),
@@ -65,20 +59,21 @@ pub(super) fn execute<'a>(
                 meter.charge(1)?;
                 r.set(to, binary(r.get(a), r.get(b), meter)?);
             }
-            Op::Short(to, arguments, builtin) => r.call_short(to, arguments, builtin, meter)?,
+            Op::Short(to, ref arguments, builtin) => r.call_short(to, arguments, builtin, meter)?,
             Op::Builtin(window, builtin) => r.call(window, builtin, meter)?,
             Op::Record(window, keys) => r.record(window, constant(keys), meter)?,
             Op::Closure(window, index) => r.close(window, function, index, meter)?,
             Op::Call(..) | Op::TailCall(..) | Op::Return(_) => return Ok(op),
             Op::Jump(target) => *next = target.into(),
-            Op::JumpUnless(a, target) => jump_unless(r.get(a).is_truthy(), target),
-            Op::BranchTest(a, test, target) => jump_unless(test(r.get(a)), target),
+            Op::JumpUnless(a, target) => jump_unless(r.get(a).is_truthy(), target, next),
+            Op::BranchTest(a, test, target) => jump_unless(test(r.get(a)), target, next),
             Op::Branch(a, b, relation, target) => {
-                jump_unless(holds(r.get(a), r.get(b), relation, meter)?, target);
+                compare(r.get(a), r.get(b), relation, meter, |it| jump_unless(it, target, next))?;
             }
-            Op::BranchInt(a, int, relation, target) => {
-                jump_unless(holds_for_int(r.get(a), int, relation, meter)?, target);
-            }
+            Op::BranchInt(a, int, relation, target) => match r.get(a) {
+                Value::Int(a) => jump_unless(relation.accepts(a.cmp(&int)), target, next),
+                a => jump_unless(holds(a, &Value::Int(int), relation, meter)?, target, next),
+            },
             Op::Loop(target) => {
                 meter.charge(1)?;
                 *next = target.into();
@@ -161,7 +156,7 @@ impl Slots<'_> {
     fn call_short(
         &mut self,
         to: Register,
-        arguments: Arguments,
+        arguments: &Arguments,
         builtin: &Builtin,
         meter: &mut Meter,
     ) -> Result<()> {
@@ -186,7 +181,7 @@ impl Slots<'_> {
     fn try_shortcut(
         &mut self,
         to: Register,
-        arguments: Arguments,
+        arguments: &Arguments,
         meter: &mut Meter,
     ) -> Result<bool> {
         let [a, b, c] = arguments.registers;
@@ -213,6 +208,13 @@ impl Slots<'_> {
                     unreachable!("it has been matched")
                 };
                 vector.set(index, value);
+            }
+            (Shortcut::Assoc, Value::Map(_), _) if is_moved(0) => {
+                let (key, value) = (self.pass(b, is_moved(1)), self.pass(c, is_moved(2)));
+                let Value::Map(map) = &mut self.0[usize::from(a)] else {
+                    unreachable!("it has been matched")
+                };
+                map.insert(key, value, meter)?;
             }
             (Shortcut::Conj, Value::Vector(_), _) if is_moved(0) => {
                 let value = self.pass(b, is_moved(1));
@@ -267,22 +269,38 @@ impl Slots<'_> {
     }
 }
 
-#[expect(clippy::inline_always, reason = "it is the body of an instruction")]
-#[inline(always)]
-fn holds(a: &Value, b: &Value, relation: Relation, meter: &mut Meter) -> Result<bool> {
-    let ordering = match (a, b) {
-        (Value::Int(a), Value::Int(b)) => return Ok(relation.accepts(a.cmp(b))),
-        (Value::Float(a), Value::Float(b)) => a.get().partial_cmp(&b.get()),
-        _ if relation == Relation::Equal => return equal(a, b, meter),
-        _ => number::compare(a, b, meter)?,
-    };
-    Ok(ordering.is_some_and(|ordering| relation.accepts(ordering)))
+#[inline]
+fn jump_unless(holds: bool, target: u16, next: &mut usize) {
+    if !holds {
+        // The hint prevents a conditional move, after which the next dispatch would have to wait for the test.
+        hint::cold_path();
+        *next = target.into();
+    }
 }
 
-#[inline]
-fn holds_for_int(a: &Value, b: i64, relation: Relation, meter: &mut Meter) -> Result<bool> {
-    match a {
-        Value::Int(a) => Ok(relation.accepts(a.cmp(&b))),
-        _ => holds(a, &Value::Int(b), relation, meter),
+/// Passes the result of a comparison to `then`. A returned `Result<bool>` would pass through memory, even for numbers.
+#[expect(clippy::inline_always, reason = "it is the body of an instruction")]
+#[inline(always)]
+fn compare<T>(
+    a: &Value,
+    b: &Value,
+    relation: Relation,
+    meter: &mut Meter,
+    then: impl FnOnce(bool) -> T,
+) -> Result<T> {
+    Ok(then(match (a, b) {
+        (Value::Int(a), Value::Int(b)) => relation.accepts(a.cmp(b)),
+        (Value::Float(a), Value::Float(b)) => {
+            a.get().partial_cmp(&b.get()).is_some_and(|it| relation.accepts(it))
+        }
+        _ => holds(a, b, relation, meter)?,
+    }))
+}
+
+#[inline(never)]
+fn holds(a: &Value, b: &Value, relation: Relation, meter: &mut Meter) -> Result<bool> {
+    if relation == Relation::Equal {
+        return equal(a, b, meter);
     }
+    Ok(number::compare(a, b, meter)?.is_some_and(|ordering| relation.accepts(ordering)))
 }

@@ -10,7 +10,7 @@ use std::{mem, slice};
 
 use triomphe::Arc;
 
-use super::{Value, order};
+use super::{Value, order, unshare};
 use crate::error::Result;
 use crate::memory::Cells;
 use crate::meter::Meter;
@@ -18,7 +18,7 @@ use crate::meter::Meter;
 /// The entries of a node.
 const ENTRIES_MAX: usize = 32;
 
-/// The entries from which a node stores the abbreviations of its keys. A small record saves that allocation.
+/// The entries from which a leaf stores the abbreviations of its keys. A small record saves that allocation.
 const ABBREVIATED_MIN: usize = 12;
 
 /// A map whose entries are sorted by key. Comparing keys takes time, so each access takes a [`Meter`].
@@ -32,7 +32,7 @@ struct Node {
     /// Alternating keys and values. In a branch, each value is a map that is not empty, and each key except the first is a
     /// lower bound of that map's keys.
     cells: Cells,
-    /// The abbreviation of each key, or nothing in a small node. A search of these reads one array instead of many strings.
+    /// The abbreviation of each key, or nothing in a small leaf. A search of these reads one array instead of many strings.
     abbreviations: Vec<u64>,
 }
 
@@ -94,7 +94,8 @@ impl Map {
     /// # Errors
     /// Fails without a change if comparing keys exceeds a limit of `meter`.
     pub fn insert(&mut self, key: Value, value: Value, meter: &mut Meter) -> Result<()> {
-        if let Some([bound, right]) = Arc::make_mut(&mut self.0).insert(key, value, meter)? {
+        let wanted = key.abbreviation();
+        if let Some([bound, right]) = unshare(&mut self.0).insert(key, wanted, value, meter)? {
             let cells = vec![Value::Nil, Value::Map(self.clone()), bound, right];
             *self = Self(Arc::new(Node::branch(cells.into())));
         }
@@ -102,7 +103,7 @@ impl Map {
     }
 
     pub(crate) fn remove(&mut self, key: &Value, meter: &mut Meter) -> Result<()> {
-        Arc::make_mut(&mut self.0).remove(key, meter)
+        unshare(&mut self.0).remove(key, meter)
     }
 
     /// Creates a map from alternating keys and values. The last value of a key wins.
@@ -117,7 +118,7 @@ impl Map {
             return Ok(Self(Arc::new(Node::leaf(cells))));
         }
         let mut map = Self::default();
-        Arc::make_mut(&mut map.0).cells.edit(|cells| cells.reserve(len.min(2 * ENTRIES_MAX)));
+        unshare(&mut map.0).cells.edit(|cells| cells.reserve(len.min(2 * ENTRIES_MAX)));
         let mut cells = cells.into_vec().into_iter();
         while let (Some(key), Some(value)) = (cells.next(), cells.next()) {
             meter.charge(1)?;
@@ -161,7 +162,8 @@ impl Map {
 impl Node {
     fn branch(cells: Cells) -> Self {
         let len = cells.iter().skip(1).step_by(2).map(|child| as_node(child).len).sum();
-        Self { len, is_branch: true, ..Self::leaf(cells) }
+        let abbreviations = cells.iter().step_by(2).map(Value::abbreviation).collect();
+        Self { len, is_branch: true, cells, abbreviations }
     }
 
     fn leaf(cells: Cells) -> Self {
@@ -224,7 +226,7 @@ impl Node {
         let Value::Map(child) = &mut self.cells[2 * index + 1] else {
             unreachable!("the values of a branch are maps")
         };
-        let child = Arc::make_mut(&mut child.0);
+        let child = unshare(&mut child.0);
         self.len -= child.len;
         let result = change(child);
         self.len += child.len;
@@ -235,17 +237,18 @@ impl Node {
     fn insert(
         &mut self,
         key: Value,
+        wanted: u64,
         value: Value,
         meter: &mut Meter,
     ) -> Result<Option<[Value; 2]>> {
         let (index, [key, value]) = if self.is_branch {
-            let index = self.child_index(&key, key.abbreviation(), meter)?;
-            let split = self.edit_child(index, |child| child.insert(key, value, meter))?;
+            let index = self.child_index(&key, wanted, meter)?;
+            let split = self.edit_child(index, |child| child.insert(key, wanted, value, meter))?;
             let Some(pair) = split else { return Ok(None) };
             self.len += as_node(&pair[1]).len;
             (index + 1, pair)
         } else {
-            match self.search(&key, key.abbreviation(), meter)? {
+            match self.search(&key, wanted, meter)? {
                 Ok(index) => {
                     self.cells[2 * index + 1].replace(value);
                     return Ok(None);

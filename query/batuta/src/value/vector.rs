@@ -5,7 +5,7 @@
 
 use triomphe::Arc;
 
-use super::{Elements, Value};
+use super::{Elements, Value, unshare};
 use crate::memory::Cells;
 
 const BITS: u32 = 6;
@@ -57,7 +57,7 @@ impl Vector {
             let cells = vec![Value::Vector(self.clone())].into();
             *self = Self(Arc::new(Node { len, shift: shift + BITS, cells }));
         }
-        let mut node = self.node_mut();
+        let mut node = unshare(&mut self.0);
         while node.shift > 0 {
             if node.len >> node.shift == node.cells.len() {
                 let cells = Vec::with_capacity(WIDTH).into();
@@ -73,7 +73,7 @@ impl Vector {
 
     /// Removes the last element of a vector that is not empty.
     pub(crate) fn pop(&mut self) {
-        let mut node = self.node_mut();
+        let mut node = unshare(&mut self.0);
         node.len -= 1;
         // Descend to the node whose last cell holds nothing but the last element.
         while node.len >> node.shift << node.shift != node.len {
@@ -86,21 +86,11 @@ impl Vector {
     /// Replaces an existing element.
     #[inline]
     pub(crate) fn set(&mut self, index: usize, value: Value) {
-        let mut node = self.node_mut();
+        let mut node = unshare(&mut self.0);
         while node.shift > 0 {
             node = node.child_mut((index >> node.shift) % WIDTH);
         }
         node.cells[index % WIDTH].replace(value);
-    }
-
-    /// Returns the root for a change. Unlike `Arc::make_mut`, the usual case is small enough to be inlined.
-    #[expect(clippy::inline_always, reason = "a change calls it for each level")]
-    #[inline(always)]
-    fn node_mut(&mut self) -> &mut Node {
-        if !self.0.is_unique() {
-            return Arc::make_mut(&mut self.0);
-        }
-        Arc::get_mut(&mut self.0).expect("there is no other reference")
     }
 
     /// Returns the elements from `index` to the end of its leaf.
@@ -126,7 +116,7 @@ impl Node {
         let Value::Vector(child) = &mut self.cells[slot] else {
             unreachable!("the cells of a branch are vectors")
         };
-        child.node_mut()
+        unshare(&mut child.0)
     }
 }
 
