@@ -58,6 +58,8 @@ pub(crate) enum Op {
     BranchTest(Register, TestFn, u16),
     /// Jumps backward, and charges a step.
     Loop(u16),
+    /// Adds an integer to a register, and then acts as `Loop`.
+    AddIntLoop(Register, i64, u16),
     /// Tests whether a value has the type of an annotation.
     HasType(Register, Register, u16),
     /// Stops the program unless a value has the type of an annotation.

@@ -16,7 +16,7 @@ mod instructions;
 use std::mem;
 use std::sync::Arc;
 
-use instructions::{Slots, execute};
+use instructions::{Cursor, Slots, execute};
 
 use crate::builtins::{self, BinaryFn, Body, wrong_count};
 use crate::bytecode::{Callee, Closure, Op};
@@ -105,15 +105,14 @@ impl Machine {
             return Ok(Progress::Request);
         }
         while let ([.., frame], returned) = self.frames.split_at_mut(self.depth) {
-            if meter.should_pause {
-                meter.should_pause = false;
+            if mem::take(&mut meter.should_pause) {
                 return Ok(Progress::Paused);
             }
             let (base, room) = (frame.base, self.stack.len() - frame.base);
             let slots = self.stack[base..].first_chunk_mut().expect("`enter` has made room");
-            let mut next = frame.next;
+            let mut next = Cursor::new(&frame.closure.function.code, frame.next);
             let last = execute(&frame.closure, &mut next, &mut Slots(slots), globals, meter);
-            frame.next = next;
+            frame.next = next.index();
             let (window, callee, is_tail) = match last? {
                 Op::Return(register) => {
                     let result = mem::take(&mut slots[usize::from(*register)]);
@@ -127,6 +126,7 @@ impl Machine {
                 }
                 Op::Call(window, callee) => (window, callee, false),
                 Op::TailCall(window, callee) => (window, callee, true),
+                // A loop has stopped for a pause.
                 _ => continue,
             };
             let head = usize::from(window.head);
@@ -135,6 +135,7 @@ impl Machine {
                 Callee::Local(from) | Callee::Moved(from) => as_closure(&slots[usize::from(from)]),
                 Callee::Global(slot) => as_closure(Global::load(globals, slot as usize, meter)?),
             };
+            // The first two cases need no copy of the callee.
             match (borrowed, returned) {
                 (Ok(closure), [reused, ..])
                     if !is_tail

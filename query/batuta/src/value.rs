@@ -190,7 +190,6 @@ impl Value {
     #[inline(always)]
     pub(crate) fn copy(&self) -> Self {
         match self {
-            Self::Nil => Self::Nil,
             Self::False => Self::False,
             Self::True => Self::True,
             Self::Int(int) => Self::Int(*int),

@@ -109,6 +109,7 @@ pub(super) static FUNCTIONS: &[Builtin] = &[
 
 /// Implements `str`.
 pub(super) fn concatenate(values: &[Value], meter: &mut Meter) -> Result<String> {
+    // Most results are short, and an empty string would have to grow for the first part.
     let mut out = String::with_capacity(16);
     values.iter().try_for_each(|value| append(value, &mut out, meter)).map(|()| out)
 }

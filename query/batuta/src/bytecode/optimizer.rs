@@ -53,6 +53,7 @@ impl Function {
                 Op::JumpUnless(test, target) if !live[at].contains(test) => {
                     merge_branch(&mut merged[start..], test, target, live[at])
                 }
+                Op::Loop(target) => merge_loop(&mut merged[start..], target),
                 // A higher register could be overwritten by a call in between.
                 Op::Copy(to, from) if to < from && !live[at].contains(from) => {
                     merge_copy(&mut merged[start..], to, from)
@@ -107,6 +108,20 @@ fn merge_branch(block: &mut [Option<Op>], test: Register, target: u16, live: Reg
     true
 }
 
+/// Merges a backward jump into the increment at the end of `block`.
+fn merge_loop(block: &mut [Option<Op>], target: u16) -> bool {
+    match block.iter_mut().flatten().next_back() {
+        Some(last)
+            if let Op::AddInt(to, a, int) = *last
+                && to == a =>
+        {
+            *last = Op::AddIntLoop(a, int, target);
+        }
+        _ => return false,
+    }
+    true
+}
+
 /// Makes the instruction that computes `from` write to `to` instead, unless a later one in `block` uses either register.
 fn merge_copy(block: &mut [Option<Op>], to: Register, from: Register) -> bool {
     for op in block.iter_mut().rev().flatten() {
@@ -130,7 +145,9 @@ fn live_after(code: &[Op], meter: &mut Meter) -> Result<Vec<Registers>> {
     while mem::take(&mut has_changed) {
         meter.charge(code.len())?;
         for (at, op) in code.iter().enumerate().rev() {
-            let next = (!matches!(op, Op::Return(_) | Op::Jump(_) | Op::Loop(_))).then_some(at + 1);
+            let next =
+                (!matches!(op, Op::Return(_) | Op::Jump(_) | Op::Loop(_) | Op::AddIntLoop(..)))
+                    .then_some(at + 1);
             let successors = next.into_iter().chain(op.target().map(usize::from));
             after[at] =
                 successors.map(|it| before[it]).fold(Registers::default(), Registers::union);
@@ -177,6 +194,7 @@ impl Op {
             Self::Copy(_, a)
             | Self::Move(_, a)
             | Self::AddInt(_, a, _)
+            | Self::AddIntLoop(a, ..)
             | Self::Count(_, a)
             | Self::Key(_, a, _)
             | Self::HasType(_, a, _)
@@ -259,6 +277,7 @@ impl Op {
         match self {
             Self::Jump(target)
             | Self::Loop(target)
+            | Self::AddIntLoop(.., target)
             | Self::JumpUnless(_, target)
             | Self::Branch(.., target)
             | Self::BranchInt(.., target)

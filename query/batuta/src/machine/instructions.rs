@@ -1,7 +1,7 @@
 //! Executes the instructions of one frame.
 
 use std::sync::Arc;
-use std::{hint, mem};
+use std::{hint, mem, slice};
 
 use super::clear;
 use crate::builtins::{self, Builtin};
@@ -14,12 +14,12 @@ use crate::namespace::Global;
 use crate::number::{self, ADD, MULTIPLY, Operation, SUBTRACT};
 use crate::value::{Value, equal};
 
-/// Executes the code of a closure from the index `next` on, until a call, a return or a pause. Returns that instruction.
+/// Executes the code of a closure from `next` on, until a call, a return or a pause. Returns that instruction.
 #[expect(clippy::inline_always, reason = "`next` then stays in a register of the CPU")]
 #[inline(always)]
 pub(super) fn execute<'a>(
-    closure: &'a Arc<Closure>,
-    next: &mut usize,
+    closure: &Arc<Closure>,
+    next: &mut Cursor<'a>,
     r: &mut Slots<'_>,
     globals: &[Global],
     meter: &mut Meter,
@@ -27,10 +27,8 @@ pub(super) fn execute<'a>(
     let function = &*closure.function;
     let constant = |index: u16| &function.constants[usize::from(index)];
     let types = |index: u16| &function.annotations[usize::from(index)];
-    let code = &*function.code;
     loop {
-        let op = &code[*next];
-        *next += 1;
+        let op = next.rest.next().expect("the code ends with a return");
         match *op {
             Op::Int(to, int) => r.set(to, Value::Int(int)),
             Op::Constant(to, index) => r.set(to, constant(index).copy()),
@@ -44,8 +42,7 @@ pub(super) fn execute<'a>(
             Op::Subtract(to, a, b) => r.arithmetic([to, a, b], &SUBTRACT, meter)?,
             Op::Multiply(to, a, b) => r.arithmetic([to, a, b], &MULTIPLY, meter)?,
             Op::Compare(to, a, b, relation) => {
-                let holds = compare(r.get(a), r.get(b), relation, meter, Value::from)?;
-                r.set(to, holds);
+                r.set(to, compare(r.get(a), r.get(b), relation, meter, Value::from)?);
             }
             Op::Nth(to, a, b) => r.nth([to, a, b], meter)?,
             Op::Count(to, a) => r.set(to, builtins::count(r.get(a))?.into()),
@@ -60,11 +57,11 @@ pub(super) fn execute<'a>(
                 r.set(to, binary(r.get(a), r.get(b), meter)?);
             }
             Op::Short(to, ref arguments, builtin) => r.call_short(to, arguments, builtin, meter)?,
-            Op::Builtin(window, builtin) => r.call(window, builtin, meter)?,
-            Op::Record(window, keys) => r.record(window, constant(keys), meter)?,
-            Op::Closure(window, index) => r.close(window, function, index, meter)?,
+            Op::Builtin(window, builtin) => Slots(r.0).call(window, builtin, meter)?,
+            Op::Record(window, keys) => Slots(r.0).record(window, constant(keys), meter)?,
+            Op::Closure(window, index) => Slots(r.0).close(window, function, index, meter)?,
             Op::Call(..) | Op::TailCall(..) | Op::Return(_) => return Ok(op),
-            Op::Jump(target) => *next = target.into(),
+            Op::Jump(target) => next.jump(target),
             Op::JumpUnless(a, target) => jump_unless(r.get(a).is_truthy(), target, next),
             Op::BranchTest(a, test, target) => jump_unless(test(r.get(a)), target, next),
             Op::Branch(a, b, relation, target) => {
@@ -76,7 +73,15 @@ pub(super) fn execute<'a>(
             },
             Op::Loop(target) => {
                 meter.charge(1)?;
-                *next = target.into();
+                next.jump(target);
+                if meter.should_pause {
+                    return Ok(op);
+                }
+            }
+            Op::AddIntLoop(a, int, target) => {
+                r.add(a, a, int, meter)?;
+                meter.charge(1)?;
+                next.jump(target);
                 if meter.should_pause {
                     return Ok(op);
                 }
@@ -89,10 +94,33 @@ pub(super) fn execute<'a>(
     }
 }
 
+/// A position in the code of a function. An iterator needs fewer CPU instructions for each step than an index.
+pub(super) struct Cursor<'a> {
+    code: &'a [Op],
+    rest: slice::Iter<'a, Op>,
+}
+
+impl<'a> Cursor<'a> {
+    pub(super) fn new(code: &'a [Op], index: usize) -> Self {
+        Self { code, rest: code[index..].iter() }
+    }
+
+    pub(super) fn index(&self) -> usize {
+        self.code.len() - self.rest.len()
+    }
+
+    fn jump(&mut self, target: u16) {
+        *self = Self::new(self.code, target.into());
+    }
+}
+
 /// The registers of the running frame. There is a slot for every value of a byte, so an access needs no bounds check.
+///
+/// The methods that are not inlined take `self` by value, so that the caller can keep the pointer in a register of the CPU.
 pub(super) struct Slots<'a>(pub(super) &'a mut [Value; REGISTERS_MAX]);
 
 #[expect(clippy::inline_always, reason = "each method is the body of an instruction")]
+#[expect(clippy::trivially_copy_pass_by_ref, reason = "unpacking a copy takes more instructions")]
 impl Slots<'_> {
     #[inline(always)]
     fn get(&self, register: Register) -> &Value {
@@ -164,6 +192,17 @@ impl Slots<'_> {
         if self.try_shortcut(to, arguments, meter)? {
             return Ok(());
         }
+        Slots(self.0).call_general(to, arguments, builtin, meter)
+    }
+
+    #[inline(never)]
+    fn call_general(
+        mut self,
+        to: Register,
+        arguments: &Arguments,
+        builtin: &Builtin,
+        meter: &mut Meter,
+    ) -> Result<()> {
         let mut values = [const { Value::Nil }; Arguments::COUNT_MAX];
         let used = &mut values[..arguments.count.into()];
         for (index, (value, register)) in used.iter_mut().zip(arguments.registers).enumerate() {
@@ -237,7 +276,8 @@ impl Slots<'_> {
         if is_moved { mem::take(slot) } else { slot.copy() }
     }
 
-    fn call(&mut self, window: Window, builtin: &Builtin, meter: &mut Meter) -> Result<()> {
+    #[inline(never)]
+    fn call(mut self, window: Window, builtin: &Builtin, meter: &mut Meter) -> Result<()> {
         meter.charge(1)?;
         let arguments = &mut self.0[window.arguments()];
         let result = builtin.call(arguments, meter)?;
@@ -246,7 +286,8 @@ impl Slots<'_> {
         Ok(())
     }
 
-    fn record(&mut self, window: Window, keys: &Value, meter: &mut Meter) -> Result<()> {
+    #[inline(never)]
+    fn record(mut self, window: Window, keys: &Value, meter: &mut Meter) -> Result<()> {
         meter.charge(1)?;
         let Value::Map(keys) = keys else { unreachable!("the compiler has stored a map") };
         let record = keys.with_values(&mut self.0[window.arguments()]);
@@ -254,8 +295,9 @@ impl Slots<'_> {
         Ok(())
     }
 
+    #[inline(never)]
     fn close(
-        &mut self,
+        mut self,
         window: Window,
         outer: &Function,
         index: u16,
@@ -270,11 +312,11 @@ impl Slots<'_> {
 }
 
 #[inline]
-fn jump_unless(holds: bool, target: u16, next: &mut usize) {
+fn jump_unless(holds: bool, target: u16, next: &mut Cursor<'_>) {
     if !holds {
         // The hint prevents a conditional move, after which the next dispatch would have to wait for the test.
         hint::cold_path();
-        *next = target.into();
+        next.jump(target);
     }
 }
 

@@ -84,7 +84,8 @@ impl Vector {
     }
 
     /// Replaces an existing element.
-    #[inline]
+    #[expect(clippy::inline_always, reason = "it is the body of an instruction")]
+    #[inline(always)]
     pub(crate) fn set(&mut self, index: usize, value: Value) {
         let mut node = unshare(&mut self.0);
         while node.shift > 0 {
