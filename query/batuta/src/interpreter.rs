@@ -310,8 +310,50 @@ impl Evaluation<'_> {
 
 #[cfg(test)]
 mod tests {
+    use super::*;
+
+    /// Loads a library without compiling it, as [`Interpreter::with_library`] does without debug assertions.
+    fn lazy_interpreter(library: &str, limits: Limits) -> Interpreter {
+        let mut namespaces = LIBRARY.clone();
+        namespaces.unseal();
+        let namespaces = add_library(namespaces, &[], &[library]).unwrap();
+        Interpreter { namespaces, ..Interpreter::new(limits) }
+    }
+
+    fn eval(interpreter: &mut Interpreter, text: &str) -> String {
+        interpreter.eval(Source::new("", text), &mut NoHost).unwrap().to_string()
+    }
+
     #[test]
     fn every_definition_of_the_prelude_compiles() {
-        super::compile_all(&super::LIBRARY.globals, 0).unwrap();
+        compile_all(&LIBRARY.globals, 0).unwrap();
+    }
+
+    #[test]
+    fn an_invalid_library_definition_fails_to_compile() {
+        for (library, message) in [
+            ("(defn f [] (g))\n(defn g [])", "unknown name g"),
+            ("(defmacro m [] (batuta/m))", "m has no value yet"),
+            ("(defn f []) 1", "each form must start in the first column: (defn f []) 1"),
+        ] {
+            let globals = lazy_interpreter(library, Limits::default()).namespaces.globals;
+            assert_eq!(compile_all(&globals, 0).unwrap_err().message(), message);
+        }
+    }
+
+    #[test]
+    fn later_definitions_do_not_change_library_code() {
+        let library = "(ns a)\n(defn f [x] (when x (last x)))\n(defn last [x] :library)";
+        let mut interpreter = lazy_interpreter(library, Limits::default());
+        let program = "(defn last [x] :user) (defmacro when [& _] :user) (a/f [1 2])";
+        assert_eq!(eval(&mut interpreter, program), "2");
+    }
+
+    #[test]
+    fn compiling_a_library_definition_does_not_count_against_the_limits() {
+        let library = format!("(defn f [] (count [{}]))", "[] ".repeat(5000));
+        let limits = Limits { steps: 2000, memory_bytes: 100_000, ..Limits::default() };
+        let program = "(+ (f) (count (range 500)))";
+        assert_eq!(eval(&mut lazy_interpreter(&library, limits), program), "5500");
     }
 }

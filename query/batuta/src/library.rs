@@ -4,6 +4,7 @@
 //! therefore only declares their names. A definition is later compiled against a snapshot of the names that preceded it, so the
 //! code is the same for every program, and all interpreters and threads share it.
 
+use std::fmt;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -17,21 +18,19 @@ use crate::task::{NoHost, run_to_end};
 use crate::value::Value;
 
 /// The value of a global that is compiled on first use.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub(crate) struct LazyValue {
     batch: Arc<Batch>,
     index: usize,
 }
 
 /// Consecutive definitions, which share one snapshot.
-#[derive(Debug)]
 struct Batch {
     /// The names of the definitions are declared here, but have no values, because those would form a reference cycle.
     namespaces: Namespaces,
     definitions: Vec<LazyDefinition>,
 }
 
-#[derive(Debug)]
 struct LazyDefinition {
     text: String,
     slot: usize,
@@ -62,6 +61,13 @@ impl LazyValue {
         let value = self.batch.compile(self.index);
         caller.resume();
         value
+    }
+}
+
+/// Omits the snapshot, which contains all earlier lazy values with their snapshots.
+impl fmt::Debug for LazyValue {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.batch.definitions[self.index].value.fmt(f)
     }
 }
 

@@ -112,7 +112,7 @@ pub(crate) struct Namespaces {
     spaces: BTreeMap<String, Arc<Namespace>>,
     current: Text,
     pub(crate) globals: Arc<Vec<Global>>,
-    /// The number of generated symbols and compiled functions.
+    /// The last number that a generated symbol or a compiled function has used or reserved.
     pub(crate) serial: u64,
 }
 
@@ -267,7 +267,10 @@ impl Namespaces {
     fn find<'a>(&'a self, namespace: &'a str, name: &str) -> Option<(&'a str, &'a Binding)> {
         let entry = self.spaces.get(namespace)?.names.get(name)?;
         // The table of globals is truncated while a library definition is compiled, which hides the later definitions.
-        let is_later = matches!(entry.binding, Binding::Variable(slot) | Binding::Macro(slot) if slot >= self.globals.len());
+        let is_later = match entry.binding {
+            Binding::Variable(slot) | Binding::Macro(slot) => slot >= self.globals.len(),
+            Binding::Constant(_) | Binding::Special(_) => false,
+        };
         let is_visible = !is_later && (!entry.is_private || *namespace == *self.current);
         is_visible.then_some((namespace, &entry.binding))
     }

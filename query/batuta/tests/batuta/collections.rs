@@ -55,12 +55,17 @@ fn a_vector_grows_and_shrinks_across_levels() {
 
 #[test]
 fn a_map_grows_and_shrinks_across_levels() {
-    // The keys of each kind are in the order of their numbers. Large integers and long strings share their abbreviations.
-    let kinds: [fn(i32) -> Value; 4] = [
+    // The keys of each kind are in the order of their numbers. Large integers and long strings share their abbreviations,
+    // and the last kind differs in trailing zero bytes around the length of an abbreviation.
+    let kinds: [fn(i32) -> Value; 5] = [
         |n| if n % 2 == 0 { Value::Int(n.into()) } else { f64::from(n).into() },
         |n| Value::Int((1 << 60) + i64::from(n)),
         |n| Value::keyword(&format!("{:04}", n + 1500)),
         |n| format!("prefix{:04}", n + 1500).into(),
+        |n| {
+            let n = usize::try_from(n + 1500).unwrap();
+            format!("{:04}{}", n / 6, "\0".repeat(n % 6)).into()
+        },
     ];
     let (mut call, mut rng) = (library(), Rng::with_seed(2));
     for key_of in kinds {

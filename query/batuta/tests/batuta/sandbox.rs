@@ -46,6 +46,7 @@ fn the_step_limit_holds_inside_built_in_functions() {
             "(flatten (shared))",
             "(sort (map #(mod (* % 7919) 10007) (range 10000)))",
             "(let [v (range 20000)] (dotimes [_ 10] (apply + v)))",
+            "(let [v (range 20000)] (dotimes [_ 10] (mapv :k v)))",
             "(let [v (into () (range 20000))] (dotimes [_ 10] (nth v 19999)))",
             "(let [s (text 16)] (dotimes [_ 100] (str/includes? s \"b\")))",
             "(let [s (str (text 16) \"é\")] (dotimes [_ 100] (nth s 65000)))",
@@ -104,6 +105,15 @@ fn garbage_and_shared_structure_do_not_count_as_memory() {
         "{VALUES} (dotimes [_ 100] (text 17) (range 5000)) (count (repeat 1000 (text 17)))"
     );
     assert_eq!(eval_with(limits, &program).unwrap(), "1000");
+}
+
+#[test]
+fn a_closure_frees_its_captures_when_it_returns() {
+    let limits = Limits { memory_bytes: 1 << 20, ..limits() };
+    let program = "
+        (defn deep [n] (if (zero? n) (let [v (range 30000)] (inc ((fn [] (count v))))) (inc (deep (dec n)))))
+        (+ (deep 20) (deep 15) (deep 10) (deep 5))";
+    assert_eq!(eval_with(limits, program).unwrap(), "120054");
 }
 
 #[test]
