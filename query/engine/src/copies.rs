@@ -286,9 +286,9 @@ async fn write_copies(
             let locks = Arc::clone(&locks);
             SpawnedTask::spawn(async move {
                 let _locks = locks; // An aborted task may outlive this call.
-                let copied = copy_chunk(log, chunk, &state, &file).await;
+                let records = copy_chunk(log, chunk, &state, &file).await;
                 // A small copy saves little, so a record that it cannot hold is not worth an error.
-                if is_chunk(chunk) { copied } else { Ok(0) }
+                if is_chunk(chunk) { records } else { Ok(0) }
             })
         });
     let (mut copying, mut records) = (pin!(chunks.buffer_unordered(threads)), 0);

@@ -20,6 +20,9 @@ use crate::derived::{DerivedReader, hash};
 use crate::limits::DECODED_COLUMN_BYTES_MAX;
 use crate::scan::BATCH_ROWS;
 
+/// A whole column. All batches but the last have [`BATCH_ROWS`] rows, so the columns from different readers match.
+type Batches = Arc<[ArrayRef]>;
+
 /// A cache of decoded columns. Clones share their content. The default one keeps nothing.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ColumnCache {
@@ -30,7 +33,7 @@ pub(crate) struct ColumnCache {
 #[derive(Debug, Default)]
 struct CachedColumns {
     /// Each column and its size. The hash of a key comes first, so that its successor is a random column.
-    columns: BTreeMap<(u64, ColumnKey), (Arc<[ArrayRef]>, usize)>,
+    columns: BTreeMap<(u64, ColumnKey), (Batches, usize)>,
     bytes: usize,
 }
 
@@ -55,9 +58,8 @@ pub(super) struct ColumnReader {
     pub(super) rows: usize,
 }
 
-/// All batches but the last have [`BATCH_ROWS`] rows, so the columns from different readers match.
 enum ColumnState {
-    Cached(Arc<[ArrayRef]>),
+    Cached(Batches),
     /// The batches that have been decoded so far.
     Collected(Vec<ArrayRef>),
     /// The column is too large for the cache.
@@ -69,13 +71,13 @@ impl ColumnCache {
         Self { bytes_max, content: SharedCell::default() }
     }
 
-    fn get(&self, key: &ColumnKey) -> Option<Arc<[ArrayRef]>> {
+    fn get(&self, key: &ColumnKey) -> Option<Batches> {
         let key = (hash(key), key.clone());
         self.content.read(|content| content.columns.get(&key).map(|it| Arc::clone(&it.0)))
     }
 
     /// Adds a column, unless that is larger than the cache.
-    fn insert(&self, key: ColumnKey, batches: Arc<[ArrayRef]>) {
+    fn insert(&self, key: ColumnKey, batches: Batches) {
         let (key, size) = ((hash(&key), key), size_of_column(&batches));
         self.content.change(|CachedColumns { columns, bytes }| {
             if size > self.bytes_max || columns.contains_key(&key) {
