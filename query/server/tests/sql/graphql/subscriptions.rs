@@ -168,7 +168,9 @@ fn the_periodic_check_completes_while_a_socket_starts_other_subscriptions() {
     // The server always has unread messages, and each of them needs the rights that the check reads.
     round.iter().cycle().take(8 * round.len()).for_each(|it| socket.send(it));
     while socket.event() != "SubscriptionEnded" {
-        round.iter().for_each(|it| socket.send(it));
+        for message in &round {
+            socket.send(message);
+        }
     }
 }
 
