@@ -94,6 +94,10 @@ pub(crate) const GRAPHQL_TURNS: usize = 4;
 /// Messages of a GraphQL WebSocket that wait to be written. They are written together.
 pub(crate) const GRAPHQL_MESSAGES_MAX: usize = 32;
 
+/// The bytes that a WebSocket reads at once. The library zeroes this buffer whenever a socket is polled, also after each message that
+/// it has written. With the default of 128 KiB, that takes half of the time of sending events.
+pub(crate) const WEBSOCKET_READ_BYTES: usize = 8 << 10;
+
 /// The time for which the events of a GraphQL WebSocket are collected after a flush. It is a tenth of the 100 ms in which
 /// thousands of subscriptions should receive a change.
 pub(crate) const GRAPHQL_LINGER: Duration = Duration::from_millis(10);

@@ -32,7 +32,7 @@ use super::session::ConnectionSession;
 use super::user::User;
 use crate::limits::{
     ANSWER_BYTES_MAX, PARTS_DEFAULT, REQUESTS_MAX, SILENCE_MAX, SQL_BYTES_MAX, STREAMS_MAX,
-    WEBSOCKET_BYTES_MAX,
+    WEBSOCKET_BYTES_MAX, WEBSOCKET_READ_BYTES,
 };
 use crate::output::Format;
 use pyralog_engine::failure::{Failure, Status};
@@ -198,6 +198,7 @@ pub(super) async fn connect(
     let permit = Arc::clone(&user.shared.sockets).try_acquire_owned();
     let permit = permit.map_err(|_| ApiError::busy("there are too many WebSocket connections"))?;
     let upgrade = upgrade.protocols(["jsonrpc"]).max_message_size(WEBSOCKET_BYTES_MAX);
+    let upgrade = upgrade.read_buffer_size(WEBSOCKET_READ_BYTES);
     // The actor of the HTTP connection ends with the upgrade.
     let listener = Actor::current().parent().expect("a connection has a listener").clone();
     Ok(upgrade.on_upgrade(async move |socket| {

@@ -32,7 +32,7 @@ use super::feed::Subscriber;
 use crate::graphql::error;
 use crate::limits::{
     GRAPHQL_INIT_TIME_MAX, GRAPHQL_LINGER, GRAPHQL_MESSAGES_MAX, GRAPHQL_TURNS, RIGHTS_PAUSE,
-    SILENCE_MAX, SQL_BYTES_MAX,
+    SILENCE_MAX, SQL_BYTES_MAX, WEBSOCKET_READ_BYTES,
 };
 use crate::server::user::User;
 use crate::server::{HttpError, Shared};
@@ -109,6 +109,7 @@ pub(super) async fn connect(
     // The actor of the HTTP connection ends with the upgrade.
     let listener = Actor::current().parent().expect("a connection has a listener").clone();
     let upgrade = upgrade.protocols([PROTOCOL]).max_message_size(SQL_BYTES_MAX);
+    let upgrade = upgrade.read_buffer_size(WEBSOCKET_READ_BYTES);
     Ok(upgrade.on_upgrade(async move |socket: WebSocket| {
         listener.clone().spawn("websocket", async move {
             let is_agreed = socket.protocol().is_some();
