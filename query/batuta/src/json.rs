@@ -13,8 +13,8 @@ use crate::value::{Map, Style, Text, Value, print, print_string};
 /// The significant digits that every float preserves.
 const FLOAT_DIGITS: usize = 15;
 
-/// The decimal places up to which a ratio is written exactly. SQL's `numeric` has fewer.
-const PLACES_MAX: u32 = 100;
+/// The decimal places up to which a ratio is written exactly. A number in `jsonb` has at most this many.
+const PLACES_MAX: u32 = 16_383;
 
 impl Value {
     /// The name of the keyword that is written as `null`. A host uses it where `nil` means that there is no document.
@@ -166,17 +166,18 @@ impl Parser<'_> {
             self.digits()?;
         }
         let text = &self.text[start..self.at];
-        let number = if self.at == integer_end {
-            number::parse_integer(text, 10, self.meter)?
-        } else {
-            match text.parse().ok().filter(|float: &f64| float.is_finite()) {
-                Some(float) if is_rounded(text, float) => {
-                    Some(Value::from_decimal(text, self.meter)?)
-                }
-                float => float.map(Value::from),
-            }
-        };
-        number.ok_or_else(|| self.invalid())
+        if self.at == integer_end {
+            return number::parse_integer(text, 10, self.meter)?.ok_or_else(|| self.invalid());
+        }
+        let float: f64 = text.parse().map_err(|_| self.invalid())?;
+        if is_rounded(text, float) {
+            return Value::from_decimal(text, self.meter);
+        }
+        let mut mantissa = text.bytes().take_while(|it| !it.eq_ignore_ascii_case(&b'e'));
+        if float.is_infinite() || float == 0.0 && mantissa.any(|it| matches!(it, b'1'..=b'9')) {
+            return Err(error!(Syntax, "the number {text:.80} is outside the range of floats"));
+        }
+        Ok(float.into())
     }
 
     fn digits(&mut self) -> Result<()> {

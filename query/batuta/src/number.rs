@@ -45,7 +45,9 @@ impl Value {
     #[must_use]
     pub fn to_decimal(&self, places_max: u32) -> Option<String> {
         let Self::Rational(exact) = self else { return None };
-        let scale = BigInt::from(10).pow(places_max);
+        // A fraction that terminates has fewer places than its denominator has bits.
+        let bits = u32::try_from(exact.denominator.bits()).unwrap_or(u32::MAX);
+        let scale = BigInt::from(10).pow(bits.min(places_max));
         let factor =
             scale.is_multiple_of(&exact.denominator).then(|| &scale / &exact.denominator)?;
         let (whole, fraction) = (exact.numerator.abs() * factor).div_rem(&scale);

@@ -193,6 +193,14 @@ fn json_keeps_large_integers_and_rejects_invalid_text() {
             r#"(json/write (json/parse "[0.1234567890123456789, 0.30000000000000004, 1.50]"))"#,
             r#""[0.1234567890123456789,0.30000000000000004,1.5]""#,
         ),
+        (
+            r#"(let [tiny (str "0." (apply str (repeat 399 0)) 1)] (= tiny (json/write (json/parse tiny))))"#,
+            "true",
+        ),
+        (
+            r#"(json/parse "[0e400, 1e-400]")"#,
+            "error: the number 1e-400 is outside the range of floats",
+        ),
         ("(json/write ##NaN)", "error: expected a value that JSON can represent, found ##NaN"),
     ]);
 }
