@@ -14,7 +14,7 @@ use serde_json::value::RawValue;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio::task::block_in_place;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::queue::{Class, Permit, Slot};
 use super::session::{ConnectionSession, Variables, parse_command, view_command};
@@ -218,9 +218,6 @@ impl Query {
             tokio::select! {
                 failure = permit.stopped() => failure,
                 failure = user.revoked() => failure,
-                () = sleep(statement_timeout.unwrap_or_default()), if statement_timeout.is_some() => {
-                    Failure::new(Status::Interrupted, "the query has exceeded statement_timeout")
-                }
             }
         };
         let (tables, statement) = (self.session.tables(&user.shared).clone(), self.for_tables());
@@ -252,8 +249,16 @@ impl Query {
             }
             Box::pin(self.execute(user, output, mode, &mut pipe)).await
         };
-        if let Err(mut failure) = Box::pin(bounded(user.shared.settings.time, stopped, query)).await
-        {
+        // As the time limit of the query, `statement_timeout` also ends its planning, which no timer can interrupt.
+        let limit = user.shared.settings.time.into_iter().chain(statement_timeout).min();
+        let start = Instant::now();
+        if let Err(mut failure) = Box::pin(bounded(limit, stopped, query)).await {
+            if failure.sqlstate() == Some("57014")
+                && statement_timeout.is_some_and(|it| start.elapsed() >= it)
+            {
+                failure =
+                    Failure::new(Status::Interrupted, "the query has exceeded statement_timeout");
+            }
             let is_stopped =
                 failure.status() == Status::Interrupted || failure.sqlstate() == Some("57014");
             if is_write && is_stopped && !tables.is_in_transaction().await {
