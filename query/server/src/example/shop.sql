@@ -130,6 +130,9 @@ CREATE MODULE sales AS $$
       (ok (upsert! :stock [:key] {:key product :value (assoc entry :available available)})))))
 
 (defproc checkout [user-id cart :: String]
+  (let [quantities (vals (json/parse cart))]
+    (when-not (and (seq quantities) (every? #(and (int? %) (pos? %)) quantities))
+      (? (error "a cart needs whole, positive quantities"))))
   (let [address (one (from :addresses (where (= :user_id user-id)) (order-by :id) (limit 1)))
         id (inc (or (:id (one (from :orders (aggregate {:id (max :id)})))) 0))]
     (insert! :orders {:id id :user_id user-id :address_id (:id address)})

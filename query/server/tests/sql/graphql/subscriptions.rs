@@ -108,7 +108,9 @@ fn the_shop_pushes_the_stock_that_its_procedure_and_its_trigger_change() {
     let (program, field) =
         (shop.serve(), r#"stockChanges(where: {key: "p2"}) { after { value } }"#);
     let mut socket = Socket::subscribe_in(&program, "shop", None, field).started();
-    assert!(shop.run(r#"CALL checkout(1, '{"p2": 1, "p4": 500}')"#).is_err());
+    for cart in [r#"{"p2": 1, "p4": 500}"#, r#"{"p2": 0.5}"#, "{}"] {
+        assert!(shop.run(&format!("CALL checkout(1, '{cart}')")).is_err(), "{cart}");
+    }
     shop.run(
         r#"CALL checkout(1, '{"p2": 2}'); UPDATE orders SET status = 'returned' WHERE id = 1001"#,
     )
