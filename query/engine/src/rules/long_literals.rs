@@ -74,6 +74,11 @@ impl VisitorMut for LongLiterals {
             ast::Expr::Cast { expr: value, data_type: String(_) | Text | Varchar(_), .. } => {
                 self.mark_output(value);
             }
+            // No operator around the call would ask for the exact values that it compares.
+            ast::Expr::IsNull(value) | ast::Expr::IsNotNull(value) if matches!(&**value, ast::Expr::Function(it) if it.name.to_string().eq_ignore_ascii_case("nullif")) =>
+            {
+                self.mark_output(value);
+            }
             _ if let Some(text) =
                 number(expr).filter(|it| is_long(it)).and_then(without_exponent) =>
             {
