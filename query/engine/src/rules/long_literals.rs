@@ -74,7 +74,7 @@ impl VisitorMut for LongLiterals {
             ast::Expr::Cast { expr: value, data_type: String(_) | Text | Varchar(_), .. } => {
                 self.mark_output(value);
             }
-            // No operator around the call would ask for the exact values that it compares.
+            // The call has no enclosing operator that would request its exact operands.
             ast::Expr::IsNull(value) | ast::Expr::IsNotNull(value) if matches!(&**value, ast::Expr::Function(it) if it.name.to_string().eq_ignore_ascii_case("nullif")) =>
             {
                 self.mark_output(value);
