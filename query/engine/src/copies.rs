@@ -3,7 +3,7 @@
 //! A copy is a [derived file](crate::derived) in Parquet format with one *chunk* of a partition: a span of
 //! [`CHUNK_RECORDS`] offsets. A scan reads each chunk either from its copy or from the log, and filters out the rows
 //! that are outside its snapshot. `ANALYZE` also writes *small copies* of [`SPAN_RECORDS`] offsets for the incomplete last chunk,
-//! because parsing that chunk takes as long as reading dozens of copies.
+//! which every query would otherwise parse again.
 
 use std::collections::BTreeSet;
 use std::io;
