@@ -345,3 +345,17 @@ fn a_library_out_of_place_is_noticed() {
     );
     assert_eq!(forbidden_library_uses("pyralog-client", &file("use tokio::time;\n")).len(), 0);
 }
+
+/// `cargo clean --workspace` deletes files by the name of their target. It would also delete such a library, and the next build would
+/// repeat everything that depends on it.
+#[test]
+fn no_target_has_the_name_of_a_library() {
+    let lock = std::fs::read_to_string(root().join("Cargo.lock")).unwrap().replace('-', "_");
+    let metadata = cargo_metadata(&["--no-deps"]);
+    let packages = metadata["packages"].as_array().unwrap();
+    let targets = packages.iter().flat_map(|it| it["targets"].as_array().unwrap());
+    let names = targets.map(|it| it["name"].as_str().unwrap().replace('-', "_"));
+    let clashing =
+        names.filter(|it| !it.starts_with("pyralog") && lock.contains(&format!("name = \"{it}\"")));
+    assert_no_violations(&clashing.map(|it| format!("rename the target {it}")).collect::<Vec<_>>());
+}

@@ -1,7 +1,7 @@
 //! Tests of the membership of obelisk nodes, and of gossip.
 #![expect(clippy::unwrap_used, reason = "a test binary")]
 
-#[path = "ring/gossip.rs"]
+#[path = "membership/gossip.rs"]
 mod gossip;
 
 use std::collections::BTreeSet;
