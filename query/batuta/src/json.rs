@@ -173,10 +173,6 @@ impl Parser<'_> {
         if is_rounded(text, float) {
             return Value::from_decimal(text, self.meter);
         }
-        let mut mantissa = text.bytes().take_while(|it| !it.eq_ignore_ascii_case(&b'e'));
-        if float.is_infinite() || float == 0.0 && mantissa.any(|it| matches!(it, b'1'..=b'9')) {
-            return Err(error!(Syntax, "the number {text:.80} is outside the range of floats"));
-        }
         Ok(float.into())
     }
 
@@ -216,10 +212,14 @@ impl Parser<'_> {
     }
 }
 
-/// Returns whether a decimal without an exponent has digits that printing its float would not restore.
+/// Returns whether a decimal has digits that printing its float would not restore.
 fn is_rounded(text: &str, float: f64) -> bool {
-    let digits = text.trim_end_matches('0').trim_end_matches('.');
-    digits.len() > FLOAT_DIGITS && !text.contains(['e', 'E']) && digits != float.to_string()
+    let significant_digits = |text: &str| {
+        let mantissa = text.chars().take_while(|it| !it.eq_ignore_ascii_case(&'e'));
+        mantissa.filter(char::is_ascii_digit).collect::<String>().trim_matches('0').to_owned()
+    };
+    (text.len() > FLOAT_DIGITS || !float.is_normal())
+        && significant_digits(text) != significant_digits(&format!("{float:e}"))
 }
 
 fn write_all<T>(

@@ -26,24 +26,27 @@ pub struct Rational {
 }
 
 impl Value {
-    /// Converts a decimal number such as `-1.50` to an integer or a ratio with the same value.
+    /// Converts a decimal number such as `-1.50` or `15e-1` to an integer or a ratio with the same value.
     ///
     /// # Errors
     /// Fails for any other text, or at a limit of `meter`.
     pub fn from_decimal(text: &str, meter: &mut Meter) -> Result<Self> {
-        let (whole, fraction) = text.split_once('.').unwrap_or((text, ""));
-        let mut parse = |digits: String| {
-            let integer = parse_integer(&digits, 10, meter)?;
-            integer.ok_or_else(|| error!(Syntax, "{text:.80} is not a decimal number"))
+        let invalid = || error!(Syntax, "{text:.80} is not a decimal number");
+        let (mantissa, exponent) = text.split_once(['e', 'E']).unwrap_or((text, "0"));
+        let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
+        let exponent: i16 = exponent.parse().map_err(|_| too_large())?;
+        let [up, down] =
+            [exponent.max(0), exponent.min(0)].map(|it| usize::from(it.unsigned_abs()));
+        let mut parse = |digits: &str, zeros: usize| {
+            parse_integer(&[digits, &"0".repeat(zeros)].concat(), 10, meter)?.ok_or_else(invalid)
         };
-        let digits = parse([whole, fraction].concat())?;
-        let scale = parse(format!("1{}", "0".repeat(fraction.len())))?;
+        let digits = parse(&[whole, fraction].concat(), up)?;
+        let scale = parse("1", fraction.len() + down)?;
         divide(&digits, &scale, meter)
     }
 
     /// Returns the decimal digits of a ratio or a large integer, if `places_max` places after the point represent it exactly.
-    #[must_use]
-    pub fn to_decimal(&self, places_max: u32) -> Option<String> {
+    pub(crate) fn to_decimal(&self, places_max: u32) -> Option<String> {
         let Self::Rational(exact) = self else { return None };
         // A fraction that terminates has fewer places than its denominator has bits.
         let bits = u32::try_from(exact.denominator.bits()).unwrap_or(u32::MAX);

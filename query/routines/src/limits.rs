@@ -5,9 +5,6 @@ use std::time::Duration;
 /// The attempts of a client's `transaction` that keeps conflicting. One of the competing transactions commits in each round.
 pub const TRANSACTION_ATTEMPTS_MAX: u32 = 100;
 
-/// The places after the point up to which a ratio is passed to SQL exactly. This is the scale of a `numeric` without a precision.
-pub const DECIMAL_PLACES_MAX: u32 = 44;
-
 /// The interval at which a waiting statement checks whether its program is cancelled. A user does not notice this delay.
 pub const CANCELLATION_PAUSE: Duration = Duration::from_millis(20);
 

@@ -9,8 +9,6 @@ use pyralog_engine::{JsonEncoders, padded};
 use pyralog_tables::{JSONB, is_json};
 use serde_json::value::{RawValue, to_raw_value};
 
-use crate::limits::DECIMAL_PLACES_MAX;
-
 /// Returns the rows of a batch as maps from column names to values.
 pub(crate) fn rows(batch: &RecordBatch, meter: &mut Meter) -> Result<Vec<Value>> {
     let mut rows = vec![Map::default(); batch.num_rows()];
@@ -44,6 +42,10 @@ pub(crate) fn column(field: &FieldRef, array: &dyn Array, meter: &mut Meter) -> 
         if matches!(data_type, Decimal32(..) | Decimal64(..) | Decimal128(..) | Decimal256(..)) {
             return Value::from_decimal(&text, meter);
         }
+        if data_type.is_floating() {
+            // NaN and the infinities are strings.
+            return Ok(text.trim_matches('"').parse().unwrap_or(f64::NAN).into());
+        }
         Ok(match Value::from_json(&text, meter)? {
             Value::String(text) if is_document => match Value::from_json(&text, meter) {
                 // A file can have other strings of the Arrow type that tables use for `jsonb`.
@@ -53,9 +55,6 @@ pub(crate) fn column(field: &FieldRef, array: &dyn Array, meter: &mut Meter) -> 
                 Ok(Value::Nil) => Value::keyword(Value::JSON_NULL),
                 document => document?,
             },
-            Value::String(text) if data_type.is_floating() => {
-                text.parse().unwrap_or(f64::NAN).into()
-            }
             Value::String(hex) if matches!(data_type, Binary | LargeBinary | BinaryView) => {
                 format!("\\x{hex}").into()
             }
@@ -80,7 +79,6 @@ pub(crate) fn text(value: &Value, is_document: bool, meter: &mut Meter) -> Resul
         Value::String(text) | Value::Keyword(text) => Some(text.to_string()),
         Value::Symbol(symbol) => Some(symbol.text.to_string()),
         Value::Char(letter) => Some(letter.get().to_string()),
-        _ if let Some(digits) = value.to_decimal(DECIMAL_PLACES_MAX) => Some(digits),
         _ => Some(json(value, meter)?),
     })
 }

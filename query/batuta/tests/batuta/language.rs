@@ -198,9 +198,11 @@ fn json_keeps_large_integers_and_rejects_invalid_text() {
             "true",
         ),
         (
-            r#"(json/parse "[0e400, 1e-400]")"#,
-            "error: the number 1e-400 is outside the range of floats",
+            r#"(json/write (json/parse "[1.2345678901234567890123e5, -12345678901234567891E-21, 0e400, 5e-324]"))"#,
+            r#""[123456.78901234567890123,-0.012345678901234567891,0.0,5e-324]""#,
         ),
+        (r#"(apply * (json/parse "[1e400, 4.9e-324, 1e-400, 1e+325]"))"#, "49"),
+        (r#"(json/parse "1e99999")"#, "error: the number has more than 32768 bits"),
         ("(json/write ##NaN)", "error: expected a value that JSON can represent, found ##NaN"),
     ]);
 }
