@@ -7,12 +7,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use datafusion::arrow::datatypes::{Field, Schema};
+use datafusion::arrow::datatypes::{Field, FieldRef, Schema};
 use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::common::{Result, internal_datafusion_err, not_impl_datafusion_err, not_impl_err};
 use datafusion::execution::TaskContext;
 use datafusion::logical_expr::{AggregateUDF, HigherOrderUDF, TypeSignature};
-use datafusion::physical_expr::expressions::DynamicFilterPhysicalExpr;
+use datafusion::physical_expr::expressions::{CastExpr, DynamicFilterPhysicalExpr};
 use datafusion::physical_expr::{PhysicalExpr, ScalarFunctionExpr};
 use datafusion::physical_plan::aggregates::AggregateExec;
 use datafusion::physical_plan::coalesce_partitions::CoalescePartitionsExec;
@@ -32,7 +32,9 @@ use datafusion_proto::physical_plan::{
 };
 use datafusion_proto::protobuf::physical_expr_node::ExprType;
 use datafusion_proto::protobuf::physical_plan_node::PhysicalPlanType as Node;
-use datafusion_proto::protobuf::{self, PhysicalExprNode, PhysicalPlanNode, PhysicalScalarUdfNode};
+use datafusion_proto::protobuf::{
+    self, PhysicalExprNode, PhysicalExtensionExprNode, PhysicalPlanNode, PhysicalScalarUdfNode,
+};
 use prost::Message as _;
 
 use crate::error::external;
@@ -103,7 +105,7 @@ impl PlanCodec {
     ) -> Result<Expression> {
         let definition = call.fun_definition.as_deref().and_then(<[u8]>::split_first);
         let (index, result) = definition.ok_or_else(|| unknown(&call.name))?;
-        let result = Field::try_from(&protobuf::Field::decode(result).map_err(external)?)?;
+        let result = decode_field(result)?;
         let (arguments, options) = (
             parse_physical_exprs(&call.args, context, input, self)?,
             self.context.session_config().options(),
@@ -113,13 +115,7 @@ impl PlanCodec {
             portable_functions(&call.name, (argument.as_ref(), result.data_type()), options);
         let function = candidates.get(usize::from(*index)).ok_or_else(|| unknown(&call.name))?;
         let (function, options) = (Arc::clone(function), Arc::clone(options));
-        Ok(Arc::new(ScalarFunctionExpr::new(
-            &call.name,
-            function,
-            arguments,
-            result.into(),
-            options,
-        )))
+        Ok(Arc::new(ScalarFunctionExpr::new(&call.name, function, arguments, result, options)))
     }
 
     fn encode_call(&self, call: &ScalarFunctionExpr) -> Result<PhysicalExprNode> {
@@ -131,8 +127,7 @@ impl PlanCodec {
         let candidates = portable_functions(name, (argument, call.return_type()), options);
         let mut definition = vec![index_of(&candidates, call.fun()).ok_or_else(|| unknown(name))?];
         // The metadata of the result has the class of its text, which `datafusion-proto` would drop.
-        let result = protobuf::Field::try_from(&*call.return_field(&Schema::empty())?)?;
-        definition.extend(result.encode_to_vec());
+        definition.extend(encode_field(&call.return_field(&Schema::empty())?)?);
         let call = PhysicalScalarUdfNode {
             name: name.to_owned(),
             args: serialize_physical_exprs(call.args(), self, self)?,
@@ -193,6 +188,12 @@ impl PhysicalProtoConverterExtension for PlanCodec {
     ) -> Result<Expression> {
         match &expr.expr_type {
             Some(ExprType::ScalarUdf(call)) => self.decode_call(call, input, context),
+            Some(ExprType::Extension(PhysicalExtensionExprNode { expr: field, inputs }))
+                if let [value] = &inputs[..] =>
+            {
+                let value = self.proto_to_physical_expr(value, input, context)?;
+                Ok(Arc::new(CastExpr::new_with_target_field(value, decode_field(field)?, None)))
+            }
             _ => self.default_proto_to_physical_expr(expr, input, context),
         }
     }
@@ -202,10 +203,19 @@ impl PhysicalProtoConverterExtension for PlanCodec {
         expr: &Expression,
         _: &dyn PhysicalExtensionCodec,
     ) -> Result<PhysicalExprNode> {
-        match expr.downcast_ref() {
-            Some(call) => self.encode_call(call),
-            None => serialize_physical_expr_with_converter(expr, self, self),
+        if let Some(call) = expr.downcast_ref() {
+            return self.encode_call(call);
         }
+        // Every cast that the user has written has a target field, of which `datafusion-proto` would send only the type.
+        let cast = expr.downcast_ref::<CastExpr>().filter(|it| it.target_metadata().is_some());
+        let Some(cast) = cast else {
+            return serialize_physical_expr_with_converter(expr, self, self);
+        };
+        let cast = PhysicalExtensionExprNode {
+            expr: encode_field(cast.target_field())?,
+            inputs: vec![self.physical_expr_to_proto(cast.expr(), self)?],
+        };
+        Ok(PhysicalExprNode { expr_id: None, expr_type: Some(ExprType::Extension(cast)) })
     }
 }
 
@@ -267,6 +277,14 @@ impl PhysicalExtensionCodec for PlanCodec {
     fn try_encode_higher_order_function(&self, it: &HigherOrderUDF, _: &mut Vec<u8>) -> Result<()> {
         Err(unknown(it.name()))
     }
+}
+
+fn encode_field(field: &FieldRef) -> Result<Vec<u8>> {
+    Ok(protobuf::Field::try_from(&**field)?.encode_to_vec())
+}
+
+fn decode_field(bytes: &[u8]) -> Result<FieldRef> {
+    Ok(Field::try_from(&protobuf::Field::decode(bytes).map_err(external)?)?.into())
 }
 
 fn index_of<T: PartialEq>(candidates: &[Arc<T>], function: &T) -> Option<u8> {

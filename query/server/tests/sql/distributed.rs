@@ -93,6 +93,11 @@ fn a_distributed_query_has_the_result_of_a_local_one() {
         (true, "SELECT n FROM events WHERE at > '2026-01-20' ORDER BY n DESC LIMIT 3"),
         (true, "SELECT count(b.n) FROM events a LEFT JOIN events b ON a.n = b.n * 2"),
         (true, "SELECT max(CAST(CAST(n AS DECIMAL(20, 0)) AS DOUBLE)) FROM events"),
+        (true, "SELECT max(n * 0.1), min(n::DOUBLE), max(n::TEXT) FROM events"),
+        (
+            true,
+            "SELECT at::DATE, count(*) FROM events WHERE n > 9 AND n < 99 GROUP BY 1 ORDER BY 1",
+        ),
         (true, "SELECT count(*) FROM events a JOIN events b USING (user)"),
         (true, "SELECT sum(n) FROM events UNION ALL SELECT count(*) FROM events ORDER BY 1"),
         (true, "SELECT count(*) FROM events WHERE n > (SELECT avg(n) FROM events)"),
