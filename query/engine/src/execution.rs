@@ -26,6 +26,7 @@ use futures_util::StreamExt as _;
 use futures_util::stream::BoxStream;
 
 use crate::bridge::run_blocking;
+use crate::conjunction::select_rows;
 use crate::joins::add_key_filters;
 
 /// The number of batches after which a join lets another thread take over the other tasks of its thread.
@@ -53,7 +54,8 @@ pub(crate) fn prepare(
     plan: Arc<dyn ExecutionPlan>,
 ) -> Result<(Arc<dyn ExecutionPlan>, Arc<AtomicU64>)> {
     let running = Arc::new(AtomicU64::new(0));
-    let plan = add_key_filters(plan)?.transform_up(|node| interruptible(node, &running))?.data;
+    let plan = add_key_filters(plan)?.transform_up(select_rows)?.data;
+    let plan = plan.transform_up(|node| interruptible(node, &running))?.data;
     Ok((plan, running))
 }
 

@@ -19,6 +19,7 @@ pub mod bridge;
 pub mod cache;
 mod catalog;
 mod condition;
+mod conjunction;
 mod copied;
 mod copies;
 mod declared;

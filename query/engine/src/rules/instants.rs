@@ -96,7 +96,7 @@ impl ScalarUDFImpl for TimeComparison {
         let (left, right) = (texts(0)?, texts(1)?);
         if matches!(name, "+00:00" | "UTC")
             && left.len() > 1
-            && let Some(left) = date_numbers(&left)
+            && let Some(left) = date_numbers(&left, zone)
             && let Some(right) = date_operand(&right, zone)
         {
             return apply_cmp(self.operator, &ColumnarValue::Array(Arc::new(left)), &right);
@@ -139,55 +139,56 @@ impl TimeComparison {
 /// Converts the operand that dates are compared with: other dates, or one timestamp.
 fn date_operand(texts: &StringViewArray, zone: Tz) -> Option<ColumnarValue> {
     if texts.len() != 1 {
-        return Some(ColumnarValue::Array(Arc::new(date_numbers(texts)?)));
+        return Some(ColumnarValue::Array(Arc::new(date_numbers(texts, zone)?)));
     }
-    let time = parse_timestamp(texts.iter().next()??, zone)?;
-    let midnight = date_number(time.year(), time.month().cast_signed(), time.day().cast_signed());
-    Some(ScalarValue::from(midnight + i32::from(time.time() != NaiveTime::MIN)).into())
+    Some(ScalarValue::from(time_number(texts.iter().next()??, zone)?).into())
 }
 
 /// Returns an even number that sorts like the date. The next odd number stands for all later times of that day.
-fn date_number(year: i32, month: i32, day: i32) -> i32 {
-    year * 1024 + month * 64 + day * 2
+fn date_number(year: i32, month: u32, day: u32) -> i32 {
+    year * 1024 + (month * 64 + day * 2).cast_signed()
+}
+
+fn time_number(text: &str, zone: Tz) -> Option<i32> {
+    let time = parse_timestamp(text, zone)?;
+    Some(
+        date_number(time.year(), time.month(), time.day())
+            + i32::from(time.time() != NaiveTime::MIN),
+    )
 }
 
 /// Returns the [`date_number`] of each string, if all are dates without a time.
-fn date_numbers(texts: &StringViewArray) -> Option<Int32Array> {
-    let mut numbers = vec![0; texts.len()];
-    for (row, (number, view)) in numbers.iter_mut().zip(texts.views().iter()).enumerate() {
-        match parse_date(*view) {
-            Some(date) => *number = date,
-            None if texts.is_null(row) => {}
-            None => return None,
+fn date_numbers(texts: &StringViewArray, zone: Tz) -> Option<Int32Array> {
+    let (views, _) = texts.views().inner().typed_data::<u32>().as_chunks();
+    let mut numbers: Vec<_> = views.iter().map(parse_date).collect();
+    for (row, number) in numbers.iter_mut().enumerate() {
+        if *number == 0 && texts.is_valid(row) {
+            *number = time_number(texts.value(row), zone).filter(|it| it % 2 == 0)?;
         }
     }
     Some(Int32Array::new(numbers.into(), texts.nulls().cloned()))
 }
 
-/// Parses `YYYY-MM-DD` in a view of Arrow, which holds the length in four bytes and then a string of up to 12 bytes.
-#[expect(clippy::cast_possible_truncation, reason = "the casts split the view into words")]
+/// Parses `YYYY-MM-DD` in a view of Arrow, which holds the length and then a string of up to 12 bytes. Returns 0 for any other
+/// string, and for a leap day.
+#[expect(
+    clippy::needless_bitwise_bool,
+    reason = "without branches, the compiler parses several dates at once"
+)]
 #[inline]
-fn parse_date(view: u128) -> Option<i32> {
-    const MONTH_DAYS: [u8; 13] = [0, 31, 28, 31, 30, 31, 30, 31, 31, 30, 31, 30, 31];
-    let (low, high) = (view as u64, (view >> 64) as u64);
-    let digits = low >> 32 | (high & 0x00ff_ff00) << 24 | (high & 0xffff_0000_0000) << 16;
-    let digits = digits ^ 0x3030_3030_3030_3030;
-    let non_digits = (digits | digits.wrapping_add(0x0606_0606_0606_0606)) & 0xf0f0_f0f0_f0f0_f0f0;
-    let length_and_hyphens = low & 0xffff_ffff | (high & 0xff00_00ff) << 32;
-    if non_digits != 0 || length_and_hyphens != 0x2d00_002d_0000_000a {
-        return None;
-    }
+fn parse_date(&[length, year, month, day]: &[u32; 4]) -> i32 {
+    let digits = [year ^ 0x3030_3030, (month >> 8 & 0xffff | day << 16) ^ 0x3030_3030];
+    let non_digits = |it: u32| (it | it.wrapping_add(0x0606_0606)) & 0xf0f0_f0f0;
+    let is_formed = (length == 10)
+        & (month & 0xff00_00ff == 0x2d00_002d)
+        & (non_digits(digits[0]) | non_digits(digits[1]) == 0);
     // Every second byte gets the value of two digits.
-    let pairs = digits * 10 + (digits >> 8);
-    let (month, day) = ((pairs >> 32) as u8, (pairs >> 48) as u8);
-    let year = i32::from(pairs as u8) * 100 + i32::from((pairs >> 16) as u8);
-    let is_valid = day.wrapping_sub(1) < *MONTH_DAYS.get(usize::from(month))?;
-    (is_valid || is_leap_day(year, month, day)).then(|| date_number(year, month.into(), day.into()))
-}
-
-#[cold]
-fn is_leap_day(year: i32, month: u8, day: u8) -> bool {
-    (month, day) == (2, 29) && year % 4 == 0 && (year % 100 != 0 || year % 400 == 0)
+    let pairs = |it: u32| it.wrapping_mul(10).wrapping_add(it >> 8) & 0x00ff_00ff;
+    let (year, rest) = (pairs(digits[0]), pairs(digits[1]));
+    let (year, month, day) = ((year & 0xff) * 100 + (year >> 16), rest & 0xff, rest >> 16);
+    let days = if month == 2 { 28 } else { 30 + ((month ^ month >> 3) & 1) };
+    let is_valid = is_formed & (month.wrapping_sub(1) < 12) & (day.wrapping_sub(1) < days);
+    if is_valid { date_number(year.cast_signed(), month, day) } else { 0 }
 }
 
 #[cfg(test)]
@@ -206,12 +207,10 @@ mod tests {
             }
         }
         for text in texts {
-            let fast = date_numbers(&StringViewArray::from(vec![None, Some(&*text)]));
-            let expected = parse_timestamp(&text, "+00:00".parse().unwrap()).map(|it| {
-                let number =
-                    date_number(it.year(), it.month().cast_signed(), it.day().cast_signed());
-                Int32Array::from(vec![None, Some(number)])
-            });
+            let zone = "+00:00".parse().unwrap();
+            let fast = date_numbers(&StringViewArray::from(vec![None, Some(&*text)]), zone);
+            let expected =
+                time_number(&text, zone).map(|it| Int32Array::from(vec![None, Some(it)]));
             assert_eq!(fast, expected, "{text}");
         }
     }

@@ -149,6 +149,11 @@ fn range_conditions_are_pushed_down() {
 }
 
 #[test]
+fn filters_keep_the_rows_that_meet_all_conditions() {
+    golden("filters.slt");
+}
+
+#[test]
 fn rows_become_records() {
     golden("writing.slt");
 }

@@ -1,0 +1,129 @@
+//! Evaluates each condition of a filter only for the rows that have passed the earlier ones.
+//!
+//! `DataFusion`'s `AND` does that only if at most a fifth of the rows have passed. It then copies all columns, and merges the results
+//! range by range, which can take longer than the condition itself.
+
+use std::fmt;
+use std::sync::Arc;
+
+use datafusion::arrow::array::{
+    Array as _, ArrayRef, BooleanArray, BooleanBufferBuilder, NullArray, RecordBatch,
+    RecordBatchOptions, UInt32Array,
+};
+use datafusion::arrow::buffer::BooleanBuffer;
+use datafusion::arrow::compute::take;
+use datafusion::arrow::datatypes::{DataType, Field, Schema};
+use datafusion::common::Result;
+use datafusion::common::cast::as_boolean_array;
+use datafusion::common::tree_node::Transformed;
+use datafusion::logical_expr::{ColumnarValue, Operator};
+use datafusion::physical_expr::expressions::{BinaryExpr, Column};
+use datafusion::physical_expr::utils::collect_columns;
+use datafusion::physical_expr::{PhysicalExpr, conjunction, split_conjunction};
+use datafusion::physical_plan::filter::{FilterExec, FilterExecBuilder};
+use datafusion::physical_plan::{ExecutionPlan, ExecutionPlanProperties as _};
+
+type Plan = Arc<dyn ExecutionPlan>;
+type Expression = Arc<dyn PhysicalExpr>;
+
+/// Replaces the conditions of a filter that follow its last equality. The nodes above it may rely on the equalities, and on the
+/// columns that it makes constant.
+pub(crate) fn select_rows(node: Plan) -> Result<Transformed<Plan>> {
+    let Some(filter) = node.downcast_ref::<FilterExec>() else { return Ok(Transformed::no(node)) };
+    let is_equality = |it: &Expression| {
+        it.downcast_ref::<BinaryExpr>().is_some_and(|it| *it.op() == Operator::Eq)
+    };
+    let mut first: Vec<_> = split_conjunction(filter.predicate()).into_iter().cloned().collect();
+    let rest = first.split_off(first.iter().rposition(is_equality).map_or(0, |it| it + 1));
+    if rest.len() < 2 {
+        return Ok(Transformed::no(node));
+    }
+    first.push(Arc::new(Conjunction(rest)));
+    let builder = FilterExecBuilder::from(filter).with_predicate(conjunction(first));
+    let replaced: Plan = Arc::new(builder.build()?);
+    let constants = |it: &Plan| it.equivalence_properties().constants().len();
+    Ok(if constants(&replaced) == constants(&node) {
+        Transformed::yes(replaced)
+    } else {
+        Transformed::no(node)
+    })
+}
+
+/// Conditions that must all be true. The result is never null, so it is valid only in a filter.
+#[derive(Debug, PartialEq, Eq, Hash)]
+struct Conjunction(Vec<Expression>);
+
+impl PhysicalExpr for Conjunction {
+    fn evaluate(&self, batch: &RecordBatch) -> Result<ColumnarValue> {
+        let mut passed = BooleanBuffer::new_set(batch.num_rows());
+        for condition in &self.0 {
+            passed = match passed.count_set_bits() {
+                0 => break,
+                // Copying most rows takes longer than evaluating the others.
+                count if count > passed.len() / 2 => &passed & &passing(condition, batch)?,
+                _ => passing_among(&passed, condition, batch)?,
+            };
+        }
+        Ok(ColumnarValue::Array(Arc::new(BooleanArray::new(passed, None))))
+    }
+
+    fn data_type(&self, _: &Schema) -> Result<DataType> {
+        Ok(DataType::Boolean)
+    }
+
+    fn nullable(&self, _: &Schema) -> Result<bool> {
+        Ok(false)
+    }
+
+    fn children(&self) -> Vec<&Expression> {
+        self.0.iter().collect()
+    }
+
+    fn with_new_children(self: Arc<Self>, children: Vec<Expression>) -> Result<Expression> {
+        Ok(Arc::new(Self(children)))
+    }
+
+    fn fmt_sql(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        conjunction(self.0.clone()).fmt_sql(formatter)
+    }
+}
+
+impl fmt::Display for Conjunction {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        conjunction(self.0.clone()).fmt(formatter)
+    }
+}
+
+/// Returns the rows for which a condition is true.
+fn passing(condition: &Expression, batch: &RecordBatch) -> Result<BooleanBuffer> {
+    let results = condition.evaluate(batch)?.into_array(batch.num_rows())?;
+    let results = as_boolean_array(&results)?;
+    Ok(results.nulls().map_or_else(|| results.values().clone(), |it| it.inner() & results.values()))
+}
+
+/// Like [`passing`], but evaluates the condition only for `candidates`.
+fn passing_among(
+    candidates: &BooleanBuffer,
+    condition: &Expression,
+    batch: &RecordBatch,
+) -> Result<BooleanBuffer> {
+    let rows = UInt32Array::from(candidates.set_indices_u32().collect::<Vec<_>>());
+    // The columns that the condition does not read only keep the positions of the others.
+    let field = Arc::new(Field::new("", DataType::Null, true));
+    let nulls: ArrayRef = Arc::new(NullArray::new(rows.len()));
+    let (mut fields, mut columns) =
+        (vec![field; batch.num_columns()], vec![nulls; batch.num_columns()]);
+    for index in collect_columns(condition).iter().map(Column::index) {
+        fields[index] = Arc::clone(&batch.schema_ref().fields()[index]);
+        columns[index] = take(batch.column(index), &rows, None)?;
+    }
+    let options = RecordBatchOptions::new().with_row_count(Some(rows.len()));
+    let selected =
+        RecordBatch::try_new_with_options(Schema::new(fields).into(), columns, &options)?;
+    let mut passed = BooleanBufferBuilder::new(candidates.len());
+    passed.advance(candidates.len());
+    for position in passing(condition, &selected)?.set_indices() {
+        passed.set_bit(rows.value(position) as usize, true);
+    }
+    Ok(passed.finish())
+}
