@@ -6,6 +6,9 @@ pub const LOG_FILE_BYTES: u64 = 64 << 20;
 /// The size at which a data file of a database table is closed. It is smaller, because one changed row rewrites its whole file.
 pub const TABLE_FILE_BYTES: u64 = 16 << 20;
 
+/// The compressed size of a row group, which the writer buffers in addition to its file.
+pub const ROW_GROUP_BYTES: usize = 16 << 20;
+
 /// The size of a file that is read into memory. A data file exceeds its target by at most one batch of rows.
 pub const FILE_BYTES_MAX: usize = 1 << 30;
 

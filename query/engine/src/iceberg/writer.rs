@@ -12,7 +12,7 @@ use datafusion::parquet::basic::Encoding;
 use datafusion::parquet::file::metadata::{ColumnChunkMetaData, ParquetMetaData};
 use datafusion::parquet::file::statistics::Statistics;
 use object_store::PutMode;
-use pyralog_iceberg::limits::METRICS_COLUMNS_MAX;
+use pyralog_iceberg::limits::{METRICS_COLUMNS_MAX, ROW_GROUP_BYTES};
 use pyralog_iceberg::{DataFile, Evolution, Extent, Field, Metrics, TableMetadata, Type, layout};
 
 use super::columns::{Origin, arrow_fields, conform};
@@ -75,7 +75,9 @@ impl PendingCommit {
         let rows = conform(origin, rows, &self.metadata.schema().fields, &self.schema)?;
         let (writer, covered) = match &mut self.open {
             Some(open) => open,
-            closed => closed.insert((parquet_writer(&self.schema)?, extent.clone())),
+            closed => {
+                closed.insert((parquet_writer(&self.schema, self.file_bytes)?, extent.clone()))
+            }
         };
         if let (Extent::Offsets(_, covered), Extent::Offsets(_, added)) = (covered, extent) {
             covered.end = added.end;
@@ -113,9 +115,10 @@ impl PendingCommit {
     }
 }
 
-fn parquet_writer(schema: &SchemaRef) -> Result<ArrowWriter<Vec<u8>>, Failure> {
+fn parquet_writer(schema: &SchemaRef, file_bytes: u64) -> Result<ArrowWriter<Vec<u8>>, Failure> {
     // Offsets are unique, so a dictionary would only cost time.
     let properties = parquet_properties()
+        .set_max_row_group_bytes(Some(ROW_GROUP_BYTES))
         .set_column_dictionary_enabled("_offset".into(), false)
         .set_column_encoding("_offset".into(), Encoding::PLAIN);
     let properties = without_float_statistics(properties, schema)?;
@@ -123,7 +126,10 @@ fn parquet_writer(schema: &SchemaRef) -> Result<ArrowWriter<Vec<u8>>, Failure> {
     let options = ArrowWriterOptions::new()
         .with_properties(properties.build())
         .with_skip_arrow_metadata(true);
-    Ok(ArrowWriter::try_new_with_options(Vec::new(), Arc::clone(schema), options)?)
+    // A growing buffer would be copied. The pages that stay unused take no memory.
+    let file =
+        Vec::with_capacity(usize::try_from(file_bytes).unwrap_or_default() + ROW_GROUP_BYTES);
+    Ok(ArrowWriter::try_new_with_options(file, Arc::clone(schema), options)?)
 }
 
 /// Returns the statistics of the leading columns that are not nested.
