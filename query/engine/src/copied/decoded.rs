@@ -8,8 +8,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use datafusion::arrow::array::{Array as _, ArrayData, ArrayRef, AsArray as _, RecordBatch};
+use datafusion::arrow::array::{Array as _, ArrayRef, AsArray as _, RecordBatch};
 use datafusion::arrow::error::ArrowError;
+use datafusion::common::utils::memory::RecordBatchMemoryCounter;
 use datafusion::parquet::arrow::ProjectionMask;
 use datafusion::parquet::arrow::arrow_reader::{
     ParquetRecordBatchReader, ParquetRecordBatchReaderBuilder,
@@ -168,18 +169,9 @@ fn column<'a>(rows: &'a RecordBatch, path: &[String]) -> Option<&'a ArrayRef> {
 
 /// Returns the memory of a column. Its batches of strings share the buffers of their dictionary, which count once.
 fn size_of_column(batches: &[ArrayRef]) -> usize {
-    fn collect(data: &ArrayData, sizes: &mut BTreeMap<usize, usize>) {
-        let buffers = data.buffers().iter().chain(data.nulls().map(|it| it.inner().inner()));
-        sizes.extend(buffers.map(|it| (it.data_ptr().addr().get(), it.capacity().max(it.len()))));
-        for child in data.child_data() {
-            collect(child, sizes);
-        }
-    }
-    let mut sizes = BTreeMap::new();
-    for batch in batches {
-        collect(&batch.to_data(), &mut sizes);
-    }
-    sizes.values().sum()
+    let columns = batches.iter().map(|it| RecordBatch::try_from_iter([("", Arc::clone(it))]));
+    let mut counter = RecordBatchMemoryCounter::new();
+    columns.flatten().map(|it| counter.count_batch(&it)).sum()
 }
 
 #[cfg(test)]
