@@ -59,8 +59,9 @@ def main() -> None:
     print(f"Python {sys.version.split()[0]}")
     for name in BENCHMARKS:
         compare(batuta, name)
-    seconds, _ = min(measure([*batuta, "run", "--eval", "(+ 1 2)"]) for _ in range(4 * RUNS))
-    print(f"start-up   {1000 * seconds:.1f} ms")
+    commands = [[*batuta, "run", "--eval", "(+ 1 2)"], [sys.executable, "-c", "print(1 + 2)"]]
+    ours, theirs = zip(*([measure(command)[0] for command in commands] for _ in range(4 * RUNS)), strict=True)
+    print(f"start-up   Batuta {1000 * min(ours):.1f} ms, Python {1000 * min(theirs):.1f} ms")
     transform(batuta)
 
 

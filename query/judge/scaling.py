@@ -1,7 +1,8 @@
 """Measure two query servers against one, each pinned to one core, and the export of JSON to Iceberg on one core.
 
-Usage: scaling.py PROGRAM [EVENTS]. PROGRAM is as in speed.py. The host needs two idle cores. The export converts a
-fifth of the events.
+Usage: scaling.py PROGRAM [EVENTS]. PROGRAM is as in speed.py. The host needs two idle cores, and 700 bytes of
+temporary space for each event. Two references show what the host allows: one query server on both cores, and DuckDB
+converting the exported events to Parquet on one thread.
 """
 
 import json
@@ -17,12 +18,15 @@ from pathlib import Path
 from statistics import median
 from time import monotonic, sleep
 
+import duckdb
 from judge import Flock, Pyralog, started
 from speed import ROUNDS, events, questions
-from timing import log_server, timed
+from timing import compare, log_server, reference, timed
 
 # The appends span three commit intervals.
 APPENDS, APPEND_SECONDS, LAG_SECONDS_MAX = 60, 0.25, 60
+# The events in one file. The first file is exported.
+FILE_EVENTS = 1_000_000
 
 
 def seconds(client: Pyralog) -> list[float]:
@@ -57,35 +61,41 @@ def lags(table: Path, append_one: Callable[[], object]) -> list[float]:
     return found
 
 
-def main(program: str, count: int = 5_000_000) -> None:
+def main(program: str, count: int = 20 * FILE_EVENTS) -> None:
     """Generate and load the events, then run the benchmarks."""
     first, second = (["taskset", "--cpu-list", str(core)] for core in sorted(os.sched_getaffinity(0))[:2])
     with ExitStack() as stack:
         folder = stack.enter_context(tempfile.TemporaryDirectory())
-        os.environ["XDG_CACHE_HOME"] = folder
+        # One server can then cache all columns.
+        os.environ |= {"XDG_CACHE_HOME": folder, "PYRALOG__QUERY__MAX_MEMORY": "6GiB"}
         server, lines = stack.enter_context(log_server(program, folder)), events(count + APPENDS)
+        file = Path(folder) / "events.ndjson"
 
         def run(*command: str) -> None:
             subprocess.run([*command, "--server", server], check=True, stdout=subprocess.DEVNULL)
 
-        def produce(records: int) -> int:
-            file = Path(folder) / "events.ndjson"
+        def produce(records: int) -> None:
             with file.open("w") as out:
                 out.writelines(islice(lines, records))
             run(program, "produce", "events", str(file))
-            return file.stat().st_size
 
         run(program, "log", "create", "events", "--partitions", "1")
-        size, export = produce(count // 5), f"CREATE ICEBERG TABLE lake FROM events LOCATION '{folder}/lake/events'"
-        took = timed(partial(run, *first, program, "sql", export))
-        print(f"Iceberg conversion with schema inference: {size / 1e6 / took.wall:.1f} MB/s, {took}", flush=True)
+        produce(min(count, FILE_EVENTS))
+        export = f"CREATE ICEBERG TABLE lake FROM events LOCATION '{folder}/lake/events'"
+        copy = f"COPY (FROM read_json('{file}')) TO '{folder}/duck.parquet' (COMPRESSION zstd)"
+        duck = duckdb.connect(config={"threads": 1})
+        took, _ = compare("to Parquet", partial(run, *first, program, "sql", export), partial(reference, duck, copy), 1)
+        print(f"Iceberg conversion with schema inference: {file.stat().st_size / 1e6 / took.wall:.1f} MB/s", flush=True)
         serve = [*first, "env", f"PYRALOG__QUERY__ICEBERG_ROOTS={folder}/lake", program, "sql", "--serve"]
         with started([*serve, "--listen", "127.0.0.1:0", "--server", server], "listening console"):
             found = lags(Path(folder) / "lake/events", partial(produce, 1))
         print(f"Iceberg lag: median {median(found):.1f} s, maximum {max(found):.1f} s", flush=True)
 
-        produce(count - count // 5)
+        for start in range(FILE_EVENTS, count, FILE_EVENTS):
+            produce(min(count - start, FILE_EVENTS))
         run(program, "sql", "ANALYZE events")
+        with started([program, "sql", "--serve", "--listen", "127.0.0.1:0", "--server", server], "console") as url:
+            both = seconds(Pyralog(url))
         flock = Flock(stack, program, server)
         client = flock.start(*first)
         one = seconds(client)
@@ -93,8 +103,9 @@ def main(program: str, count: int = 5_000_000) -> None:
         client.wait_for_servers(2)
         two = seconds(client)
         names = [*(f"query {number + 1}" for number in range(len(one))), "total"]
-        for name, alone, shared in zip(names, [*one, sum(one)], [*two, sum(two)], strict=True):
-            print(f"{name:8} one server {alone:6.3f} s, two servers {shared:6.3f} s, speedup {alone / shared:.2f}")
+        for name, alone, shared, cores in zip(names, *([*it, sum(it)] for it in (one, two, both)), strict=True):
+            speedups = f"speedup {alone / shared:.2f}; one server on both cores {alone / cores:.2f}"
+            print(f"{name:8} one server {alone:6.3f} s, two servers {shared:6.3f} s, {speedups}")
 
 
 if __name__ == "__main__":
