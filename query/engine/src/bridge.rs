@@ -219,6 +219,11 @@ pub async fn bounded(
     }
 }
 
+/// Returns the time limit of the current query.
+pub(crate) fn time_limit() -> Option<Duration> {
+    TIME_LIMIT.try_get().ok().flatten().map(|(_, limit)| limit)
+}
+
 /// Fails if the current query has exceeded its time limit. Work that never yields must call this, because no timer can stop it.
 pub(crate) fn check_time_limit() -> datafusion::common::Result<()> {
     match TIME_LIMIT.try_get() {

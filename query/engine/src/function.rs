@@ -13,6 +13,7 @@ use datafusion::logical_expr::{
     TypeSignature, Volatility,
 };
 
+use crate::bridge::check_time_limit;
 use crate::error::external;
 use crate::failure::Failure;
 
@@ -166,6 +167,8 @@ impl ScalarUDFImpl for Function {
     }
 
     fn return_field_from_args(&self, call: ReturnFieldArgs<'_>) -> Result<FieldRef> {
+        // A chain of operators can become nested calls, for which each step of planning takes cubic time.
+        check_time_limit()?;
         if call.arg_fields.len() < self.arguments_min {
             let text = format!("{} needs {} arguments", self.name, self.arguments_min);
             return Err(external(Failure::usage(text).with_sqlstate("42883")));

@@ -55,6 +55,10 @@ pub const OPERATORS_MAX: usize = 8192;
 /// The number of operands above which a chain of `AND` or `OR` is planned in two halves. Conditions that people write are shorter.
 pub const CHAIN_OPERANDS_MAX: usize = 16;
 
+/// The subexpressions whose names a statement may need for each second of its time limit. Planning handles fewer, because it has many
+/// passes. With a limit of a minute, this allows a sum of about 4,500 columns.
+pub const PLANNING_NAMES_PER_SECOND: u128 = 350_000;
+
 /// The maximum number of joins and set operations in a statement.
 pub const RELATIONS_MAX: usize = 2048;
 

@@ -108,7 +108,7 @@ pub(crate) use sets::correct_set_operations;
 pub(crate) use statistics::statistics;
 pub(crate) use sum::sum_placeholders;
 pub(crate) use table_functions::NameTableFunctions;
-pub(crate) use time_limit::optimizer_rules;
+pub(crate) use time_limit::{TimeLimitedOperators, check_planning_time, optimizer_rules};
 pub(crate) use using::merge_using_columns;
 pub use whole_row::{MATCHED, add_matched_columns, table_name};
 pub use with::{free_names, is_volatile};

@@ -195,8 +195,10 @@ impl Session {
             .with_config(config)
             .with_runtime_env(runtime.map_err(|error| explain(&error))?)
             .with_default_features();
-        state.expr_planners().get_or_insert_default().insert(0, Arc::new(JsonPlanner));
-        state.expr_planners().get_or_insert_default().push(Arc::new(rules::CorrectAggregates));
+        let planners = state.expr_planners().get_or_insert_default();
+        planners
+            .splice(..0, [Arc::new(rules::TimeLimitedOperators) as _, Arc::new(JsonPlanner) as _]);
+        planners.push(Arc::new(rules::CorrectAggregates));
         let functions = rules::scalar_functions().map(Arc::new);
         state.scalar_functions().get_or_insert_default().extend(functions);
         let aggregates = rules::statistics().chain(rules::sum_placeholders());

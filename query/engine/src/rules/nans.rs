@@ -14,7 +14,8 @@ use datafusion::common::tree_node::{Transformed, TreeNode as _};
 use datafusion::common::{DFSchema, Result};
 use datafusion::logical_expr::utils::merge_schema;
 use datafusion::logical_expr::{
-    Cast, Expr, ExprSchemable as _, LogicalPlan, Projection, Signature, TryCast, Volatility,
+    BinaryExpr, Cast, Expr, ExprSchemable as _, LogicalPlan, Projection, Signature, TryCast,
+    Volatility,
 };
 
 use super::equal_values::map_scalars;
@@ -64,6 +65,13 @@ fn may_create_nan(expr: &Expr, schema: &DFSchema) -> bool {
         it.get_type(schema).is_ok_and(|data_type| test(&data_type))
     };
     match expr {
+        // Finding the type of that call would format the names of the whole chain inside it.
+        Expr::BinaryExpr(BinaryExpr { left, op, .. })
+            if op.is_numerical_operators()
+                && matches!(&**left, Expr::ScalarFunction(it) if it.name() == CANONICAL) =>
+        {
+            true
+        }
         Expr::BinaryExpr(_) | Expr::Negative(_) => has_type(expr, DataType::is_floating),
         // The structs of a file are not converted, because a query may read only some of their fields.
         Expr::ScalarFunction(call) if call.name() == "get_field" => has_type(expr, has_floats),

@@ -26,6 +26,7 @@ use super::arithmetic::Step;
 use super::differences::convert_sum;
 use super::numbers::INTERVAL;
 use super::{call_parts, convert_aggregates, rewrite_expressions};
+use crate::bridge::check_time_limit;
 use crate::function::conversion;
 use crate::json::is_double;
 
@@ -220,6 +221,7 @@ impl ScalarUDFImpl for CheckedArithmetic {
     }
 
     fn return_field_from_args(&self, call: ReturnFieldArgs<'_>) -> Result<FieldRef> {
+        check_time_limit()?; // Calls with different operators are still nested.
         let is_nullable = call.arg_fields.iter().any(|field| field.is_nullable());
         Ok(Arc::new(Field::new(self.name(), call.arg_fields[0].data_type().clone(), is_nullable)))
     }

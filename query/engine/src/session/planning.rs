@@ -28,11 +28,13 @@ impl Session {
         mut statement: Statement,
         rewrite: Option<&StatementRewrite>,
     ) -> Result<LogicalPlan> {
+        rules::check_planning_time(&mut statement)?;
         Box::pin(self.convert_changed_tables(&statement)).await?;
         let pitfalls = Pitfalls::of(&mut statement, &self.parameters);
-        let mut plan = Box::pin(self.plan_in(state, statement, rewrite)).await?;
-        // The limit may have failed a step whose errors are ignored.
+        let plan = Box::pin(self.plan_in(state, statement, rewrite)).await;
+        // The limit may have failed a step whose errors are ignored or reworded.
         check_time_limit()?;
+        let mut plan = plan?;
         if let Some(zone) = self.explicit_time_zone() {
             plan = rules::ZonedTables(zone).convert_copied(plan)?;
         }

@@ -215,8 +215,8 @@ fn nullif_and_parameters_of_a_union_have_the_types_of_postgresql() {
 #[test]
 fn statement_timeout_ends_the_planning_of_a_query() {
     connected(&LINES, async |client| {
-        client.simple_query("SET statement_timeout = 200").await.unwrap();
-        let sql = format!("SELECT value{} FROM range(1)", " + 1 - value".repeat(1000));
+        client.simple_query("SET statement_timeout = 1000").await.unwrap();
+        let sql = format!("SELECT value{} FROM range(1)", " + 1 - value".repeat(250));
         let error = client.simple_query(&sql).await.unwrap_err();
         let error = error.as_db_error().unwrap();
         assert_eq!(error.code().code(), "57014");

@@ -115,10 +115,14 @@ fn the_time_limit_applies_to_planning() {
     let sql =
         format!("WITH t0 AS (SELECT 1){} SELECT * FROM t30", doubled.collect::<Vec<_>>().concat());
     // The time for nested calls is cubic in their number.
-    let nested = format!("SELECT value{} FROM range(1)", " + 1 - value".repeat(1000));
-    for sql in [sql, nested] {
-        let stderr = failed(&run(&[&sql, "--max-time", "200ms"]), 1);
-        assert!(stderr.contains("query.max_time"), "{stderr}");
+    let nested = |count| format!("SELECT value{} FROM range(1)", " + 1 - value".repeat(count));
+    for (sql, limit, error) in [
+        (sql, "200ms", "ended after 200ms"),
+        (nested(250), "1s", "ended after 1s"),
+        (nested(4000), "1m", "too deeply nested to be planned within 1m"),
+    ] {
+        let stderr = failed(&run(&[&sql, "--max-time", limit]), 1);
+        assert!(stderr.contains(error) && stderr.contains("query.max_time"), "{stderr}");
     }
 }
 
