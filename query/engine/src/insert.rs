@@ -131,11 +131,11 @@ impl Spool {
         self,
         client: &Client,
         (log, names): (&str, &[String]),
-        classes: Vec<Classes>,
+        (classes, zone): (Vec<Classes>, String),
         sink: &mut impl Sink,
     ) -> Result<(), Failure> {
         let (file, schema) = self.file.as_ref().expect("the result was started");
-        let columns = Columns::new(schema, names, classes)?;
+        let columns = Columns::new(schema, names, classes, zone)?;
         let producer = client.producer(log, ProducerConfig::default()).await;
         let mut producer = producer.map_err(|error| explain(&external(error)))?;
         let sent = columns.send(&**file, &mut producer).await;
@@ -169,7 +169,8 @@ impl Session {
             Ok(true)
         };
         self.run_on(&insert.query, &mut tables, &mut inspect, &mut rows).await?;
-        rows.send(&log.client, (&log.name, &insert.columns), classes, sink).await
+        rows.send(&log.client, (&log.name, &insert.columns), (classes, self.time_zone()), sink)
+            .await
     }
 }
 
@@ -192,10 +193,17 @@ struct Columns {
     names: Vec<String>,
     /// The classes of all result columns.
     classes: Vec<Classes>,
+    /// The zone of a `_time` without an offset.
+    zone: String,
 }
 
 impl Columns {
-    fn new(schema: &SchemaRef, names: &[String], classes: Vec<Classes>) -> Result<Self, Failure> {
+    fn new(
+        schema: &SchemaRef,
+        names: &[String],
+        classes: Vec<Classes>,
+        zone: String,
+    ) -> Result<Self, Failure> {
         let shown: Vec<&str> = if names.is_empty() {
             schema.fields().iter().map(|field| field.name().as_str()).collect()
         } else {
@@ -208,7 +216,7 @@ impl Columns {
             return Err(Failure::usage(message));
         }
         let mut columns =
-            Self { system: [None; 6], fields: Vec::new(), names: Vec::new(), classes };
+            Self { system: [None; 6], fields: Vec::new(), names: Vec::new(), classes, zone };
         let mut seen = BTreeSet::new();
         for (index, name) in shown.into_iter().enumerate() {
             if !seen.insert(name) {
@@ -268,7 +276,7 @@ impl Columns {
         };
         let bytes =
             |part: usize| self.system[part].map(|index| as_bytes(&column(index)?)).transpose();
-        let time = DataType::Timestamp(TimeUnit::Microsecond, Some("UTC".into()));
+        let time = DataType::Timestamp(TimeUnit::Microsecond, Some(self.zone.as_str().into()));
         Ok(Records {
             rows: rows.num_rows(),
             partitions: part(0, &DataType::Int64)?,

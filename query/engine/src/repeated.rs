@@ -33,7 +33,7 @@ use futures_util::future::{BoxFuture, Shared};
 use futures_util::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
 
 use crate::limits::REPEATED_BYTES_MAX;
-use crate::rules::is_work_table;
+use crate::rules::{Keyless, is_work_table};
 
 /// The start of the alias of a derived table that must be evaluated once. The rest identifies it within its statement.
 pub(crate) const ONCE: &str = "$once ";
@@ -184,6 +184,9 @@ impl ExtensionPlanner for RepeatedPlanner {
         _: &dyn Session,
         _: &PhysicalPlanningContext,
     ) -> Result<Option<Arc<dyn ExecutionPlan>>> {
+        if node.as_any().is::<Keyless>() {
+            return Ok(Some(Arc::clone(&inputs[0])));
+        }
         let Some(Repeated { id, .. }) = node.as_any().downcast_ref() else { return Ok(None) };
         let properties = Arc::new(PlanProperties::new(
             EquivalenceProperties::new(inputs[0].schema()),

@@ -17,7 +17,9 @@ mod equivalence;
 mod final_types;
 mod floats;
 mod guarded;
+mod hidden_values;
 mod instants;
+mod keys;
 mod late_times;
 mod lists;
 mod literals;
@@ -90,6 +92,7 @@ pub(crate) use clauses::order_by_aggregates;
 pub(crate) use differences::output_durations;
 pub(crate) use final_types::{FinalTypes, UnifyUnions};
 pub use final_types::{mark_unions, unify_results, unify_unions};
+pub(crate) use keys::{Keyless, KeylessRelations};
 pub(crate) use late_times::reject_late_times;
 pub(crate) use literals::compute_exactly;
 pub(crate) use local_times::ZonedStrings;
@@ -173,6 +176,7 @@ pub(crate) fn all() -> Vec<Arc<dyn AnalyzerRule + Send + Sync>> {
         Arc::new(Rule("keep_digits", precision::rewrite)),
         Arc::new(Rule("equate_nans", nans::rewrite)),
         Arc::new(Rule("order_floats", floats::rewrite)),
+        Arc::new(Rule("clear_nulls", hidden_values::rewrite)),
         Arc::new(Rule("correct_frames", sliding::rewrite)),
         Arc::new(Rule("hide_circular_equality", equivalence::rewrite)),
         Arc::new(Rule("number_duplicates", sets::number_duplicates)),
@@ -181,6 +185,7 @@ pub(crate) fn all() -> Vec<Arc<dyn AnalyzerRule + Send + Sync>> {
         Arc::new(subquery::JoinSubqueries),
         Arc::new(Rule("compare_instants", instants::rewrite)),
         Arc::new(Rule("hide_from_simplifier", simplifier::rewrite)),
+        Arc::new(keys::ForgetKeys),
     ]
 }
 
@@ -219,6 +224,26 @@ pub(crate) fn rewrite_expressions(
         expr => rewrite(expr),
     });
     Ok(rewritten?.data)
+}
+
+/// Adds a projection that converts the columns of some types, if the node has any.
+fn convert_columns(
+    node: LogicalPlan,
+    is_converted: impl Fn(&DataType) -> bool,
+    convert: fn(Expr) -> Expr,
+) -> Result<LogicalPlan> {
+    let schema = Arc::clone(node.schema());
+    if !schema.fields().iter().any(|it| is_converted(it.data_type())) {
+        return Ok(node);
+    }
+    let columns = schema.iter().map(|column @ (table, field)| {
+        if is_converted(field.data_type()) {
+            convert(column.into()).alias_qualified(table.cloned(), field.name())
+        } else {
+            column.into()
+        }
+    });
+    Projection::try_new(columns.collect(), Arc::new(node)).map(LogicalPlan::Projection)
 }
 
 /// Returns the operands of a comparison, `BETWEEN` or an `IN` list. Other expressions have none.

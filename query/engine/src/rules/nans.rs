@@ -14,13 +14,12 @@ use datafusion::common::tree_node::{Transformed, TreeNode as _};
 use datafusion::common::{DFSchema, Result};
 use datafusion::logical_expr::utils::merge_schema;
 use datafusion::logical_expr::{
-    BinaryExpr, Cast, Expr, ExprSchemable as _, LogicalPlan, Projection, Signature, TryCast,
-    Volatility,
+    BinaryExpr, Cast, Expr, ExprSchemable as _, LogicalPlan, Signature, TryCast, Volatility,
 };
 
 use super::equal_values::map_scalars;
 use super::floats::reads_file;
-use super::{call_parts, convert_aggregates, rewrite_expressions};
+use super::{call_parts, convert_aggregates, convert_columns, rewrite_expressions};
 use crate::function::scalar_function;
 use crate::search::nearest::distance;
 
@@ -32,7 +31,7 @@ const SELECTIONS: [&str; 7] =
 
 pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
     if matches!(node, LogicalPlan::TableScan(_)) && reads_file(&node)? {
-        return convert_columns(node);
+        return convert_columns(node, has_floats, canonical);
     }
     let schema = merge_schema(&node.inputs());
     let node = rewrite_expressions(node, |expr| {
@@ -88,21 +87,6 @@ fn may_create_nan(expr: &Expr, schema: &DFSchema) -> bool {
         Expr::Literal(value, _) => value.data_type().is_floating() && value.to_string() == "NaN",
         _ => false,
     }
-}
-
-fn convert_columns(scan: LogicalPlan) -> Result<LogicalPlan> {
-    let schema = Arc::clone(scan.schema());
-    if !schema.fields().iter().any(|it| has_floats(it.data_type())) {
-        return Ok(scan);
-    }
-    let columns = schema.iter().map(|column @ (table, field)| {
-        if has_floats(field.data_type()) {
-            canonical(column.into()).alias_qualified(table.cloned(), field.name())
-        } else {
-            column.into()
-        }
-    });
-    Projection::try_new(columns.collect(), Arc::new(scan)).map(LogicalPlan::Projection)
 }
 
 pub(super) fn canonical(value: Expr) -> Expr {

@@ -16,7 +16,9 @@ use datafusion::functions::math::expr_fn::{round, trunc};
 use datafusion::logical_expr::{AggregateUDF, Expr, Operator, ScalarUDF, cast, lit};
 
 use super::arithmetic::Step;
-use super::{casts, floats, instants, nans, overflow, rounding, simplifier, statistics, sum};
+use super::{
+    casts, floats, hidden_values, instants, nans, overflow, rounding, simplifier, statistics, sum,
+};
 use crate::json;
 use crate::mixed::{KeyConversion, TextClass};
 
@@ -61,6 +63,7 @@ fn internal_calls() -> Vec<Expr> {
     let unary = [
         floats::rank,
         floats::unrank,
+        hidden_values::cleared,
         nans::canonical,
         overflow::round_mixed,
         simplifier::opaque,

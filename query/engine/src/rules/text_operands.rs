@@ -1,6 +1,6 @@
-//! Reads the text that stands for a decimal or a time with all its digits.
+//! Reads the text that stands for a decimal, a time or a boolean.
 //!
-//! Coercion would round it to the places of the other operand, or read it as nanoseconds, which end in the year 2262.
+//! Coercion would round it to the places of the other operand, read it as nanoseconds, which end in the year 2262, or reject it.
 
 use datafusion::arrow::datatypes::{
     DECIMAL128_MAX_PRECISION, DECIMAL128_MAX_SCALE, DataType, TimeUnit,
@@ -25,7 +25,10 @@ pub(super) fn read_compared(mut operands: Vec<&mut Expr>, schema: &DFSchema) {
     read_intervals(&mut operands, schema);
     let types: Vec<_> =
         operands.iter().map(|it| it.get_type(schema).unwrap_or(DataType::Null)).collect();
-    let other = types.iter().find(|it| it.is_decimal() || matches!(it, DataType::Timestamp(..)));
+    let is_read = |it: &&DataType| {
+        it.is_decimal() || matches!(it, DataType::Timestamp(..) | DataType::Boolean)
+    };
+    let other = types.iter().find(is_read);
     let Some(other) = other else { return };
     for (text, _) in operands.into_iter().zip(&types).filter(|it| it.1.is_string()) {
         let literal = text.as_literal().and_then(|it| it.try_as_str()?);
@@ -33,7 +36,8 @@ pub(super) fn read_compared(mut operands: Vec<&mut Expr>, schema: &DFSchema) {
             DataType::Timestamp(_, zone) if literal.is_some_and(|it| !has_nanoseconds(it)) => {
                 cast(text.clone(), DataType::Timestamp(TimeUnit::Microsecond, zone.clone()))
             }
-            DataType::Timestamp(..) => continue,
+            DataType::Boolean if literal.is_some() => cast(text.clone(), DataType::Boolean),
+            DataType::Timestamp(..) | DataType::Boolean => continue,
             _ if let Some(exact) = literal.and_then(without_exponent).and_then(Exact::literal) => {
                 exact.value
             }

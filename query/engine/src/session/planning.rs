@@ -104,6 +104,7 @@ impl Session {
         rewrite: Option<&StatementRewrite>,
     ) -> Result<LogicalPlan> {
         let rewrites = rewrite.and_then(|it| it.0.as_ref());
+        state.register_relation_planner(Arc::new(rules::KeylessRelations::default()))?;
         rules::separate_items(&mut statement);
         visit(&mut statement, &mut rules::BalanceChains);
         let zone = state.config_options().execution.time_zone.as_deref();

@@ -154,6 +154,11 @@ fn filters_keep_the_rows_that_meet_all_conditions() {
 }
 
 #[test]
+fn null_structs_are_empty_and_unnest_repeats_keys() {
+    golden("nested.slt");
+}
+
+#[test]
 fn rows_become_records() {
     golden("writing.slt");
 }

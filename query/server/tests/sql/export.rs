@@ -4,7 +4,9 @@ use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 
-use datafusion::arrow::array::{ArrayRef, Float64Array, RecordBatch};
+use datafusion::arrow::array::{ArrayRef, Float64Array, RecordBatch, StructArray};
+use datafusion::arrow::datatypes::{DataType, Field};
+use datafusion::arrow::ipc::writer::FileWriter;
 use datafusion::parquet::arrow::ArrowWriter;
 use pyralog_query::output::Format;
 
@@ -249,5 +251,29 @@ fn mixed_values_keep_their_order_in_every_format() {
         assert_eq!(local.csv(&sql), "v,t\n10,9\n", "{target}");
         let sql = format!("SELECT max(v) AS v FROM '@/{target}'");
         assert_eq!(local.csv(&sql), "v\n\"a,\"\"\"\n", "{target}");
+    }
+}
+
+#[test]
+fn a_null_struct_in_a_file_has_null_fields() {
+    let fields = [("required", false), ("optional", true)];
+    let fields = fields.map(|(name, is_nullable)| Field::new(name, DataType::Float64, is_nullable));
+    let values: ArrayRef = Arc::new(Float64Array::from(vec![1.0, 2.0, 3.0]));
+    let nulls = Some(vec![true, false, true].into());
+    let structs = StructArray::new(fields.to_vec().into(), vec![values; 2], nulls);
+    let rows = RecordBatch::try_from_iter([("s", Arc::new(structs) as ArrayRef)]).unwrap();
+    let mut local = Local::new();
+    let create = |name| fs::File::create(local.path(name)).unwrap();
+    let mut parquet = ArrowWriter::try_new(create("a.parquet"), rows.schema(), None).unwrap();
+    parquet.write(&rows).unwrap();
+    parquet.close().unwrap();
+    let mut arrow = FileWriter::try_new(create("a.arrow"), &rows.schema()).unwrap();
+    arrow.write(&rows).unwrap();
+    arrow.finish().unwrap();
+    for file in ["a.parquet", "a.arrow"] {
+        let sql = format!("SELECT count(s.required) AS n, sum(s.optional) AS sum FROM '@/{file}'");
+        assert_eq!(local.csv(&sql), "n,sum\n2,4.0\n", "{file}");
+        let sql = format!("SELECT count(*) AS n FROM '@/{file}' WHERE s.required IS NULL");
+        assert_eq!(local.csv(&sql), "n\n1\n", "{file}");
     }
 }

@@ -119,7 +119,7 @@ fn the_time_limit_applies_to_planning() {
     for (sql, limit, error) in [
         (sql, "200ms", "ended after 200ms"),
         (nested(250), "1s", "ended after 1s"),
-        (nested(4000), "1m", "too deeply nested to be planned within 1m"),
+        (nested(2000), "10s", "too deeply nested to be planned within 10s"),
     ] {
         let stderr = failed(&run(&[&sql, "--max-time", limit]), 1);
         assert!(stderr.contains(error) && stderr.contains("query.max_time"), "{stderr}");

@@ -1,0 +1,152 @@
+//! Makes a plan forget its unique keys above `unnest`.
+//!
+//! `DataFusion` knows that the columns of `GROUP BY` or `DISTINCT` are unique, and still assumes so after `unnest` has repeated the
+//! rows. It would then omit a `DISTINCT`, further group keys and further sort keys.
+
+use std::cmp::Ordering;
+use std::collections::HashSet;
+use std::fmt;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
+use datafusion::common::config::ConfigOptions;
+use datafusion::common::tree_node::{Transformed, TreeNode as _, TreeNodeRecursion};
+use datafusion::common::{DFSchemaRef, FunctionalDependencies, Result};
+use datafusion::logical_expr::planner::{
+    PlannedRelation, RelationPlanner, RelationPlannerContext, RelationPlanning,
+};
+use datafusion::logical_expr::{
+    Expr, Extension, LogicalPlan, Projection, UserDefinedLogicalNodeCore,
+};
+use datafusion::optimizer::AnalyzerRule;
+use datafusion::sql::sqlparser::ast::TableFactor;
+
+/// Removes the keys of each subquery or view with `unnest` while one statement is planned. The planner uses keys to extend a
+/// `GROUP BY` and to choose the frame of a window.
+#[derive(Debug, Default)]
+pub(crate) struct KeylessRelations {
+    /// Whether the next call is this planner's own request to plan the relation as usual. It must therefore be the first planner.
+    is_delegating: AtomicBool,
+}
+
+impl RelationPlanner for KeylessRelations {
+    fn plan_relation(
+        &self,
+        table: TableFactor,
+        context: &mut dyn RelationPlannerContext,
+    ) -> Result<RelationPlanning> {
+        if !matches!(table, TableFactor::Table { .. } | TableFactor::Derived { .. })
+            || self.is_delegating.fetch_not(Relaxed)
+        {
+            return Ok(RelationPlanning::Original(Box::new(table)));
+        }
+        let mut plan = context.plan(table)?;
+        if has_keys(&plan) && plan.exists(|it| Ok(matches!(it, LogicalPlan::Unnest(_))))? {
+            let schema = without_keys(&plan)?;
+            match &mut plan {
+                LogicalPlan::SubqueryAlias(it) => it.schema = schema,
+                _ => {
+                    plan =
+                        LogicalPlan::Projection(Projection::new_from_schema(plan.into(), schema));
+                }
+            }
+        }
+        Ok(RelationPlanning::Planned(Box::new(PlannedRelation::new(plan, None))))
+    }
+}
+
+/// Adds a [`Keyless`] node above each `unnest` whose input has keys, or can get them from the optimizer.
+#[derive(Debug)]
+pub(super) struct ForgetKeys;
+
+impl AnalyzerRule for ForgetKeys {
+    fn analyze(&self, plan: LogicalPlan, _: &ConfigOptions) -> Result<LogicalPlan> {
+        use LogicalPlan::{Aggregate, Distinct, Unnest};
+        let find_keys = |it: &LogicalPlan| {
+            let is_found = has_keys(it) || matches!(it, Aggregate(_) | Distinct(_));
+            Ok(if is_found { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
+        };
+        let mut is_changed = false;
+        let changed = plan.transform_up_with_subqueries(|node| {
+            if matches!(node, Unnest(_))
+                && node.apply_with_subqueries(find_keys)? == TreeNodeRecursion::Stop
+            {
+                is_changed = true;
+                let node = Arc::new(Keyless::new(node)?);
+                return Ok(Transformed::yes(LogicalPlan::Extension(Extension { node })));
+            }
+            if is_changed {
+                node.recompute_schema().map(Transformed::yes)
+            } else {
+                Ok(Transformed::no(node))
+            }
+        });
+        Ok(changed?.data)
+    }
+
+    fn name(&self) -> &'static str {
+        "forget_keys"
+    }
+}
+
+fn has_keys(plan: &LogicalPlan) -> bool {
+    !plan.schema().functional_dependencies().is_empty()
+}
+
+fn without_keys(plan: &LogicalPlan) -> Result<DFSchemaRef> {
+    let schema = plan.schema().as_ref().clone();
+    schema.with_functional_dependencies(FunctionalDependencies::empty()).map(Arc::new)
+}
+
+/// The rows of its input, with a schema that has no keys. The optimizer would derive them again for any other node.
+#[derive(Debug, PartialEq, Eq, Hash)]
+pub(crate) struct Keyless {
+    input: LogicalPlan,
+    schema: DFSchemaRef,
+}
+
+impl Keyless {
+    fn new(input: LogicalPlan) -> Result<Self> {
+        Ok(Self { schema: without_keys(&input)?, input })
+    }
+}
+
+impl PartialOrd for Keyless {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        self.input.partial_cmp(&other.input)
+    }
+}
+
+impl UserDefinedLogicalNodeCore for Keyless {
+    fn name(&self) -> &'static str {
+        "Keyless"
+    }
+
+    fn inputs(&self) -> Vec<&LogicalPlan> {
+        vec![&self.input]
+    }
+
+    fn schema(&self) -> &DFSchemaRef {
+        &self.schema
+    }
+
+    fn expressions(&self) -> Vec<Expr> {
+        Vec::new()
+    }
+
+    fn prevent_predicate_push_down_columns(&self) -> HashSet<String> {
+        HashSet::new()
+    }
+
+    fn necessary_children_exprs(&self, outputs: &[usize]) -> Option<Vec<Vec<usize>>> {
+        Some(vec![outputs.to_vec()])
+    }
+
+    fn fmt_for_explain(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str("Keyless")
+    }
+
+    fn with_exprs_and_inputs(&self, _: Vec<Expr>, mut inputs: Vec<LogicalPlan>) -> Result<Self> {
+        Self::new(inputs.swap_remove(0))
+    }
+}
