@@ -20,22 +20,22 @@ from time import monotonic, sleep
 
 import duckdb
 from judge import Flock, Pyralog, started
-from speed import ROUNDS, events, questions
+from speed import events, questions
 from timing import compare, log_server, reference, timed
 
 # The appends span three commit intervals.
 APPENDS, APPEND_SECONDS, LAG_SECONDS_MAX = 60, 0.25, 60
+# The first round fills the caches.
+ROUNDS = 6
 # The events in one file. The first file is exported.
 FILE_EVENTS = 1_000_000
 
 
-def seconds(client: Pyralog) -> list[float]:
-    """Return the best time of each scan-and-aggregate query."""
-    best = []
-    for sql in questions("events", "date_part('hour', to_timestamp_micros(time_us))"):
-        best.append(min(timed(partial(client.fetch, sql)).wall for _ in range(ROUNDS)))
-        assert not client.warnings, client.warnings
-    return best
+def seconds(clients: list[Pyralog], sql: str) -> list[float]:
+    """Return the best time of a query on each server. They take turns, because the speed of a host can drift."""
+    rounds = [[timed(partial(it.fetch, sql)).wall for it in clients] for _ in range(ROUNDS)]
+    assert not any(it.warnings for it in clients), [it.warnings for it in clients]
+    return [min(it) for it in zip(*rounds, strict=True)]
 
 
 def exported_rows(table: Path) -> int:
@@ -94,16 +94,15 @@ def main(program: str, count: int = 20 * FILE_EVENTS) -> None:
         for start in range(FILE_EVENTS, count, FILE_EVENTS):
             produce(min(count - start, FILE_EVENTS))
         run(program, "sql", "ANALYZE events")
-        with started([program, "sql", "--serve", "--listen", "127.0.0.1:0", "--server", server], "console") as url:
-            both = seconds(Pyralog(url))
+        serve = [program, "sql", "--serve", "--listen", "127.0.0.1:0", "--server", server]
+        one, both = (Pyralog(stack.enter_context(started([*it, *serve], "console"))) for it in (first, []))
         flock = Flock(stack, program, server)
-        client = flock.start(*first)
-        one = seconds(client)
-        flock.start(*second)
-        client.wait_for_servers(2)
-        two = seconds(client)
-        names = [*(f"query {number + 1}" for number in range(len(one))), "total"]
-        for name, alone, shared, cores in zip(names, *([*it, sum(it)] for it in (one, two, both)), strict=True):
+        two, _ = flock.start(*first), flock.start(*second)
+        two.wait_for_servers(2)
+        queries = questions("events", "date_part('hour', to_timestamp_micros(time_us))")
+        times = {f"query {number}": seconds([one, two, both], sql) for number, sql in enumerate(queries, 1)}
+        times["total"] = [sum(it) for it in zip(*times.values(), strict=True)]
+        for name, (alone, shared, cores) in times.items():
             speedups = f"speedup {alone / shared:.2f}; one server on both cores {alone / cores:.2f}"
             print(f"{name:8} one server {alone:6.3f} s, two servers {shared:6.3f} s, {speedups}")
 
