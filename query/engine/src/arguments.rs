@@ -13,13 +13,14 @@ use datafusion::common::ScalarValue;
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{
     Array, BinaryOperator, Expr, Ident, Query, Select, SelectItem, Statement as Sql, TableFactor,
-    Value as SqlValue, VisitMut, VisitorMut, visit_expressions,
+    Value as SqlValue, VisitMut, VisitorMut,
 };
 use serde_json::Value;
 use serde_json::value::RawValue;
 
 use crate::failure::Failure;
 use crate::statement::{call, long_integer, visit};
+use crate::walk::{visit_expressions, walk_mut};
 
 /// Prepares a statement for the arguments of an HTTP or JSON-RPC request, and returns the values to bind.
 ///
@@ -172,7 +173,7 @@ impl Preparer {
 
     fn insert_constants(&mut self, node: &mut impl VisitMut) -> ControlFlow<()> {
         self.enter(Context::Constant)?;
-        node.visit(self)?;
+        walk_mut(node, self)?;
         self.leave()
     }
 

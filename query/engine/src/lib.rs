@@ -66,6 +66,7 @@ mod time_text;
 mod to_char;
 mod usage;
 mod views;
+pub mod walk;
 
 pub use copies::parquet_properties;
 pub use derived::remove_encrypted_files;

@@ -209,6 +209,14 @@ pub(crate) fn rewrite_expressions(
     node: LogicalPlan,
     mut rewrite: impl FnMut(Expr) -> Result<Expr>,
 ) -> Result<LogicalPlan> {
+    rewrite_each(node, &mut rewrite)
+}
+
+/// All rules share this one copy of the traversal.
+fn rewrite_each(
+    node: LogicalPlan,
+    rewrite: &mut dyn FnMut(Expr) -> Result<Expr>,
+) -> Result<LogicalPlan> {
     let names = NamePreserver::new(&node);
     let mut rewrite = |expr: Expr| {
         let name = names.save(&expr);

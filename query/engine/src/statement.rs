@@ -7,10 +7,12 @@ use datafusion::sql::parser::{CopyToSource, Statement};
 use datafusion::sql::sqlparser::ast::{
     AccessExpr, ExcludeSelectItem, Expr, Function, FunctionArg, FunctionArgExpr,
     FunctionArgumentList, FunctionArguments, Ident, ObjectName, Select, SelectItem,
-    Statement as SqlStatement, Subscript, TableFactor, Value, VisitMut, VisitorMut,
+    Statement as SqlStatement, Subscript, TableFactor, Value, VisitorMut,
     WildcardAdditionalOptions,
 };
 use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan};
+
+use crate::walk::walk_mut;
 
 pub use crate::syntax::long_integer;
 pub use crate::syntax::postgres::{
@@ -40,10 +42,10 @@ pub fn try_visit<V: VisitorMut>(
     visitor: &mut V,
 ) -> Result<(), V::Break> {
     let flow = match statement {
-        Statement::Statement(statement) => statement.visit(visitor),
+        Statement::Statement(statement) => walk_mut(statement, visitor),
         Statement::Explain(explain) => return try_visit(&mut explain.statement, visitor),
         Statement::CopyTo(copy) => match &mut copy.source {
-            CopyToSource::Query(query) => query.visit(visitor),
+            CopyToSource::Query(query) => walk_mut(query, visitor),
             CopyToSource::Relation(_) => return Ok(()),
         },
         Statement::CreateExternalTable(_) | Statement::Reset(_) => return Ok(()),

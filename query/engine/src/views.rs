@@ -8,13 +8,14 @@ use std::ops::ControlFlow;
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{
     CreateView, Ident, ObjectType, Query, Statement as SqlStatement, TableAlias,
-    TableAliasColumnDef, TableFactor, VisitorMut, visit_relations,
+    TableAliasColumnDef, TableFactor, VisitorMut,
 };
 
 use crate::failure::Failure;
 use crate::rules::free_names;
 use crate::session::parse;
 use crate::statement::{dotted, visit};
+use crate::walk::visit_relations;
 pub use dependencies::{Definition, Definitions};
 
 /// The views of a session, keyed by lowercase name.

@@ -9,9 +9,10 @@ use std::sync::Arc;
 use datafusion::arrow::array::{ArrayRef, TimestampMicrosecondArray};
 use datafusion::logical_expr::{ScalarUDF, Volatility};
 use datafusion::sql::parser::Statement;
-use datafusion::sql::sqlparser::ast::{Expr, visit_expressions};
+use datafusion::sql::sqlparser::ast::Expr;
 use pyralog_engine::Function;
 use pyralog_engine::statement::arguments;
+use pyralog_engine::walk::visit_expressions;
 
 use crate::column_type::ColumnType::{self, Date, Time, Timestamp, TimestampTz};
 use crate::dialect::last_name;

@@ -5,8 +5,9 @@ use std::ops::ControlFlow;
 use datafusion::sql::sqlparser::ast::BinaryOperator::{
     Divide, Eq, Gt, GtEq, Lt, LtEq, Minus, Modulo, Multiply, NotEq, Plus,
 };
-use datafusion::sql::sqlparser::ast::{Expr, visit_expressions};
+use datafusion::sql::sqlparser::ast::Expr;
 use pyralog_engine::statement::arguments;
+use pyralog_engine::walk::visit_expressions;
 
 use crate::catalog::Table;
 use crate::dialect::{has_subquery, last_name, name, parameter};

@@ -9,11 +9,12 @@ use datafusion::execution::FunctionRegistry as _;
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{
     BinaryOperator, DataType as SqlType, Expr, Ident, ObjectName, Query, SelectItem, SetExpr,
-    Statement as Sql, TableFactor, UnaryOperator, Value, VisitorMut, visit_expressions,
+    Statement as Sql, TableFactor, UnaryOperator, Value, VisitorMut,
 };
 use pyralog_engine::session::{Session, parse};
 use pyralog_engine::statement::{KEYSPACE_SCHEMA, call, visit};
 use pyralog_engine::tensors::Budget;
+use pyralog_engine::walk::visit_expressions;
 
 use crate::catalog::{Catalog, Model, Table};
 use crate::column_type::ColumnType;

@@ -18,12 +18,11 @@ use datafusion::logical_expr::{
 };
 use datafusion::optimizer::simplify_expressions::ExprSimplifier;
 use datafusion::physical_expr::PhysicalExpr;
-use datafusion::sql::sqlparser::ast::{
-    Expr, ExprWithAlias, Value, VisitMut as _, visit_expressions_mut,
-};
+use datafusion::sql::sqlparser::ast::{Expr, ExprWithAlias, Value};
 use pyralog_engine::ExpandRowComparisons;
 use pyralog_engine::session::Session;
 use pyralog_engine::settings::Settings;
+use pyralog_engine::walk::{visit_expressions_mut, walk_mut};
 
 use crate::catalog::Table;
 use crate::cell::Bytes;
@@ -257,8 +256,8 @@ fn resolve(expr: &Expr, time_zone: &Arc<str>) -> Expr {
     });
     let flows = [
         flow,
-        expr.visit(&mut ExpandRowComparisons::ByValue),
-        expr.visit(&mut typing::mark(time_zone, &[], Expr::Identifier(quoted(NOW)))),
+        walk_mut(&mut expr, &mut ExpandRowComparisons::ByValue),
+        walk_mut(&mut expr, &mut typing::mark(time_zone, &[], Expr::Identifier(quoted(NOW)))),
     ];
     debug_assert!(flows.iter().all(ControlFlow::is_continue));
     expr

@@ -4,10 +4,11 @@ use std::ops::ControlFlow;
 
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{
-    Expr, Ident, ObjectName, ObjectNamePart, Statement as Sql, VisitorMut, visit_relations,
+    Expr, Ident, ObjectName, ObjectNamePart, Statement as Sql, VisitorMut,
 };
 use pyralog_engine::session::Views;
 use pyralog_engine::statement::visit;
+use pyralog_engine::walk::visit_relations;
 
 use crate::catalog::Catalog;
 use crate::dialect::{last_name, name};

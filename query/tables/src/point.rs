@@ -9,9 +9,9 @@ use datafusion::arrow::datatypes::DataType;
 use datafusion::common::ScalarValue;
 use datafusion::sql::sqlparser::ast::{
     BinaryOperator, Expr, LimitClause, Query, SelectItem, SetExpr, Statement as Sql, Value,
-    visit_expressions, visit_expressions_mut,
 };
 use pyralog_engine::bridge::SharedCell;
+use pyralog_engine::walk::{visit_expressions, visit_expressions_mut};
 
 use crate::catalog::Table;
 use crate::change::{Change, Clauses, assigned_parameters, plain_table};

@@ -6,9 +6,10 @@ use std::ops::ControlFlow;
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{
     AccessExpr, Expr, GroupByExpr, Query, Select, SelectItem, SelectItemQualifiedWildcardKind,
-    SetExpr, Statement as Sql, TableFactor, TypedString, VisitorMut, visit_expressions,
+    SetExpr, Statement as Sql, TableFactor, TypedString, VisitorMut,
 };
 use pyralog_engine::statement::visit;
+use pyralog_engine::walk::visit_expressions;
 
 use crate::catalog::{Catalog, Table};
 use crate::column_type::ColumnType;

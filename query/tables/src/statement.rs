@@ -7,7 +7,6 @@ use datafusion::arrow::datatypes::SchemaRef;
 use datafusion::sql::parser::{DFParser, Statement as EngineStatement};
 use datafusion::sql::sqlparser::ast::{
     CreateTable, Expr, Ident, ObjectName, ObjectType, SetExpr, Statement as Sql, Value,
-    visit_expressions,
 };
 use datafusion::sql::sqlparser::dialect::PostgreSqlDialect;
 use datafusion::sql::sqlparser::keywords::Keyword;
@@ -15,6 +14,7 @@ use datafusion::sql::sqlparser::parser::{Parser, ParserError};
 use datafusion::sql::sqlparser::tokenizer::Token;
 use pyralog_engine::failure::Failure;
 use pyralog_engine::session::{parse as parse_sql, parse_statement, parse_with};
+use pyralog_engine::walk::visit_expressions;
 use pyralog_rdf::Request;
 
 use crate::catalog::Model;

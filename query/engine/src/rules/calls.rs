@@ -10,11 +10,12 @@ use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::helpers::attached_token::AttachedToken;
 use datafusion::sql::sqlparser::ast::{
     CaseWhen, Expr, FunctionArg, FunctionArgExpr, FunctionArguments, GroupByExpr, Query, Select,
-    SelectItem, SetExpr, Value, VisitMut, VisitorMut, visit_expressions_mut,
+    SelectItem, SetExpr, Value, VisitMut, VisitorMut,
 };
 
 use super::clauses::is_same;
 use super::selects::{column_name, each_select, quoted};
+use crate::walk::visit_expressions_mut;
 
 /// The functions that are separated also without a window.
 const FUNCTIONS: [&str; 8] = ["unnest", "count", "sum", "avg", "min", "max", "median", "array_agg"];

@@ -9,13 +9,14 @@ use datafusion::sql::sqlparser::ast::{
     Distinct, DuplicateTreatment, Expr, Fetch, Function, FunctionArg, FunctionArgExpr,
     FunctionArgumentClause, FunctionArguments, GroupByExpr, Ident, LimitClause,
     NamedWindowDefinition, NamedWindowExpr, OrderBy, OrderByKind, Query, Select, SelectItem,
-    SetExpr, TableFactor, Value, VisitorMut, WindowSpec, WindowType, visit_expressions,
+    SetExpr, TableFactor, Value, VisitorMut, WindowSpec, WindowType,
 };
 
 use super::calls::bare;
 use super::selects::{each_select, quoted};
 use super::with::VOLATILE_FUNCTIONS;
 use crate::statement::arguments;
+use crate::walk::visit_expressions;
 
 type Flow = ControlFlow<DataFusionError>;
 

@@ -11,7 +11,6 @@ use datafusion::logical_expr::planner::{ExprPlanner, PlannerResult, RawBinaryExp
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{
     self, BinaryOperator, Select, SelectItem, UnaryOperator, Value, Visit, VisitorMut,
-    visit_expressions,
 };
 
 use super::arithmetic::mark;
@@ -21,6 +20,7 @@ use super::selects::each_values;
 use crate::json::shortest_text;
 use crate::mixed::{significant_digits, without_exponent};
 use crate::statement::{long_integer, visit};
+use crate::walk::visit_expressions;
 
 /// The operator that marks the text of a literal that a double would change. Its right operand is unused.
 const LONG: &str = "$long";

@@ -18,12 +18,12 @@ use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{
     Distinct, ExcludeSelectItem, Expr, Ident, OrderByKind, PipeOperator, Query, Select, SelectItem,
     SetExpr, Value, VisitorMut, WildcardAdditionalOptions, WindowSpec, WindowType,
-    visit_expressions, visit_expressions_mut,
 };
 
 use super::calls::planned_name;
 use super::clauses::is_same;
 use crate::statement::{call, visit};
+use crate::walk::{visit_expressions, visit_expressions_mut};
 
 /// A name in a select list, and its expression.
 type Alias = (Ident, Expr);

@@ -10,6 +10,7 @@ use datafusion::sql::sqlparser::dialect::GenericDialect;
 use datafusion::sql::sqlparser::parser::Parser;
 
 use crate::statement::visit;
+use crate::walk::walk_mut;
 
 /// Calls `change` with each `SELECT`, after its subqueries, and with the `ORDER BY` clause that sees its tables.
 pub(super) fn each_select(
@@ -93,7 +94,7 @@ pub(super) fn each_own_expression(node: &mut impl VisitMut, change: impl FnMut(&
             Continue(())
         }
     }
-    let _flow = node.visit(&mut Own { change, depth: 0, steps: Vec::new() });
+    let _flow = walk_mut(node, &mut Own { change, depth: 0, steps: Vec::new() });
 }
 
 /// Returns the last part of a name.

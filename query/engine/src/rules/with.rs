@@ -6,13 +6,13 @@ use std::ops::ControlFlow::{self, Break, Continue};
 use datafusion::common::{DataFusionError, not_impl_datafusion_err};
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{
-    self, Cte, Expr, Ident, Query, SetExpr, TableAlias, TableFactor, Visit, VisitMut as _,
-    VisitorMut, visit_expressions, visit_relations,
+    self, Cte, Expr, Ident, Query, SetExpr, TableAlias, TableFactor, Visit, VisitorMut,
 };
 
 use super::clauses::is_same;
 use crate::repeated::ONCE;
 use crate::statement::visit;
+use crate::walk::{visit_expressions, visit_relations, walk_mut};
 
 /// The functions that return a different value on each call.
 pub(super) const VOLATILE_FUNCTIONS: [&str; 5] =
@@ -50,9 +50,9 @@ pub fn free_names(statement: &mut Statement, names: &[Ident]) {
                     let mut references = References { old, new, is_target: false };
                     for table in &mut with.cte_tables[if with.recursive { 0 } else { index + 1 }..]
                     {
-                        table.visit(&mut references)?;
+                        walk_mut(table, &mut references)?;
                     }
-                    query.visit(&mut references)?;
+                    walk_mut(query, &mut references)?;
                 }
             }
             query.with = Some(with);

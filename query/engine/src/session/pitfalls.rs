@@ -12,11 +12,12 @@ use datafusion::logical_expr::{
     BinaryExpr, Distinct, Expr, ExprSchemable as _, LogicalPlan, Operator, SortExpr,
 };
 use datafusion::sql::parser::Statement;
-use datafusion::sql::sqlparser::ast::{self, BinaryOperator, Value, VisitorMut, visit_expressions};
+use datafusion::sql::sqlparser::ast::{self, BinaryOperator, Value, VisitorMut};
 
 use crate::limits::TRACED_COLUMNS_MAX;
 use crate::padded;
 use crate::statement::visit;
+use crate::walk::visit_expressions;
 
 const CARET: &str = "`^` is the exclusive or in a query on logs and files: write power(a, b) for a power, or a XOR b";
 const DIVISION: &str = "`/` drops the remainder, because this sum, extract or round is an integer: cast it to DOUBLE for a fraction, or to BIGINT";

@@ -4,12 +4,11 @@ use std::collections::BTreeMap;
 use std::ops::ControlFlow::{self, Break, Continue};
 
 use datafusion::sql::parser::Statement;
-use datafusion::sql::sqlparser::ast::{
-    CastKind, DataType, Expr, Statement as Sql, Value, visit_expressions_mut,
-};
+use datafusion::sql::sqlparser::ast::{CastKind, DataType, Expr, Statement as Sql, Value};
 
 use crate::failure::Failure;
 use crate::statement::dotted;
+use crate::walk::visit_expressions_mut;
 
 /// The prepared queries of a session by lowercase name, each with the declared types of its parameters.
 #[derive(Default)]

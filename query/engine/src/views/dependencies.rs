@@ -8,13 +8,13 @@ use std::ops::ControlFlow::{self, Break, Continue};
 
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{
-    Expr, Query, Select, SelectItem, TableFactor, TableWithJoins, Visit as _, Visitor,
-    visit_expressions, visit_relations,
+    Expr, Query, Select, SelectItem, TableFactor, TableWithJoins, Visitor,
 };
 
 use super::Views;
 use crate::failure::Failure;
 use crate::time_text::to_rfc_3339;
+use crate::walk::{visit_expressions, visit_relations, walk};
 
 /// The definitions of tables, by the names that a statement uses for them.
 pub type Definitions = BTreeMap<String, Definition>;
@@ -35,7 +35,7 @@ impl Definition {
         let names = positions.map(|at| [self, earlier].map(|it| it.columns.get(at)?.as_deref()));
         let changed: Vec<_> = names.filter(|it| it[0] != it[1]).flatten().flatten().collect();
         self.identity == earlier.identity
-            && (changed.is_empty() || query.visit(&mut FindColumns(changed)).is_continue())
+            && (changed.is_empty() || walk(query, &mut FindColumns(changed)).is_continue())
     }
 }
 

@@ -13,10 +13,10 @@ use datafusion::arrow::array::timezone::Tz;
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{
     ContextModifier, DiscardObject, Expr, ObjectName, ObjectType, Reset, Set, Statement as Sql,
-    visit_relations,
 };
 use datafusion::sql::sqlparser::dialect::PostgreSqlDialect;
 use datafusion::sql::sqlparser::parser::Parser;
+use pyralog_engine::walk::visit_relations;
 use pyralog_tables::{Connection, Interface, Isolation};
 use tokio::sync::Mutex;
 

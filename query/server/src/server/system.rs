@@ -24,7 +24,6 @@ use datafusion::prelude::SessionContext;
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{
     ContextModifier, Expr, Ident, ObjectName, SelectItem, SetExpr, Statement as Sql, Visit,
-    visit_relations, visit_relations_mut,
 };
 use datafusion_pg_catalog::pg_catalog::context::EmptyContextProvider;
 use datafusion_pg_catalog::setup_pg_catalog;
@@ -35,6 +34,7 @@ use datafusion_pg_catalog::sql::rules::{
 };
 use futures_util::stream::{self, StreamExt as _};
 use pyralog_client::{Rights, Scope};
+use pyralog_engine::walk::{visit_relations, visit_relations_mut};
 use pyralog_tables::{DEFAULT_DATABASE, LOG_PREFIX};
 use tokio::time::Instant;
 

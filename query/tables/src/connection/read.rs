@@ -7,7 +7,7 @@ use datafusion::common::TableReference;
 use datafusion::execution::SessionState;
 use datafusion::logical_expr::ScalarUDF;
 use datafusion::sql::parser::Statement as EngineStatement;
-use datafusion::sql::sqlparser::ast::{Query, Statement as Sql, Visit as _, Visitor};
+use datafusion::sql::sqlparser::ast::{Query, Statement as Sql, Visitor};
 use pyralog_client::Rights;
 use pyralog_engine::failure::Failure;
 use pyralog_engine::moment::{self, Moment};
@@ -15,6 +15,7 @@ use pyralog_engine::session::{
     Definition, Definitions, Description, Session, Sink, StatementRewrite,
 };
 use pyralog_engine::statement::{KEYSPACE_SCHEMA, lists_tables, visit};
+use pyralog_engine::walk::walk;
 
 use super::{Connection, View};
 use crate::array_literal::ArrayLiterals;
@@ -196,7 +197,7 @@ fn is_locking(statement: &EngineStatement) -> bool {
             }
         }
     }
-    matches!(statement, EngineStatement::Statement(sql) if sql.visit(&mut Locks).is_break())
+    matches!(statement, EngineStatement::Statement(sql) if walk(sql, &mut Locks).is_break())
 }
 
 impl Connection {

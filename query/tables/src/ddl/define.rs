@@ -5,8 +5,9 @@ use std::ops::ControlFlow;
 use datafusion::sql::sqlparser::ast::{
     ColumnDef, ColumnOption, DeferrableInitial, Expr, ForeignKeyConstraint, GeneratedAs, Ident,
     IndexColumn, NullsDistinctOption, ReferentialAction as SqlAction, SequenceOptions,
-    TableConstraint, visit_expressions_mut,
+    TableConstraint,
 };
+use pyralog_engine::walk::visit_expressions_mut;
 
 use super::Ddl;
 use crate::catalog::{Column, Fill, ForeignKey, Identity, Index, ReferentialAction, Table};

@@ -2,9 +2,8 @@
 
 use std::ops::ControlFlow;
 
-use datafusion::sql::sqlparser::ast::{
-    CastKind, DataType, Expr, TimezoneInfo, Value, visit_expressions_mut,
-};
+use datafusion::sql::sqlparser::ast::{CastKind, DataType, Expr, TimezoneInfo, Value};
+use pyralog_engine::walk::visit_expressions_mut;
 
 use super::Ddl;
 use crate::catalog::Table;

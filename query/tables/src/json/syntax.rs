@@ -5,9 +5,10 @@ use std::ops::ControlFlow;
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{
     BinaryOperator as Op, DataType, DuplicateTreatment, Expr, Function, FunctionArg,
-    FunctionArgExpr, FunctionArguments, Ident, Value, VisitMut as _, VisitorMut,
+    FunctionArgExpr, FunctionArguments, Ident, Value, VisitorMut,
 };
 use pyralog_engine::statement::{call, visit};
+use pyralog_engine::walk::walk_mut;
 
 use super::functions;
 use crate::dialect::{binary, last_name, literal, take};
@@ -61,7 +62,7 @@ pub(crate) fn adapt(statement: &mut Statement) {
 /// Returns an expression in the form that [`adapt`] gives it.
 pub(crate) fn adapted(expr: &Expr) -> Expr {
     let mut expr = expr.clone();
-    let flow = expr.visit(&mut Adapter);
+    let flow = walk_mut(&mut expr, &mut Adapter);
     debug_assert!(flow.is_continue());
     expr
 }

@@ -9,10 +9,11 @@ use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::helpers::attached_token::AttachedToken;
 use datafusion::sql::sqlparser::ast::{
     BinaryOperator, CaseWhen, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArguments,
-    SetExpr, TableFactor, UnaryOperator, Value, VisitorMut, visit_expressions,
+    SetExpr, TableFactor, UnaryOperator, Value, VisitorMut,
 };
 use pyralog_engine::ExpandRowComparisons;
 use pyralog_engine::statement::{call, dotted, visit};
+use pyralog_engine::walk::visit_expressions;
 
 use super::statement::cast_uuid_operands;
 use crate::arguments::placeholder_index;

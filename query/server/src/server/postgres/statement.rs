@@ -7,10 +7,11 @@ use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{
     ArrayElemTypeDef, BinaryOperator, CastKind, DataType, Expr, FetchDirection, Function,
     FunctionArg, FunctionArgExpr, FunctionArguments, Ident, ObjectName, SelectItem, SetExpr,
-    Statement as Sql, TableFactor, Value, VisitorMut, visit_relations,
+    Statement as Sql, TableFactor, Value, VisitorMut,
 };
 use datafusion::sql::sqlparser::dialect::PostgreSqlDialect;
 use datafusion::sql::sqlparser::tokenizer::{Location, Token, Tokenizer};
+use pyralog_engine::walk::visit_relations;
 
 use super::database::PointStatement;
 use super::fields::Fields;

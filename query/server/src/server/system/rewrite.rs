@@ -6,11 +6,12 @@ use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{
     Expr, Function, FunctionArg, FunctionArguments, Ident, LambdaFunction, LambdaFunctionParameter,
     LambdaSyntax, ObjectName, ObjectNamePart, OneOrManyWithParens, Query, Select, SelectItem,
-    SetExpr, Statement as Sql, TableAlias, TableFactor, Value, VisitorMut, visit_expressions_mut,
+    SetExpr, Statement as Sql, TableAlias, TableFactor, Value, VisitorMut,
 };
 use datafusion::sql::sqlparser::dialect::PostgreSqlDialect;
 use datafusion::sql::sqlparser::parser::Parser;
 use datafusion_pg_catalog::pg_catalog::PG_CATALOG_TABLES;
+use pyralog_engine::walk::visit_expressions_mut;
 
 use crate::server::query::parse_one;
 use crate::server::session::{REPORTED, parse_command};
