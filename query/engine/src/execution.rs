@@ -13,6 +13,8 @@ use datafusion::arrow::datatypes::{DataType, Schema};
 use datafusion::common::tree_node::{Transformed, TreeNode as _};
 use datafusion::common::{Result, exec_err};
 use datafusion::execution::TaskContext;
+use datafusion::execution::disk_manager::{DiskManager, DiskManagerMode};
+use datafusion::execution::runtime_env::RuntimeEnv;
 use datafusion::logical_expr::ColumnarValue;
 use datafusion::physical_expr::PhysicalExpr;
 use datafusion::physical_plan::coop::CooperativeExec;
@@ -27,6 +29,7 @@ use futures_util::stream::BoxStream;
 
 use crate::bridge::run_blocking;
 use crate::conjunction::select_rows;
+use crate::hook::HookExec;
 use crate::joins::add_key_filters;
 
 /// The number of batches after which a join lets another thread take over the other tasks of its thread.
@@ -70,7 +73,7 @@ fn interruptible(
     };
     let join = if let Some(join) = node.downcast_ref::<NestedLoopJoinExec>() {
         let builder = NestedLoopJoinExecBuilder::from(join);
-        Arc::new(builder.with_filter(join.filter().map(wrap)).build()?)
+        in_memory(Arc::new(builder.with_filter(join.filter().map(wrap)).build()?))?
     } else if let Some(join) = node.downcast_ref::<HashJoinExec>() {
         join.builder().with_filter(join.filter().map(wrap)).build_exec()?
     } else if node.is::<CrossJoinExec>() {
@@ -79,6 +82,26 @@ fn interruptible(
         return Ok(Transformed::no(node));
     };
     Ok(Transformed::yes(Arc::new(CooperativeExec::new(join))))
+}
+
+/// Keeps a nested loop join from spilling, but not its inputs. To spill, it would run its left input a second time, which loses rows
+/// or panics, and an outer join would emit its unmatched rows once for each stream.
+fn in_memory(join: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
+    let join = join.map_children(|input| {
+        Ok(Transformed::yes(HookExec::above(input, |input, partition, context| {
+            let original = context.session_config().get_extension().unwrap_or(context);
+            Ok(input.execute(partition, original)?.boxed())
+        })))
+    })?;
+    Ok(HookExec::above(join.data, |join, partition, original| {
+        let mut runtime = RuntimeEnv::clone(&original.runtime_env());
+        runtime.disk_manager =
+            DiskManager::builder().with_mode(DiskManagerMode::Disabled).build()?.into();
+        let config = original.session_config().clone().with_extension(original);
+        let context =
+            TaskContext::default().with_session_config(config).with_runtime(runtime.into());
+        Ok(join.execute(partition, context.into())?.boxed())
+    }))
 }
 
 /// A join filter that fails once the query has ended.

@@ -35,6 +35,7 @@ mod found;
 mod function;
 mod gather;
 mod guards;
+mod hook;
 pub mod iceberg;
 mod inference;
 mod insert;

@@ -25,7 +25,7 @@ use pyralog_actors::session::Channel;
 use super::codec::PlanCodec;
 use super::connection::PeerConnection;
 use super::planner::{
-    HookExec, StagePlanner, depends_on_log_order, is_indivisible, portable_scans, prepare_state,
+    StagePlanner, depends_on_log_order, is_indivisible, portable_scans, prepare_state,
 };
 use super::protocol::{Coordination, CopiedLogs, Delivery, Join, Report, Stage, TaskId};
 use super::worker::{Participation, QueryPart, member_url};
@@ -34,6 +34,7 @@ use crate::bridge::channels::mpsc;
 use crate::bridge::within;
 use crate::failure::{Failure, Status};
 use crate::found::{ResolvedTable, Tables};
+use crate::hook::HookExec;
 use crate::limits::{CHUNK_RECORDS, DISTRIBUTED_RUNS_MAX, JOIN_WAIT, REPEATABLE_BYTES_MAX};
 use crate::scan::records_read;
 use crate::session::{Session, Sink};

@@ -1,6 +1,5 @@
 //! Plans a query for several servers, and splits the plan into stages.
 
-use std::fmt;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 
@@ -9,16 +8,12 @@ use datafusion::catalog::Session;
 use datafusion::common::Result;
 use datafusion::common::tree_node::{Transformed, TreeNode as _, TreeNodeRecursion};
 use datafusion::execution::context::QueryPlanner;
-use datafusion::execution::{
-    SendableRecordBatchStream, SessionState, SessionStateBuilder, TaskContext,
-};
+use datafusion::execution::{SessionState, SessionStateBuilder};
 use datafusion::logical_expr::LogicalPlan;
 use datafusion::physical_plan::recursive_query::RecursiveQueryExec;
 use datafusion::physical_plan::repartition::RepartitionExec;
-use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
 use datafusion::physical_plan::{
-    DisplayAs, DisplayFormatType, ExecutionPlan, ExecutionPlanProperties as _, Partitioning,
-    PhysicalExpr, PlanProperties, replace_children_if_necessary,
+    ExecutionPlan, ExecutionPlanProperties as _, Partitioning, replace_children_if_necessary,
 };
 use datafusion::prelude::SessionConfig;
 use datafusion_distributed::{
@@ -35,6 +30,7 @@ use super::placement::{CopiedChunks, place};
 use super::protocol::CopiedLogs;
 use crate::bridge::internal_error;
 use crate::error::external;
+use crate::hook::HookExec;
 use crate::log::{Log, PartitionRange};
 use crate::scan::Scan;
 use crate::table::AllStreams;
@@ -197,67 +193,4 @@ pub(super) fn guard_broadcast(node: Plan) -> Result<Plan> {
         replace_children_if_necessary(node, vec![input]).map(Transformed::yes)
     });
     Ok(guarded?.data)
-}
-
-type Hook = dyn Fn(&Plan, usize, Arc<TaskContext>) -> Result<Batches> + Send + Sync;
-
-/// A plan node that lets a function start each partition of its input.
-pub(super) struct HookExec {
-    input: Plan,
-    hook: Arc<Hook>,
-}
-
-impl HookExec {
-    pub(super) fn above(
-        input: Plan,
-        hook: impl Fn(&Plan, usize, Arc<TaskContext>) -> Result<Batches> + Send + Sync + 'static,
-    ) -> Plan {
-        Arc::new(Self { input, hook: Arc::new(hook) })
-    }
-}
-
-impl fmt::Debug for HookExec {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str(self.name())
-    }
-}
-
-impl DisplayAs for HookExec {
-    fn fmt_as(&self, _: DisplayFormatType, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str(self.name())
-    }
-}
-
-impl ExecutionPlan for HookExec {
-    fn name(&self) -> &'static str {
-        "HookExec"
-    }
-
-    fn properties(&self) -> &Arc<PlanProperties> {
-        self.input.properties()
-    }
-
-    fn children(&self) -> Vec<&Plan> {
-        vec![&self.input]
-    }
-
-    fn apply_expressions(
-        &self,
-        _: &mut dyn FnMut(&Arc<dyn PhysicalExpr>) -> Result<TreeNodeRecursion>,
-    ) -> Result<TreeNodeRecursion> {
-        Ok(TreeNodeRecursion::Continue)
-    }
-
-    fn with_new_children(self: Arc<Self>, mut children: Vec<Plan>) -> Result<Plan> {
-        Ok(Arc::new(Self { input: children.swap_remove(0), hook: Arc::clone(&self.hook) }))
-    }
-
-    fn execute(
-        &self,
-        partition: usize,
-        context: Arc<TaskContext>,
-    ) -> Result<SendableRecordBatchStream> {
-        let batches = (self.hook)(&self.input, partition, context)?;
-        Ok(Box::pin(RecordBatchStreamAdapter::new(self.schema(), batches)))
-    }
 }
