@@ -148,11 +148,13 @@ fn guard_filter(predicate: &Expr, schema: &DFSchema) -> Result<Expr> {
     Ok(conjunction(safe.into_iter().chain([guarded])).unwrap_or_else(|| lit(true)))
 }
 
-/// Returns whether an expression divides by a variable, has a restricted domain, converts text to a number, or needs a shape.
+/// Returns whether an expression divides by a variable, has a restricted domain, converts text to a number or a time, or needs a shape.
 fn can_fail(expr: &Expr, schema: &DFSchema) -> bool {
     let parses = |from: &Expr, to: &Expr| {
         from.get_type(schema).is_ok_and(|it| it.is_string())
-            && to.get_type(schema).is_ok_and(|it| it.is_numeric() || crate::padded::is_padded(&it))
+            && to.get_type(schema).is_ok_and(|it| {
+                it.is_numeric() || it.is_temporal() || crate::padded::is_padded(&it)
+            })
     };
     let fails = expr.exists(|it| {
         Ok(match it {
