@@ -59,6 +59,12 @@ pub const CHAIN_OPERANDS_MAX: usize = 16;
 /// passes. With a limit of a minute, this allows a sum of about 4,500 columns.
 pub const PLANNING_NAMES_PER_SECOND: u128 = 350_000;
 
+/// The maximum nesting of expressions that repeat an operand. At this depth, a plan has 32,768 copies of it, in about 100 MB.
+pub const DOUBLINGS_MAX: u32 = 15;
+
+/// The maximum size of the result of a function such as `repeat` for one batch. `PostgreSQL` has the same limit for a value.
+pub const REPETITION_BYTES_MAX: u64 = 1 << 30;
+
 /// The maximum number of joins and set operations in a statement.
 pub const RELATIONS_MAX: usize = 2048;
 

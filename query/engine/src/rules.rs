@@ -33,11 +33,13 @@ mod overflow;
 mod parameters;
 mod patterns;
 mod physical;
+mod planning_cost;
 mod portable;
 mod precision;
 mod qualifiers;
 mod quotients;
 mod rational;
+mod repetitions;
 mod rounding;
 mod row_subqueries;
 mod rows;
@@ -103,6 +105,7 @@ pub(crate) use overflow::{LOSSLESS, lossless};
 pub(crate) use parameters::{mixed_operands, parameter_fields};
 pub use patterns::regex_replacement;
 pub(crate) use physical::physical_rules;
+pub(crate) use planning_cost::check_planning_cost;
 pub(crate) use portable::{portable_aggregates, portable_functions};
 pub(crate) use qualifiers::{mark_outer_columns, unmarked_column};
 pub use row_subqueries::{ExpandRowTests, column_subqueries, distinct_names};
@@ -111,7 +114,7 @@ pub(crate) use sets::correct_set_operations;
 pub(crate) use statistics::statistics;
 pub(crate) use sum::sum_placeholders;
 pub(crate) use table_functions::NameTableFunctions;
-pub(crate) use time_limit::{TimeLimitedOperators, check_planning_time, optimizer_rules};
+pub(crate) use time_limit::{TimeLimitedOperators, optimizer_rules};
 pub(crate) use using::merge_using_columns;
 pub use whole_row::{MATCHED, add_matched_columns, table_name};
 pub use with::{free_names, is_volatile};
@@ -139,6 +142,7 @@ pub(crate) fn scalar_functions() -> impl Iterator<Item = ScalarUDF> {
     crate::json::functions::all()
         .chain([lossless(), asof::asof_marker(), crate::to_char::function()])
         .chain([numbers::sign(), arguments::named_has_all()])
+        .chain(repetitions::functions())
         .chain(crate::search::text::functions())
         .chain(crate::parsers::functions())
 }

@@ -1,10 +1,5 @@
-//! Applies the time limit of a query to its planning, which never yields.
-//!
-//! The limit is checked between steps. The longest step finds the type of an expression: `DataFusion` formats the name of each of its
-//! subexpressions, which takes quadratic time for a chain of operators. A statement for which that alone would take a large part of
-//! the limit is rejected before planning.
+//! Applies the time limit of a query between the steps of its planning, which never yields.
 
-use std::ops::ControlFlow::{self, Continue};
 use std::sync::Arc;
 
 use datafusion::common::config::ConfigOptions;
@@ -15,70 +10,10 @@ use datafusion::logical_expr::planner::{ExprPlanner, PlannerResult, RawBinaryExp
 use datafusion::optimizer::{ApplyOrder, Optimizer, OptimizerConfig, OptimizerRule};
 use datafusion::physical_optimizer::{PhysicalOptimizerContext, PhysicalOptimizerRule};
 use datafusion::physical_plan::ExecutionPlan;
-use datafusion::sql::parser::Statement;
-use datafusion::sql::sqlparser::ast::{BinaryOperator, Expr, Value, VisitorMut};
 
-use crate::bridge::{check_time_limit, time_limit};
-use crate::error::external;
-use crate::failure::{Failure, Status};
-use crate::limits::PLANNING_NAMES_PER_SECOND;
-use crate::statement::visit;
+use crate::bridge::check_time_limit;
 
 type Plan = Arc<dyn ExecutionPlan>;
-
-/// Fails if a statement is so deeply nested that planning it would exceed the time limit.
-pub(crate) fn check_planning_time(statement: &mut Statement) -> Result<()> {
-    let Some(limit) = time_limit() else { return Ok(()) };
-    let mut cost = NamingCost::default();
-    visit(statement, &mut cost);
-    if u128::from(cost.names) * 1000 <= PLANNING_NAMES_PER_SECOND * limit.as_millis() {
-        return Ok(());
-    }
-    let limit = humantime::format_duration(limit);
-    let text = format!("the expressions are too deeply nested to be planned within {limit}");
-    let failure = Failure::new(Status::Failure, text).with_sqlstate("54001");
-    Err(external(failure.hint(
-        "group a long chain of operators with parentheses, or raise the setting query.max_time",
-    )))
-}
-
-/// Counts how often a node is formatted to find the types of the expressions: once for each of its ancestors.
-#[derive(Default)]
-struct NamingCost {
-    depth: u64,
-    names: u64,
-}
-
-impl NamingCost {
-    /// A chain of `AND` or `OR` is [balanced](super::chains), and parentheses are not part of a plan.
-    fn adds_depth(expr: &Expr) -> bool {
-        use BinaryOperator::{And, Or};
-        !matches!(expr, Expr::BinaryOp { op: And | Or, .. } | Expr::Nested(_))
-    }
-}
-
-impl VisitorMut for NamingCost {
-    type Break = ();
-
-    fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
-        let weight = match expr {
-            // The signature is also matched with the types of the arguments.
-            Expr::Function(_) => 8,
-            Expr::Value(it) if let Value::SingleQuotedString(text) = &it.value => {
-                1 + text.len() as u64 / 256
-            }
-            _ => 1,
-        };
-        self.names += weight * self.depth;
-        self.depth += u64::from(Self::adds_depth(expr));
-        Continue(())
-    }
-
-    fn post_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
-        self.depth -= u64::from(Self::adds_depth(expr));
-        Continue(())
-    }
-}
 
 /// Checks the limit at each operator. It must precede the planners that handle operators.
 #[derive(Debug)]

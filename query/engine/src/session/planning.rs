@@ -28,7 +28,7 @@ impl Session {
         mut statement: Statement,
         rewrite: Option<&StatementRewrite>,
     ) -> Result<LogicalPlan> {
-        rules::check_planning_time(&mut statement)?;
+        rules::check_planning_cost(&mut statement)?;
         Box::pin(self.convert_changed_tables(&statement)).await?;
         let pitfalls = Pitfalls::of(&mut statement, &self.parameters);
         let plan = Box::pin(self.plan_in(state, statement, rewrite)).await;

@@ -127,6 +127,29 @@ fn the_time_limit_applies_to_planning() {
 }
 
 #[test]
+fn a_small_statement_cannot_build_a_huge_plan_or_value() {
+    let nested = |depth| "coalesce(".repeat(depth) + "value" + &", 1)".repeat(depth);
+    for (output, error) in [
+        (nested(40), "nested more than 15 levels deep"),
+        (nested(15), "too deeply nested to be planned within 10s"),
+        ("repeat('ab', 600000000 + value)".to_owned(), "repeat for one batch of rows exceed 1 GiB"),
+        ("lpad('a', 2000000000)".to_owned(), "lpad for one batch"),
+        ("array_repeat(value, 100000000)".to_owned(), "array_repeat for one batch"),
+    ] {
+        let sql = format!("SELECT {output} FROM range(1)");
+        let stderr = failed(&run(&[&sql, "--max-time", "10s"]), 1);
+        assert!(stderr.contains(error), "{stderr}");
+    }
+}
+
+#[test]
+fn a_join_without_an_equality_fails_at_the_memory_limit() {
+    let sql = "SELECT count(*) FROM range(4000) a(x), range(4000) b(y), range(2) c(z) WHERE x + y + z = 10";
+    let stderr = failed(&run(&[sql, "--max-memory", "64MiB"]), 1);
+    assert!(stderr.contains("exceeded its memory limit") && !stderr.contains("panic"), "{stderr}");
+}
+
+#[test]
 fn the_server_and_limits_come_from_the_settings_of_pyralog() {
     let served = Served::start();
     served.fill("access", 1, ["{\"a\":1}"]);
