@@ -43,7 +43,7 @@ pub(crate) fn check_planning_cost(statement: &mut Statement) -> Result<()> {
 #[derive(Default)]
 struct PlanningCost {
     ancestors: Vec<Ancestor>,
-    /// How often a node is formatted to find the types: each of its copies once for each ancestor.
+    /// The number of names that finding the types formats: each copy of a node, once for each ancestor.
     names: u128,
 }
 
