@@ -304,9 +304,18 @@ def server_assigned_groups(run: Run) -> None:
     run.create("queue", NumPartitions=1)
     run.produce("", "queue", batch(b"x", b"y"))
     start = [run.topic("queue", Partitions=[{"PartitionIndex": 0, "StartOffset": 0}])]
-    run.call("AlterShareGroupOffsets", "start", GroupId=run.name("Share"), Topics=start)
-    groups = [{"GroupId": run.name("Share"), "Topics": [run.topic("queue", Partitions=[0])]}]
-    run.call("DescribeShareGroupOffsets", "start", Groups=groups)
+
+    def stores_start(group: str, label: str = "") -> bool:
+        run.call("AlterShareGroupOffsets", label, GroupId=run.name(group), Topics=start)
+        groups = [{"GroupId": run.name(group), "Topics": [run.topic("queue", Partitions=[0])]}]
+        found = run.call("DescribeShareGroupOffsets", label, Groups=groups)
+        return (".Groups.Topics.Partitions.StartOffset", 0) in leaves(found)
+
+    # Kafka may not store the offsets until its share coordinator has loaded and knows the topic.
+    deadline = time.monotonic() + 60
+    while not stores_start(f"probe{next(run.barriers)}"):
+        assert time.monotonic() < deadline
+    stores_start("Share", "start")
     for kind in ["Consumer", "Share"]:
         member: Message = {"GroupId": run.name(kind), "MemberId": "A" * 21 + "g"}
         join: Message = {
