@@ -175,7 +175,8 @@ impl Session {
         let function = self.interpreter.eval(Source::new("--each", function), &mut self.console)?;
         let (mut task, mut json) = (self.interpreter.task(), String::new());
         let mut transform = |line: &str, console: &mut Console| {
-            let record = Value::from_json(line, &mut Meter::new(self.limits))?;
+            let record =
+                Value::from_json(line, &mut Meter::new(self.limits))?.with_source(line.trim());
             let result = task.call(&function, [record], console)?;
             if matches!(result, Value::Nil) {
                 return Ok(());

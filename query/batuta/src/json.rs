@@ -31,15 +31,33 @@ impl Value {
         if parser.peek().is_some() { Err(parser.invalid()) } else { Ok(value) }
     }
 
-    /// Appends the value to `out` as JSON, with sorted keys. Keywords, symbols and characters become strings, sets become
-    /// arrays, and ratios become decimals, which are rounded only if they do not terminate.
+    /// Appends the value to `out` as JSON. A value with a [source](Self::with_source) is written as that. Otherwise keys are sorted,
+    /// keywords, symbols and characters become strings, sets become arrays, and ratios become decimals, which are rounded only if
+    /// they do not terminate.
     ///
     /// # Errors
     /// Fails for a function or a float that is not finite, or if printing exceeds a limit of `meter`. `out` then ends with a
     /// part of the document.
     pub fn write_json(&self, out: &mut String, meter: &mut Meter) -> Result<()> {
+        match self.source() {
+            Some(source) => meter.write(out, source),
+            None => self.write_members(Self::write_json, out, meter),
+        }
+    }
+
+    /// Like [`Self::write_json`], but ignores sources, so that equal values have the same text.
+    pub(crate) fn write_canonical_json(&self, out: &mut String, meter: &mut Meter) -> Result<()> {
+        self.write_members(Self::write_canonical_json, out, meter)
+    }
+
+    fn write_members(
+        &self,
+        write: fn(&Self, &mut String, &mut Meter) -> Result<()>,
+        out: &mut String,
+        meter: &mut Meter,
+    ) -> Result<()> {
         if let Some(elements) = self.elements() {
-            return write_all(["[", "]"], elements, out, meter, Self::write_json);
+            return write_all(["[", "]"], elements, out, meter, write);
         }
         match self {
             Self::Nil => meter.write(out, "null"),
@@ -50,20 +68,18 @@ impl Value {
             }
             Self::Rational(exact) if exact.is_integer() => print(self, Style::Plain, out, meter),
             _ if let Some(digits) = self.to_decimal(PLACES_MAX) => meter.write(out, &digits),
-            Self::Rational(_) => Self::from(number::to_float(self, meter)?).write_json(out, meter),
+            Self::Rational(_) => write(&number::to_float(self, meter)?.into(), out, meter),
             Self::String(_) | Self::Keyword(_) | Self::Symbol(_) | Self::Char(_) => {
                 write_key(self, out, meter)
             }
             Self::Set(set) => {
-                write_all(["[", "]"], set.entries(), out, meter, |entry, out, meter| {
-                    entry.0.write_json(out, meter)
-                })
+                write_all(["[", "]"], set.entries().map(|it| it.0), out, meter, write)
             }
             Self::Map(map) => {
                 write_all(["{", "}"], map.entries(), out, meter, |entry, out, meter| {
                     write_key(entry.0, out, meter)?;
                     out.push(':');
-                    entry.1.write_json(out, meter)
+                    write(entry.1, out, meter)
                 })
             }
             _ => Err(self.expected("a value that JSON can represent")),
@@ -246,7 +262,7 @@ fn write_key(key: &Value, out: &mut String, meter: &mut Meter) -> Result<()> {
         Value::String(text) | Value::Keyword(text) => print_string(text, out, meter),
         Value::Symbol(symbol) => print_string(&symbol.text, out, meter),
         Value::Char(c) => print_string(&c.get().to_string(), out, meter),
-        Value::Int(int) => print_string(&int.to_string(), out, meter),
+        _ if let Ok(int) = key.as_int() => print_string(&int.to_string(), out, meter),
         _ => Err(key.expected("a string, a keyword or an integer as a JSON key")),
     }
 }

@@ -1,7 +1,7 @@
 //! Arithmetic on integers, ratios and floats.
 //!
 //! Integers never wrap: a result that does not fit 64 bits becomes a [`Rational`], and a rational that fits becomes an integer
-//! again, so each exact number has one representation. An operation with a float yields a float.
+//! again. Only a number from the host, such as `10.00`, can be a small integer and a rational. An operation with a float yields a float.
 
 use std::borrow::Cow;
 use std::cmp::Ordering;
@@ -15,13 +15,14 @@ use crate::error::{Error, Result, error};
 use crate::limits::INTEGER_BITS_MAX;
 use crate::memory::Charge;
 use crate::meter::Meter;
-use crate::value::Value;
+use crate::value::{Text, Value};
 
 /// An exact number in lowest terms, with a positive denominator.
 #[derive(Clone, Debug)]
 pub struct Rational {
     pub(crate) numerator: BigInt,
     pub(crate) denominator: BigInt,
+    pub(crate) source: Option<Text>,
     _charge: Charge,
 }
 
@@ -65,6 +66,10 @@ impl Rational {
         self.denominator.is_one()
     }
 
+    pub(crate) fn to_int(&self) -> Option<i64> {
+        self.numerator.to_i64().filter(|_| self.is_integer())
+    }
+
     pub(crate) fn to_text(&self, meter: &mut Meter) -> Result<String> {
         meter.charge(self.words().pow(2) / 4)?;
         let Self { numerator, denominator, .. } = self;
@@ -77,7 +82,7 @@ impl Rational {
 
     fn new(numerator: BigInt, denominator: BigInt) -> Self {
         let bytes = 8 * (words(&numerator) + words(&denominator));
-        Self { numerator, denominator, _charge: Charge::new(bytes) }
+        Self { numerator, denominator, source: None, _charge: Charge::new(bytes) }
     }
 
     fn words(&self) -> usize {
@@ -231,6 +236,13 @@ pub(crate) fn integer(int: BigInt) -> Result<Value> {
     }
 }
 
+/// Returns an exact number that keeps its text.
+pub(crate) fn with_source(value: &Value, source: Text) -> Value {
+    let Ok(mut number) = exact(value).map(Cow::into_owned) else { return value.clone() };
+    number.source = Some(source);
+    Value::Rational(Arc::new(number))
+}
+
 /// Parses digits with an optional sign. Returns `None` for any other text.
 pub(crate) fn parse_integer(text: &str, radix: u32, meter: &mut Meter) -> Result<Option<Value>> {
     if let Ok(int) = i64::from_str_radix(text, radix) {
@@ -252,7 +264,10 @@ fn is_float(value: &Value) -> bool {
 }
 
 fn divisor(value: &Value) -> Result<&Value> {
-    let is_zero = matches!(value, Value::Int(0)) || value.float() == Some(0.0);
+    let is_zero = match value {
+        Value::Rational(exact) => exact.numerator.is_zero(),
+        _ => approximate(value) == Some(0.0),
+    };
     if is_zero { Err(error!(Arithmetic, "division by zero")) } else { Ok(value) }
 }
 

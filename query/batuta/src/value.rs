@@ -28,7 +28,7 @@ use crate::error::{Error, Location, Result, error};
 use crate::limits::SYMBOL_BYTES_MAX;
 use crate::memory::{Cells, Charge};
 use crate::meter::Meter;
-use crate::number::Rational;
+use crate::number::{self, Rational};
 use crate::regex::Regex;
 
 /// A value. Cloning one copies 16 bytes and increments at most one reference count.
@@ -52,7 +52,7 @@ pub enum Value {
     Char(Char),
     /// A function of the standard library that is written in Rust.
     Builtin(&'static Builtin),
-    /// A ratio, or an integer that does not fit 64 bits.
+    /// A ratio, or an integer that does not fit 64 bits or has a [source](Value::with_source).
     Rational(Arc<Rational>),
     /// A string.
     String(Text),
@@ -130,7 +130,36 @@ impl Value {
     /// Fails with a type error unless the value is an integer that fits 64 bits.
     #[inline]
     pub fn as_int(&self) -> Result<i64> {
-        if let Self::Int(int) = self { Ok(*int) } else { Err(self.expected("a 64-bit integer")) }
+        match self {
+            Self::Int(int) => Ok(*int),
+            Self::Rational(exact) if let Some(int) = exact.to_int() => Ok(int),
+            _ => Err(self.expected("a 64-bit integer")),
+        }
+    }
+
+    /// Attaches the JSON text from which a host has read a map, a vector or an exact number. [`Value::write_json`] repeats it, so
+    /// that copying the value changes no digit or key. A program cannot observe the text, and no derived value has it.
+    #[must_use]
+    pub fn with_source(mut self, json: &str) -> Self {
+        match &mut self {
+            Self::Map(map) => map.set_source(json.into()),
+            Self::Vector(vector) => vector.set_source(json.into()),
+            Self::Int(_) | Self::Rational(_) if json.contains('.') && json.ends_with('0') => {
+                return number::with_source(&self, json.into());
+            }
+            _ => {}
+        }
+        self
+    }
+
+    /// Returns the text that [`Value::with_source`] has attached.
+    pub(crate) fn source(&self) -> Option<&Text> {
+        match self {
+            Self::Map(map) => map.source(),
+            Self::Vector(vector) => vector.source(),
+            Self::Rational(exact) => exact.source.as_ref(),
+            _ => None,
+        }
     }
 
     /// Returns the type error for a value that is not `what`, such as "a string".

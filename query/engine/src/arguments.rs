@@ -318,12 +318,6 @@ impl VisitorMut for Preparer {
         };
         let constant = match self.contexts.last().copied().unwrap_or(Context::Clause) {
             Context::Comparison => return ControlFlow::Continue(()),
-            Context::Constant
-                if self.is_typed
-                    && matches!(value, ScalarValue::Float64(Some(it)) if !is_decimal(*it)) =>
-            {
-                None
-            }
             context if context == Context::Constant || !self.is_typed => literal(value),
             Context::Clause => return ControlFlow::Continue(()),
             _ if matches!(value, ScalarValue::Null) => return ControlFlow::Continue(()),
@@ -352,7 +346,9 @@ fn literal(value: &ScalarValue) -> Option<SqlValue> {
             text.clone().map_or(SqlValue::Null, SqlValue::SingleQuotedString)
         }
         ScalarValue::Boolean(Some(value)) => SqlValue::Boolean(*value),
-        ScalarValue::Float64(Some(value)) => SqlValue::Number(format!("{value:?}"), false),
+        ScalarValue::Float64(Some(value)) if is_decimal(*value) => {
+            SqlValue::Number(format!("{value:?}"), false)
+        }
         value if !value.data_type().is_integer() => return None,
         value if value.is_null() => SqlValue::Null,
         value => SqlValue::Number(value.to_string(), false),

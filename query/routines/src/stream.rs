@@ -214,7 +214,8 @@ impl Processor {
         self.output.ends.clear();
         let meter = &mut Meter::new(Limits::default());
         let value = match record.value.map(str::from_utf8) {
-            Some(text) => Value::from_json(text.map_err(host_error)?, meter)?,
+            Some(Ok(text)) => Value::from_json(text, meter)?.with_source(text),
+            Some(Err(error)) => return Err(host_error(error)),
             None => Value::Nil,
         };
         let Some(initial) = &self.initial else {

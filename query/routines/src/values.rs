@@ -40,7 +40,7 @@ pub(crate) fn column(field: &FieldRef, array: &dyn Array, meter: &mut Meter) -> 
         encoder.encode(row, &mut json);
         let text = String::from_utf8_lossy(&json);
         if matches!(data_type, Decimal32(..) | Decimal64(..) | Decimal128(..) | Decimal256(..)) {
-            return Value::from_decimal(&text, meter);
+            return Ok(Value::from_decimal(&text, meter)?.with_source(&text));
         }
         if data_type.is_floating() {
             // NaN and the infinities are strings.
@@ -53,12 +53,12 @@ pub(crate) fn column(field: &FieldRef, array: &dyn Array, meter: &mut Meter) -> 
                     Value::String(text)
                 }
                 Ok(Value::Nil) => Value::keyword(Value::JSON_NULL),
-                document => document?,
+                document => document?.with_source(&text),
             },
             Value::String(hex) if matches!(data_type, Binary | LargeBinary | BinaryView) => {
                 format!("\\x{hex}").into()
             }
-            other => other,
+            other => other.with_source(&text),
         })
     };
     (0..array.len()).map(value).collect()

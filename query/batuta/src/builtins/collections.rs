@@ -205,7 +205,11 @@ fn find(collection: &Value, key: &Value, meter: &mut Meter) -> Result<Option<Val
     match (collection, key) {
         (Value::Map(map), _) => Ok(map.get(key, meter)?.map(Value::copy)),
         (Value::Set(set), _) => Ok(set.get(key, meter)?.map(|_| key.clone())),
-        (Value::Vector(_) | Value::String(_), Value::Int(_)) => find_nth(collection, key, meter),
+        (Value::Vector(_) | Value::String(_), Value::Int(_) | Value::Rational(_))
+            if key.as_int().is_ok() =>
+        {
+            find_nth(collection, key, meter)
+        }
         _ => Ok(None),
     }
 }

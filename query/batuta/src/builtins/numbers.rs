@@ -44,7 +44,7 @@ pub(super) static FUNCTIONS: &[Builtin] = &[
     unary("infinite?", |v, meter| Ok(to_float(v, meter)?.is_infinite().into())),
     test("number?", is_number),
     test("integer?", is_integer),
-    test("int?", |v| matches!(v, Value::Int(_))),
+    test("int?", |v| is_integer(v) && v.as_int().is_ok()),
     test("float?", |v| matches!(v, Value::Float(_))),
     test("double?", |v| matches!(v, Value::Float(_))),
     test("rational?", |v| matches!(v, Value::Int(_) | Value::Rational(_))),

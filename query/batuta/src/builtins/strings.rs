@@ -103,7 +103,7 @@ pub(super) static FUNCTIONS: &[Builtin] = &[
     }),
     unary("json/write", |v, meter| {
         let mut out = String::new();
-        v.write_json(&mut out, meter).map(|()| out.into())
+        v.write_canonical_json(&mut out, meter).map(|()| out.into())
     }),
 ];
 

@@ -10,7 +10,7 @@ use std::{mem, slice};
 
 use triomphe::Arc;
 
-use super::{Value, order, unshare};
+use super::{Text, Value, order, unshare};
 use crate::error::Result;
 use crate::memory::Cells;
 use crate::meter::Meter;
@@ -34,6 +34,8 @@ struct Node {
     cells: Cells,
     /// The abbreviation of each key, or nothing in a small leaf. A search of these reads one array instead of many strings.
     abbreviations: Vec<u64>,
+    /// In the root of a document that has not changed, its [source](Value::source).
+    source: Option<Text>,
 }
 
 impl Map {
@@ -95,7 +97,7 @@ impl Map {
     /// Fails without a change if comparing keys exceeds a limit of `meter`.
     pub fn insert(&mut self, key: Value, value: Value, meter: &mut Meter) -> Result<()> {
         let wanted = key.abbreviation();
-        if let Some([bound, right]) = unshare(&mut self.0).insert(key, wanted, value, meter)? {
+        if let Some([bound, right]) = self.edit().insert(key, wanted, value, meter)? {
             let cells = vec![Value::Nil, Value::Map(self.clone()), bound, right];
             *self = Self(Arc::new(Node::branch(cells.into())));
         }
@@ -103,7 +105,22 @@ impl Map {
     }
 
     pub(crate) fn remove(&mut self, key: &Value, meter: &mut Meter) -> Result<()> {
-        unshare(&mut self.0).remove(key, meter)
+        self.edit().remove(key, meter)
+    }
+
+    pub(super) fn source(&self) -> Option<&Text> {
+        self.0.source.as_ref()
+    }
+
+    pub(super) fn set_source(&mut self, source: Text) {
+        self.edit().source = Some(source);
+    }
+
+    #[inline]
+    fn edit(&mut self) -> &mut Node {
+        let root = unshare(&mut self.0);
+        root.source = None;
+        root
     }
 
     /// Creates a map from alternating keys and values. The last value of a key wins.
@@ -163,11 +180,17 @@ impl Node {
     fn branch(cells: Cells) -> Self {
         let len = cells.iter().skip(1).step_by(2).map(|child| as_node(child).len).sum();
         let abbreviations = cells.iter().step_by(2).map(Value::abbreviation).collect();
-        Self { len, is_branch: true, cells, abbreviations }
+        Self { len, is_branch: true, cells, abbreviations, source: None }
     }
 
     fn leaf(cells: Cells) -> Self {
-        Self { len: cells.len() / 2, is_branch: false, cells, abbreviations: Vec::new() }
+        Self {
+            len: cells.len() / 2,
+            cells,
+            is_branch: false,
+            abbreviations: Vec::new(),
+            source: None,
+        }
     }
 
     fn pairs(&self) -> &[[Value; 2]] {

@@ -5,7 +5,7 @@
 
 use triomphe::Arc;
 
-use super::{Elements, Value, unshare};
+use super::{Elements, Text, Value, unshare};
 use crate::memory::Cells;
 
 const BITS: u32 = 6;
@@ -22,6 +22,8 @@ struct Node {
     shift: u32,
     /// The elements of a leaf. In a branch, vectors of which all but the last are full.
     cells: Cells,
+    /// In the root of a document that has not changed, its [source](Value::source).
+    source: Option<Text>,
 }
 
 impl Vector {
@@ -55,13 +57,13 @@ impl Vector {
         let Node { len, shift, .. } = *self.0;
         if len == WIDTH << shift {
             let cells = vec![Value::Vector(self.clone())].into();
-            *self = Self(Arc::new(Node { len, shift: shift + BITS, cells }));
+            *self = Self(Arc::new(Node { len, shift: shift + BITS, cells, source: None }));
         }
-        let mut node = unshare(&mut self.0);
+        let mut node = self.edit();
         while node.shift > 0 {
             if node.len >> node.shift == node.cells.len() {
                 let cells = Vec::with_capacity(WIDTH).into();
-                let child = Node { len: 0, shift: node.shift - BITS, cells };
+                let child = Node { len: 0, shift: node.shift - BITS, cells, source: None };
                 node.cells.push(Value::Vector(Self(Arc::new(child))));
             }
             node.len += 1;
@@ -73,7 +75,7 @@ impl Vector {
 
     /// Removes the last element of a vector that is not empty.
     pub(crate) fn pop(&mut self) {
-        let mut node = unshare(&mut self.0);
+        let mut node = self.edit();
         node.len -= 1;
         // Descend to the node whose last cell holds nothing but the last element.
         while node.len >> node.shift << node.shift != node.len {
@@ -87,11 +89,29 @@ impl Vector {
     #[expect(clippy::inline_always, reason = "it is the body of an instruction")]
     #[inline(always)]
     pub(crate) fn set(&mut self, index: usize, value: Value) {
-        let mut node = unshare(&mut self.0);
+        let mut node = self.edit();
         while node.shift > 0 {
             node = node.child_mut((index >> node.shift) % WIDTH);
         }
         node.cells[index % WIDTH].replace(value);
+    }
+
+    pub(super) fn source(&self) -> Option<&Text> {
+        self.0.source.as_ref()
+    }
+
+    pub(super) fn set_source(&mut self, source: Text) {
+        self.edit().source = Some(source);
+    }
+
+    #[expect(clippy::inline_always, reason = "it is a part of an instruction")]
+    #[inline(always)]
+    fn edit(&mut self) -> &mut Node {
+        let root = unshare(&mut self.0);
+        if root.source.is_some() {
+            root.source = None;
+        }
+        root
     }
 
     /// Returns the elements from `index` to the end of its leaf.
@@ -129,12 +149,12 @@ impl From<Cells> for Vector {
             let child = |start: usize| {
                 let cells = level.by_ref().take(WIDTH).collect::<Vec<_>>().into();
                 let len = (len - start).min(WIDTH << shift);
-                Value::Vector(Self(Arc::new(Node { len, shift, cells })))
+                Value::Vector(Self(Arc::new(Node { len, shift, cells, source: None })))
             };
             cells = (0..len).step_by(WIDTH << shift).map(child).collect::<Vec<_>>().into();
             shift += BITS;
         }
-        Self(Arc::new(Node { len, shift, cells }))
+        Self(Arc::new(Node { len, shift, cells, source: None }))
     }
 }
 

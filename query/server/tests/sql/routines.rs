@@ -123,6 +123,40 @@ fn a_trigger_copies_documents_exactly_and_changes_can_call_functions() {
 }
 
 #[test]
+fn a_copied_value_keeps_its_text() {
+    let shop = Shop::new(
+        r#"USE shop; CREATE TABLE a (id INT PRIMARY KEY, n NUMERIC, j JSON, b JSONB, f FLOAT8);
+           CREATE TABLE b (id INT, n NUMERIC, j JSON, b JSONB, f FLOAT8);
+           CREATE MODULE m AS $$ (deftrigger copy {:on :a :when [:insert]} [_ new] (insert! :b new))
+             (deffunction changed {:returns "json"} [x] (if (map? x) (assoc x :c 1) (conj x 1)))
+             (deffunction written {:returns "text"} [x] (json/write x))
+             (deffunction used {:returns "text"} [n]
+               (pr-str [(= n 2) (get [5 6 7] n) ({2 :a} n) (range n) (int? n) (json/write {n n})]))
+             (deffunction divided {:returns "int"} [n] (quot 1 n))
+             (defproc store [n] (insert! :b {:id n} [:id])) $$;
+           INSERT INTO a VALUES (1, 1.10, '{"z": 1.50,  "a": 1e2, "a": 0}', '{"p": [10.50]}', '5e-324'), (2, 10.00, '[ 1.0 ]', '[2.50]', '1e300')"#,
+    );
+    let rows = |table| {
+        shop.run(&format!("SELECT id, n::text, j::text, b::text, f FROM {table} ORDER BY id"))
+            .unwrap()
+    };
+    assert!(rows("a").contains("1.10") && rows("a").contains("1e2"), "{}", rows("a"));
+    assert_eq!(
+        rows("b").lines().skip(1).collect::<Vec<_>>(),
+        rows("a").lines().skip(1).collect::<Vec<_>>()
+    );
+    for condition in [
+        r#"changed(j)::text IN ('{"a":0,"c":1,"z":1.5}', '[1.0,1]')"#,
+        r#"written(j) IN ('{"a":0,"z":1.5}', '[1.0]')"#,
+        r#"used(2.00) = '[true 7 :a (0 1) true "{\"2\":2}"]'"#,
+    ] {
+        shop.check(&format!("SELECT count(*) FROM a WHERE {condition}"), "\n2\n");
+    }
+    shop.check_error("SELECT divided(0.00)", "division by zero");
+    assert!(shop.run("CALL store(7.00)").unwrap().contains(":7}"));
+}
+
+#[test]
 fn batuta_prql_and_sql_give_the_same_plan() {
     let shop = Shop::new(&format!("USE shop; {ITEMS}"));
     let plans = shop.batuta(

@@ -113,6 +113,18 @@ fn a_record_whose_output_is_too_large_is_a_dead_letter() {
     wait_until(|| records(&shop, "output") == ["\"\""] && records(&shop, "dead") == ["5000"]);
 }
 
+#[test]
+fn a_record_that_a_transform_passes_on_keeps_its_bytes() {
+    let shop = Shop::new(
+        "USE shop; CREATE MODULE m AS $$ (deftransform pass {:from :input :to :output} [it] (when (:z it) it)) $$",
+    );
+    let record = r#"{"z": 1.10, "a": "\u00e9"}"#;
+    shop.served.fill("input", 1, ["{}", record]);
+    shop.served.fill("output", 1, []);
+    let _server = start(&shop, "a");
+    wait_until(|| records(&shop, "output") == [record]);
+}
+
 /// Returns the number of a server's own actors whose path ends in this way.
 fn actors(server: &Program, ending: &str) -> usize {
     let all = server.ask("GET /actors", "", "").json();
