@@ -4,6 +4,7 @@ import re
 from collections.abc import Callable
 from random import Random
 
+from layers import Layers
 from subqueries import subquery
 
 NUMBERS = ["id", "small", "score", "late"]
@@ -265,5 +266,6 @@ class Questions:
             self.rows, self.first_rows, self.groups, self.groups, self.join, self.window, self.sets, self.nested,
             self.messy, self.messy, self.mixed_order, self.mixed_order, self.mixed_numbers,
             self.hidden_column, self.arithmetic, lambda: subquery(self.random), lambda: subquery(self.random),
+            Layers(self.random).query, Layers(self.random).query,
         ]  # fmt: skip
         return self.random.choice(kinds)()
