@@ -31,6 +31,7 @@ use crate::bridge::run_blocking;
 use crate::conjunction::select_rows;
 use crate::hook::HookExec;
 use crate::joins::add_key_filters;
+use crate::windows::prepare_window;
 
 /// The number of batches after which a join lets another thread take over the other tasks of its thread.
 const HANDOVER_BATCHES: u64 = 256;
@@ -58,6 +59,7 @@ pub(crate) fn prepare(
 ) -> Result<(Arc<dyn ExecutionPlan>, Arc<AtomicU64>)> {
     let running = Arc::new(AtomicU64::new(0));
     let plan = add_key_filters(plan)?.transform_up(select_rows)?.data;
+    let plan = plan.transform_up(prepare_window)?.data;
     let plan = plan.transform_up(|node| interruptible(node, &running))?.data;
     Ok((plan, running))
 }

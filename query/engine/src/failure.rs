@@ -250,6 +250,7 @@ pub fn explain(error: &DataFusionError) -> Failure {
         DataFusionError::SQL(error, _) => return explain_parser(error),
         DataFusionError::ResourcesExhausted(message) => {
             let first = message.lines().next().unwrap_or_default();
+            let first = first.split(" with top memory consumers").next().unwrap_or(first);
             Failure::new(Status::Failure, format!("the query exceeded its memory limit: {first}"))
                 .hint("raise the limit with --max-memory 4GiB or the setting query.max_memory")
         }

@@ -166,10 +166,19 @@ impl Files {
             let inferred = with_options(&options)?.infer_schema(state).await;
             schema = inferred.ok().and_then(|it| it.file_schema).map(|it| only_classes(&it));
         }
-        let table = ListingTable::try_new(match schema {
-            Some(schema) => config.with_schema(Arc::new(schema)),
-            None => config.infer_schema(state).await?,
-        })?;
+        let mut schema = match schema {
+            Some(schema) => schema,
+            None => {
+                let inferred = config.clone().infer_schema(state).await?.file_schema;
+                Arc::unwrap_or_clone(inferred.expect("the schema has been inferred"))
+            }
+        };
+        if self.locations.len() > 1 {
+            // A column that is required in one file may be missing from another.
+            schema.fields =
+                schema.fields.iter().map(|it| (**it).clone().with_nullable(true)).collect();
+        }
+        let table = ListingTable::try_new(config.with_schema(Arc::new(schema)))?;
         let zone = state.config_options().execution.time_zone.as_deref();
         with_usual_types(Arc::new(table), zone).map(Some)
     }

@@ -14,6 +14,7 @@ use datafusion::logical_expr::{
 };
 
 use crate::bridge::check_time_limit;
+use crate::computed::counted;
 use crate::error::external;
 use crate::failure::Failure;
 
@@ -178,11 +179,15 @@ impl ScalarUDFImpl for Function {
     }
 
     fn invoke_with_args(&self, call: ScalarFunctionArgs) -> Result<ColumnarValue> {
-        let result = (self.body)(&call)?;
-        if result.len() == 1 && call.args.iter().all(|it| matches!(it, ColumnarValue::Scalar(_))) {
-            return ScalarValue::try_from_array(&result, 0).map(ColumnarValue::Scalar);
-        }
-        Ok(ColumnarValue::Array(result))
+        counted(self, call, &|call| {
+            let result = (self.body)(&call)?;
+            if result.len() == 1
+                && call.args.iter().all(|it| matches!(it, ColumnarValue::Scalar(_)))
+            {
+                return ScalarValue::try_from_array(&result, 0).map(ColumnarValue::Scalar);
+            }
+            Ok(ColumnarValue::Array(result))
+        })
     }
 }
 

@@ -5,19 +5,20 @@
 use datafusion::common::tree_node::{Transformed, TreeNode as _, TreeNodeRecursion};
 use datafusion::common::{DFSchema, NullEquality, Result, ScalarValue};
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
-use datafusion::logical_expr::utils::{conjunction, merge_schema, split_conjunction};
+use datafusion::logical_expr::utils::{conjunction, split_conjunction};
 use datafusion::logical_expr::{
     BinaryExpr, Case, Cast, Expr, ExprSchemable as _, Filter, Join, LogicalPlan, Operator,
     binary_expr, lit,
 };
 
 use crate::limits::GUARDED_NODES_MAX;
+use crate::rules::input_schema;
 use crate::tensors::has_tensors;
 
 /// Rewrites an optimized plan, in which the filters of subqueries have been merged.
 pub(crate) fn rewrite(plan: LogicalPlan) -> Result<LogicalPlan> {
     let rewritten = plan.transform_up_with_subqueries(|mut node| {
-        let (schema, names) = (merge_schema(&node.inputs()), NamePreserver::new(&node));
+        let (schema, names) = (input_schema(&node), NamePreserver::new(&node));
         if let LogicalPlan::Join(join) = &mut node {
             guard_keys(join, &schema);
         }

@@ -18,6 +18,7 @@ mod bounds;
 pub mod bridge;
 pub mod cache;
 mod catalog;
+mod computed;
 mod condition;
 mod conjunction;
 mod copied;
@@ -68,7 +69,9 @@ mod to_char;
 mod usage;
 mod views;
 pub mod walk;
+mod windows;
 
+pub use computed::limit_folding;
 pub use copies::parquet_properties;
 pub use derived::remove_encrypted_files;
 pub use file::without_float_statistics;

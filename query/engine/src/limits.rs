@@ -62,8 +62,23 @@ pub const PLANNING_NAMES_PER_SECOND: u128 = 350_000;
 /// The maximum nesting of expressions that repeat an operand. At this depth, a plan has 32,768 copies of it, in about 100 MB.
 pub const DOUBLINGS_MAX: u32 = 15;
 
-/// The maximum size of the result of a function such as `repeat` for one batch. `PostgreSQL` has the same limit for a value.
-pub const REPETITION_BYTES_MAX: u64 = 1 << 30;
+/// The least allowance for the computed values of each thread, whatever the memory limit. It fits three full batches.
+pub const COMPUTED_THREAD_BYTES_MIN: usize = 64 << 20;
+
+/// The size from which a computed array is counted. [`OPERATORS_MAX`] smaller arrays take at most 512 MiB.
+pub const COUNTED_BYTES_MIN: usize = 64 << 10;
+
+/// The estimated memory of a call above which it is made for a part of its batch. It exceeds a full batch.
+pub const CALL_BYTES_MAX: usize = 32 << 20;
+
+/// The bytes by which the optimizer may enlarge the constants of a statement. It fits a list of 100,000 integers.
+pub const FOLDED_BYTES_MAX: usize = 1 << 20;
+
+/// The size of a literal above which its copies for a batch are counted. Below it, they take at most 8 MiB.
+pub const REPEATED_LITERAL_BYTES_MAX: usize = 1 << 10;
+
+/// The maximum size of a value that is computed outside a session, such as the argument of a table function.
+pub const UNPLANNED_VALUE_BYTES_MAX: usize = 256 << 20;
 
 /// The maximum number of joins and set operations in a statement.
 pub const RELATIONS_MAX: usize = 2048;

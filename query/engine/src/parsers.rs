@@ -23,6 +23,7 @@ use datafusion::logical_expr::{
 };
 use datafusion::sql::sqlparser::ast::{AccessExpr, Expr, Subscript, Value, VisitorMut};
 
+use crate::computed::counted;
 use crate::rules::in_zone;
 use crate::schema::headers_type;
 
@@ -94,6 +95,26 @@ impl ParseFunction {
             LineFormat::AccessLog => Some(&access::FIELDS),
         }
     }
+
+    fn compute(&self, call: &ScalarFunctionArgs) -> Result<ColumnarValue> {
+        let arguments = ColumnarValue::values_to_arrays(&call.args)?;
+        let bytes = cast(&arguments[0], &DataType::BinaryView)?;
+        let line = |bytes| String::from_utf8_lossy(<[u8]>::trim_ascii(bytes));
+        let lines: Vec<_> = bytes.as_binary_view().iter().map(|it| it.map(line)).collect();
+        let lines = lines.iter().map(Option::as_deref);
+        let Some(fields) = self.fields() else {
+            return map_array(lines.map(|line| logfmt::parse(line?))).map(ColumnarValue::Array);
+        };
+        let received = arguments.get(1).map(|times| cast(times, &time_type())).transpose()?;
+        let received = received.as_ref().map(AsArray::as_primitive::<TimestampMicrosecondType>);
+        let mut received = received.into_iter().flatten();
+        let rows = lines.map(|line| match (self.format, received.next().flatten()) {
+            (LineFormat::Syslog, received) => syslog::parse(line?, received),
+            _ => access::parse(line?),
+        });
+        let parsed = struct_array(fields, &rows.collect::<Vec<_>>())?;
+        Ok(ColumnarValue::Array(cast(&parsed, call.return_type())?))
+    }
 }
 
 impl ScalarUDFImpl for ParseFunction {
@@ -126,23 +147,7 @@ impl ScalarUDFImpl for ParseFunction {
     }
 
     fn invoke_with_args(&self, call: ScalarFunctionArgs) -> Result<ColumnarValue> {
-        let arguments = ColumnarValue::values_to_arrays(&call.args)?;
-        let bytes = cast(&arguments[0], &DataType::BinaryView)?;
-        let line = |bytes| String::from_utf8_lossy(<[u8]>::trim_ascii(bytes));
-        let lines: Vec<_> = bytes.as_binary_view().iter().map(|it| it.map(line)).collect();
-        let lines = lines.iter().map(Option::as_deref);
-        let Some(fields) = self.fields() else {
-            return map_array(lines.map(|line| logfmt::parse(line?))).map(ColumnarValue::Array);
-        };
-        let received = arguments.get(1).map(|times| cast(times, &time_type())).transpose()?;
-        let received = received.as_ref().map(AsArray::as_primitive::<TimestampMicrosecondType>);
-        let mut received = received.into_iter().flatten();
-        let rows = lines.map(|line| match (self.format, received.next().flatten()) {
-            (LineFormat::Syslog, received) => syslog::parse(line?, received),
-            _ => access::parse(line?),
-        });
-        let parsed = struct_array(fields, &rows.collect::<Vec<_>>())?;
-        Ok(ColumnarValue::Array(cast(&parsed, call.return_type())?))
+        counted(self, call, &|call| self.compute(&call))
     }
 }
 

@@ -11,9 +11,11 @@ mod chains;
 mod classes;
 mod clauses;
 mod comparison;
+mod counted;
 mod differences;
 mod equal_values;
 mod equivalence;
+mod facts;
 mod final_types;
 mod floats;
 mod guarded;
@@ -27,7 +29,9 @@ mod local_times;
 mod long_literals;
 mod nans;
 mod numbers;
+mod nvl;
 mod operands;
+mod optimizer;
 mod order;
 mod overflow;
 mod parameters;
@@ -39,7 +43,6 @@ mod precision;
 mod qualifiers;
 mod quotients;
 mod rational;
-mod repetitions;
 mod rounding;
 mod row_subqueries;
 mod rows;
@@ -68,10 +71,11 @@ use std::sync::Arc;
 use datafusion::arrow::datatypes::DataType;
 use datafusion::common::config::ConfigOptions;
 use datafusion::common::tree_node::{Transformed, TreeNode as _};
-use datafusion::common::{Column, Result, ScalarValue};
+use datafusion::common::{Column, DFSchemaRef, Result, ScalarValue};
 use datafusion::execution::SessionState;
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::simplify::SimplifyContext;
+use datafusion::logical_expr::utils::merge_schema;
 use datafusion::logical_expr::{
     Aggregate, BinaryExpr, Expr, LogicalPlan, LogicalPlanBuilder, Operator, Projection, ScalarUDF,
     Subquery, Window,
@@ -91,7 +95,9 @@ pub(crate) use calls::separate_items;
 pub(crate) use chains::BalanceChains;
 pub(crate) use classes::{is_work_table, mark_table_columns, result_classes};
 pub(crate) use clauses::order_by_aggregates;
+pub(crate) use counted::count_copies;
 pub(crate) use differences::output_durations;
+pub(crate) use facts::OpaqueExec;
 pub(crate) use final_types::{FinalTypes, UnifyUnions};
 pub use final_types::{mark_unions, unify_results, unify_unions};
 pub(crate) use keys::{Keyless, KeylessRelations};
@@ -100,6 +106,7 @@ pub(crate) use literals::compute_exactly;
 pub(crate) use local_times::ZonedStrings;
 pub(crate) use long_literals::LongLiterals;
 pub use numbers::scale_interval;
+pub(crate) use optimizer::optimizer_rules;
 pub(crate) use order::prefer_input_columns;
 pub(crate) use overflow::{LOSSLESS, lossless};
 pub(crate) use parameters::{mixed_operands, parameter_fields};
@@ -114,7 +121,7 @@ pub(crate) use sets::correct_set_operations;
 pub(crate) use statistics::statistics;
 pub(crate) use sum::sum_placeholders;
 pub(crate) use table_functions::NameTableFunctions;
-pub(crate) use time_limit::{TimeLimitedOperators, optimizer_rules};
+pub(crate) use time_limit::TimeLimitedOperators;
 pub(crate) use using::merge_using_columns;
 pub use whole_row::{MATCHED, add_matched_columns, table_name};
 pub use with::{free_names, is_volatile};
@@ -127,6 +134,7 @@ pub(crate) use zoned_tables::{ZonedTables, in_zone};
 pub(crate) fn before_planning(statement: &mut Statement, state: &SessionState) -> Result<()> {
     try_visit(statement, &mut clauses::CheckClauses::new(state))?;
     whole_row::count_matched_rows(statement);
+    visit(statement, &mut nvl::RewriteDefaults);
     visit(statement, &mut calls::SeparateGroupKeys);
     visit(statement, &mut calls::SeparateCalls::default());
     visit(statement, &mut lists::RewriteListComparisons);
@@ -141,8 +149,7 @@ pub(crate) fn before_planning(statement: &mut Statement, state: &SessionState) -
 pub(crate) fn scalar_functions() -> impl Iterator<Item = ScalarUDF> {
     crate::json::functions::all()
         .chain([lossless(), asof::asof_marker(), crate::to_char::function()])
-        .chain([numbers::sign(), arguments::named_has_all()])
-        .chain(repetitions::functions())
+        .chain([numbers::sign(), nvl::function(), arguments::named_has_all()])
         .chain(crate::search::text::functions())
         .chain(crate::parsers::functions())
 }
@@ -189,6 +196,7 @@ pub(crate) fn all() -> Vec<Arc<dyn AnalyzerRule + Send + Sync>> {
         Arc::new(subquery::JoinSubqueries),
         Arc::new(Rule("compare_instants", instants::rewrite)),
         Arc::new(Rule("hide_from_simplifier", simplifier::rewrite)),
+        Arc::new(Rule("count_values", counted::rewrite)),
         Arc::new(keys::ForgetKeys),
     ]
 }
@@ -205,6 +213,19 @@ impl AnalyzerRule for Rule {
 
     fn name(&self) -> &str {
         self.0
+    }
+}
+
+/// Returns the columns that the expressions of a node can use.
+pub(crate) fn input_schema(node: &LogicalPlan) -> DFSchemaRef {
+    match (node, &node.inputs()[..]) {
+        (_, [input]) => Arc::clone(input.schema()),
+        // Merging is slow, and these nodes have no expressions. Until the optimizer runs, `FROM a, b` is such a join.
+        (LogicalPlan::Join(join), _) if join.on.is_empty() && join.filter.is_none() => {
+            Arc::clone(&join.schema)
+        }
+        (LogicalPlan::Union(union), _) => Arc::clone(&union.schema),
+        (_, inputs) => Arc::new(merge_schema(inputs)),
     }
 }
 

@@ -16,7 +16,6 @@ use std::sync::Arc;
 use datafusion::arrow::datatypes::{DataType, Field, FieldRef, SchemaRef};
 use datafusion::arrow::record_batch::RecordBatch;
 use datafusion::common::{DataFusionError, Result, ScalarValue, TableReference};
-use datafusion::dataframe::DataFrame;
 use datafusion::execution::TaskContext;
 use datafusion::execution::disk_manager::DiskManager;
 use datafusion::execution::runtime_env::RuntimeEnvBuilder;
@@ -31,6 +30,7 @@ use pyralog_client::{Client, ClientError, ErrorCode, ErrorReply, Rights};
 
 use crate::bridge;
 use crate::cache::QueryCache;
+use crate::computed::{ComputedValues, physical_plan};
 use crate::distributed::{Coordinator, Distribution};
 use crate::error::{StateUnavailable, cause, external};
 use crate::execution::execute;
@@ -177,12 +177,18 @@ impl Session {
         options.explain.physical_plan_only = true;
         // The check also compares field metadata, which logical and physical expressions propagate differently.
         options.execution.skip_physical_aggregate_schema_check = true;
+        // These optimizations confuse columns that have the same name, or skip rows that another aggregate needs.
+        options.optimizer.enable_join_dynamic_filter_pushdown = false;
+        options.optimizer.enable_aggregate_dynamic_filter_pushdown = false;
+        options.optimizer.enable_leaf_expression_pushdown = false;
         let files = Arc::new(Encrypting::new().map_err(|error| explain(&error))?);
         let runtime = RuntimeEnvBuilder::new()
             .with_disk_manager_builder(DiskManager::builder().with_temp_file_factory(files))
             .with_memory_limit(settings.memory, 1.0)
             .with_object_store_registry(Arc::new(Stores::default()))
-            .build_arc();
+            .build_arc()
+            .map_err(|error| explain(&error))?;
+        options.extensions.insert(ComputedValues::new(&settings, Arc::clone(&runtime.memory_pool)));
         let mut state = SessionStateBuilder::new()
             .with_analyzer_rules(rules::all())
             .with_optimizer_rules(rules::optimizer_rules())
@@ -193,7 +199,7 @@ impl Session {
                 Arc::new(rules::UnifyUnions),
             ])
             .with_config(config)
-            .with_runtime_env(runtime.map_err(|error| explain(&error))?)
+            .with_runtime_env(runtime)
             .with_default_features();
         let planners = state.expr_planners().get_or_insert_default();
         planners
@@ -515,7 +521,7 @@ impl Session {
             state = self.single_stream_state();
         }
         let context = Arc::new(TaskContext::from(&state));
-        let plan = Box::pin(DataFrame::new(state, plan).create_physical_plan()).await?;
+        let plan = Box::pin(physical_plan(&state, &plan)).await?;
         Ok((plan, context))
     }
 

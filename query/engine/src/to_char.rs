@@ -14,6 +14,7 @@ use datafusion::logical_expr::{
     ColumnarValue, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility,
 };
 
+use crate::computed::counted;
 use crate::rules::reject_late_times;
 use crate::time_text::with_offset;
 
@@ -59,6 +60,36 @@ pub(crate) fn function() -> ScalarUDF {
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct ToChar(Arc<ScalarUDF>, Signature);
 
+impl ToChar {
+    fn compute(&self, mut call: ScalarFunctionArgs) -> Result<ColumnarValue> {
+        let arrays = ColumnarValue::values_to_arrays(&call.args)?;
+        if matches!(call.args[1], ColumnarValue::Array(_)) {
+            // With a constant time, the built-in function would use only the first format.
+            call.args[0] = Arc::clone(&arrays[0]).into();
+        }
+        let templates = arrays[1].as_string::<i32>();
+        let is_template = |format: &str| !format.contains('%');
+        let formats = || templates.iter().flatten();
+        if matches!(arrays[0].data_type(), DataType::Duration(_)) {
+            // The built-in function has two formats for a duration, and ignores any other.
+            if formats().any(|it| !["pretty", "iso8601"].contains(&&*it.to_lowercase())) {
+                return not_impl_err!(
+                    "to_char for a difference of times\nuse extract(epoch FROM a - b)"
+                );
+            }
+            return self.0.invoke_with_args(call);
+        } else if !formats().any(is_template) {
+            reject_late_times(&arrays[0])?;
+            return self.0.invoke_with_args(call);
+        }
+        let texts = times(&arrays[0])?.into_iter().zip(templates).map(|row| match row {
+            (Some(time), Some(template)) => format(time, template).map(Some),
+            _ => Ok(None),
+        });
+        Ok(ColumnarValue::Array(Arc::new(texts.collect::<Result<StringArray>>()?)))
+    }
+}
+
 impl ScalarUDFImpl for ToChar {
     fn name(&self) -> &str {
         self.0.name()
@@ -87,27 +118,7 @@ impl ScalarUDFImpl for ToChar {
     }
 
     fn invoke_with_args(&self, call: ScalarFunctionArgs) -> Result<ColumnarValue> {
-        let arrays = ColumnarValue::values_to_arrays(&call.args)?;
-        let templates = arrays[1].as_string::<i32>();
-        let is_template = |format: &str| !format.contains('%');
-        let formats = || templates.iter().flatten();
-        if matches!(arrays[0].data_type(), DataType::Duration(_)) {
-            // The built-in function has two formats for a duration, and ignores any other.
-            if formats().any(|it| !["pretty", "iso8601"].contains(&&*it.to_lowercase())) {
-                return not_impl_err!(
-                    "to_char for a difference of times\nuse extract(epoch FROM a - b)"
-                );
-            }
-            return self.0.invoke_with_args(call);
-        } else if !formats().any(is_template) {
-            reject_late_times(&arrays[0])?;
-            return self.0.invoke_with_args(call);
-        }
-        let texts = times(&arrays[0])?.into_iter().zip(templates).map(|row| match row {
-            (Some(time), Some(template)) => format(time, template).map(Some),
-            _ => Ok(None),
-        });
-        Ok(ColumnarValue::Array(Arc::new(texts.collect::<Result<StringArray>>()?)))
+        counted(self, call, &|call| self.compute(call))
     }
 }
 

@@ -237,7 +237,8 @@ impl Scope<'_> {
         let simplifier = ExprSimplifier::new(
             context.with_config_options(Arc::clone(state.config_options())).build(),
         );
-        Ok(simplifier.simplify(projection.expr[0].clone().unalias_nested().data)?)
+        let analyzed = projection.expr[0].clone().unalias_nested().data;
+        Ok(pyralog_engine::limit_folding(|| simplifier.simplify(analyzed))?)
     }
 }
 

@@ -38,9 +38,8 @@ use datafusion_proto::protobuf::{
 use prost::Message as _;
 
 use crate::error::external;
-use crate::joins::OpaqueExec;
 use crate::log::Log;
-use crate::rules::{portable_aggregates, portable_functions};
+use crate::rules::{OpaqueExec, portable_aggregates, portable_functions};
 use crate::scan::Scan;
 
 type Plan = Arc<dyn ExecutionPlan>;

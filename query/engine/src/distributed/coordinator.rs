@@ -32,6 +32,7 @@ use super::worker::{Participation, QueryPart, member_url};
 use super::{Distribution, Member, Purpose, lost, worker_failure};
 use crate::bridge::channels::mpsc;
 use crate::bridge::within;
+use crate::computed::physical_plan;
 use crate::failure::{Failure, Status};
 use crate::found::{ResolvedTable, Tables};
 use crate::hook::HookExec;
@@ -132,7 +133,7 @@ impl<'a> Coordinator<'a> {
         }
         let mut state = self.session.context().state();
         prepare_state(&mut state);
-        let plan = Box::pin(state.create_physical_plan(&self.query)).await?;
+        let plan = Box::pin(physical_plan(&state, &self.query)).await?;
         if is_indivisible(&plan) || !self.is_analyzed && plan.schema() != rows.schema {
             return Ok(None);
         }

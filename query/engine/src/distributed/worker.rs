@@ -34,6 +34,7 @@ use super::protocol::{Coordination, CopiedLogs, Delivery, Join, Report, TaskId};
 use super::{Distribution, Purpose, lost};
 use crate::bridge::channels::{mpsc, watch};
 use crate::bridge::within;
+use crate::computed::ComputedValues;
 use crate::error::external;
 use crate::execution::prepare;
 use crate::failure::{Failure, Status};
@@ -109,8 +110,11 @@ impl Session {
         for (key, value) in &join.options {
             config.options_mut().set(key, value)?;
         }
-        let context = TaskContext::default().with_session_config(config);
-        let context = Arc::new(context.with_runtime(session.context().runtime_env()));
+        let runtime = session.context().runtime_env();
+        let values = ComputedValues::new(session.settings(), Arc::clone(&runtime.memory_pool));
+        let config = config.with_option_extension(values);
+        let context =
+            Arc::new(TaskContext::default().with_session_config(config).with_runtime(runtime));
         let participation = Participation::start(join, distribution, PlanCodec { logs, context });
         let part = &participation.0;
         let channel = channel.send(&part.copied()).await?;

@@ -41,6 +41,7 @@ use futures_util::stream::{self, BoxStream};
 use futures_util::{StreamExt as _, TryStreamExt as _};
 
 use crate::limits::{KEY_FILTER_BITS, KEY_FILTER_PAUSE_BATCHES, KEY_FILTERS_MAX};
+use crate::rules::OpaqueExec;
 
 type Plan = Arc<dyn ExecutionPlan>;
 type Batches = BoxStream<'static, Result<RecordBatch>>;
@@ -121,6 +122,7 @@ fn column_source(node: &Plan, column: usize) -> Option<(usize, usize)> {
         let keeps_columns = node.is::<RepartitionExec>()
             || node.is::<CoalescePartitionsExec>()
             || node.is::<CooperativeExec>()
+            || node.is::<OpaqueExec>()
             || node.is::<StepExec>();
         keeps_columns.then_some((0, column))
     }

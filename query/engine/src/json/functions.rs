@@ -22,6 +22,7 @@ use serde::de::IgnoredAny;
 use super::JsonEncoders;
 use super::cursor::{Cursor, Text, text_of};
 use super::kind::Kind;
+use crate::computed::counted;
 use crate::mixed::{TextClass, is_mixed};
 
 /// The result that a function derives from the value at a path.
@@ -212,6 +213,31 @@ impl JsonFunction {
         };
         Ok(steps.iter().try_fold(value, select))
     }
+
+    fn compute(&self, call: &ScalarFunctionArgs) -> Result<ColumnarValue> {
+        let columns = call.args.iter().zip(&call.arg_fields);
+        let columns = columns.map(|(it, field)| as_text(field, &it.to_array(call.number_rows)?));
+        let columns = columns.collect::<Result<Vec<_>>>()?;
+        let results = (0..call.number_rows).map(|row| {
+            if columns.iter().any(|column| column.is_null(row)) {
+                return Ok(None);
+            }
+            let document = columns[0].value(row);
+            let mut value = Some(document.as_bytes());
+            for (parts, field) in columns.iter().zip(&call.arg_fields).skip(1) {
+                let Some(parent) = value else { break };
+                value = self.follow(parent, parts.value(row), field.data_type().is_integer())?;
+                if value.is_none() && self.has_pointers && columns.len() == 2 {
+                    value = select_pointer(parent, parts.value(row));
+                }
+            }
+            // A mixed value may be the content of a JSON string.
+            let is_string = is_mixed(&call.arg_fields[0]) && !document.starts_with(['{', '[']);
+            Ok(self.output.of(value.filter(|_| is_string || is_json(document))))
+        });
+        let results: StringViewArray = results.collect::<Result<_>>()?;
+        Ok(ColumnarValue::Array(cast(&results, &self.output.data_type())?))
+    }
 }
 
 /// Returns whether text is one complete JSON value. Python's `NaN` and `Infinity` count as numbers.
@@ -257,28 +283,7 @@ impl ScalarUDFImpl for JsonFunction {
     }
 
     fn invoke_with_args(&self, call: ScalarFunctionArgs) -> Result<ColumnarValue> {
-        let columns = call.args.iter().zip(&call.arg_fields);
-        let columns = columns.map(|(it, field)| as_text(field, &it.to_array(call.number_rows)?));
-        let columns = columns.collect::<Result<Vec<_>>>()?;
-        let results = (0..call.number_rows).map(|row| {
-            if columns.iter().any(|column| column.is_null(row)) {
-                return Ok(None);
-            }
-            let document = columns[0].value(row);
-            let mut value = Some(document.as_bytes());
-            for (parts, field) in columns.iter().zip(&call.arg_fields).skip(1) {
-                let Some(parent) = value else { break };
-                value = self.follow(parent, parts.value(row), field.data_type().is_integer())?;
-                if value.is_none() && self.has_pointers && columns.len() == 2 {
-                    value = select_pointer(parent, parts.value(row));
-                }
-            }
-            // A mixed value may be the content of a JSON string.
-            let is_string = is_mixed(&call.arg_fields[0]) && !document.starts_with(['{', '[']);
-            Ok(self.output.of(value.filter(|_| is_string || is_json(document))))
-        });
-        let results: StringViewArray = results.collect::<Result<_>>()?;
-        Ok(ColumnarValue::Array(cast(&results, &self.output.data_type())?))
+        counted(self, call, &|call| self.compute(&call))
     }
 }
 

@@ -15,12 +15,11 @@ use datafusion::functions_nested::expr_fn::{
     array_compact, array_has, array_length, array_pop_back, array_slice, cardinality, map_keys,
 };
 use datafusion::functions_nested::inner_product::inner_product_udf;
-use datafusion::logical_expr::utils::merge_schema;
 use datafusion::logical_expr::{
     Expr, ExprSchemable as _, LogicalPlan, ScalarUDF, Signature, Volatility, cast, lit, when,
 };
 
-use super::{aggregates, rewrite_expressions};
+use super::{aggregates, input_schema, rewrite_expressions};
 use crate::function::{conversion, scalar_function};
 
 /// Returns an `array_has_all` that is unequal to the function of `@>`. Only the former ignores the nulls that it looks for.
@@ -29,7 +28,7 @@ pub(crate) fn named_has_all() -> ScalarUDF {
 }
 
 pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
-    let schema = merge_schema(&node.inputs());
+    let schema = input_schema(&node);
     rewrite_expressions(node, |mut expr| {
         aggregates::correct_arguments(&mut expr)?;
         correct_arguments(&mut expr)?;

@@ -7,11 +7,10 @@ use datafusion::arrow::compute;
 use datafusion::arrow::datatypes::{DataType, Field, IntervalMonthDayNanoType};
 use datafusion::arrow::util::display::{ArrayFormatter, FormatOptions};
 use datafusion::common::{DFSchema, Result};
-use datafusion::logical_expr::utils::merge_schema;
 use datafusion::logical_expr::{Expr, ExprSchemable as _, LogicalPlan, Operator, ScalarUDF, cast};
 
 use super::numbers::INTERVAL;
-use super::{call_parts, rewrite_expressions};
+use super::{call_parts, input_schema, rewrite_expressions};
 use crate::failure::Failure;
 use crate::function::Function;
 use crate::interval::format_interval;
@@ -24,7 +23,7 @@ const OPTIONS: FormatOptions<'static> = FormatOptions::new()
 
 /// Converts the operands of concatenations. Explicit casts are converted during [planning](super::arithmetic).
 pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
-    let schema = merge_schema(&node.inputs());
+    let schema = input_schema(&node);
     rewrite_expressions(node, |mut expr| {
         match &mut expr {
             Expr::BinaryExpr(it) if it.op == Operator::StringConcat => {

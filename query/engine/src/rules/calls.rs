@@ -212,6 +212,12 @@ pub(super) fn bare(expr: &Expr) -> Expr {
                 }
                 _ => {}
             },
+            Expr::Exists { negated, .. } => {
+                *expr = Expr::value(Value::Placeholder(format!("EXISTS {negated}")));
+            }
+            Expr::InSubquery { negated, .. } => {
+                *expr = Expr::value(Value::Placeholder(format!("IN {negated}")));
+            }
             // The planner names `0.10` and `0.1` alike.
             Expr::Value(it) => {
                 if let Value::Number(text, _) = &mut it.value

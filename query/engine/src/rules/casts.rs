@@ -19,14 +19,13 @@ use datafusion::arrow::datatypes::{
 use datafusion::common::config::ConfigOptions;
 use datafusion::common::tree_node::Transformed;
 use datafusion::common::{Result, exec_err};
-use datafusion::logical_expr::utils::merge_schema;
 use datafusion::logical_expr::{Cast, Expr, ExprSchemable as _, LogicalPlan, TryCast, cast};
 use datafusion::optimizer::AnalyzerRule;
 use datafusion::optimizer::analyzer::type_coercion::TypeCoercion;
 
 use super::literals::{element, with_element};
 use super::local_times::session_zone;
-use super::rewrite_expressions;
+use super::{input_schema, rewrite_expressions};
 use crate::function::conversion;
 use crate::json::shortest_text;
 use crate::mixed::{fraction_digits, parse_timestamp, without_exponent};
@@ -72,7 +71,7 @@ impl AnalyzerRule for CheckedCoercion {
 /// Calls `change` with each cast that is not [`EXPLICIT`] from a type with floats or text to one with decimals, and with the former type.
 fn change_roundings(plan: LogicalPlan, change: fn(&mut Cast, DataType)) -> Result<LogicalPlan> {
     let changed = plan.transform_up_with_subqueries(|node| {
-        let schema = merge_schema(&node.inputs());
+        let schema = input_schema(&node);
         let each = |mut expr| {
             if let Expr::Cast(cast) = &mut expr
                 && cast.field.name() != EXPLICIT
@@ -142,7 +141,7 @@ impl AnalyzerRule for CorrectCasts {
 }
 
 fn rewrite(node: LogicalPlan, session_zone: Option<&str>) -> Result<LogicalPlan> {
-    let schema = merge_schema(&node.inputs());
+    let schema = input_schema(&node);
     rewrite_expressions(node, |mut expr| {
         let is_try = matches!(expr, Expr::TryCast(_));
         let (Expr::Cast(Cast { expr: value, field })

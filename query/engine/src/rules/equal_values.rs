@@ -26,7 +26,6 @@ use datafusion::common::{
 use datafusion::functions::encoding::expr_fn::encode;
 use datafusion::functions_aggregate::expr_fn::min;
 use datafusion::logical_expr::expr::{InSubquery, ScalarFunction, SetComparison, Sort};
-use datafusion::logical_expr::utils::merge_schema;
 use datafusion::logical_expr::{
     Aggregate, BinaryExpr, Distinct, Expr, ExprSchemable as _, GroupingSet, LogicalPlan, Operator,
     Projection, Signature, Volatility, lit, when,
@@ -38,7 +37,7 @@ use super::floats::double_rank;
 use super::numbers::INTERVAL;
 use super::{
     ResultConversion, call_parts, compared_operands, convert_aggregates, convert_with_rows,
-    rewrite_expressions,
+    input_schema, rewrite_expressions,
 };
 use crate::function::scalar_function;
 use crate::interval::interval_length;
@@ -162,7 +161,7 @@ fn use_join_keys(node: &mut LogicalPlan, is_wanted: fn(&DataType) -> bool) {
 }
 
 pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
-    let schema = merge_schema(&node.inputs());
+    let schema = input_schema(&node);
     let mut node = rewrite_expressions(node, |expr| rewrite_comparison(expr, &schema))?;
     use_join_keys(&mut node, has_key);
     // A recursive query removes only identical rows.

@@ -10,16 +10,15 @@ use datafusion::common::{DFSchema, Result};
 use datafusion::datasource::listing::ListingTable;
 use datafusion::datasource::source_as_provider;
 use datafusion::logical_expr::expr::{AggregateFunction, Sort};
-use datafusion::logical_expr::utils::merge_schema;
 use datafusion::logical_expr::{
     Case, Distinct, Expr, ExprSchemable as _, LogicalPlan, Signature, Volatility, cast, lit,
 };
 
-use super::{call_parts, convert_aggregates, rewrite_expressions};
+use super::{call_parts, convert_aggregates, input_schema, rewrite_expressions};
 use crate::function::{conversion, scalar_function};
 
 pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
-    let schema = merge_schema(&node.inputs());
+    let schema = input_schema(&node);
     let mut node = rewrite_expressions(node, |expr| equate_zeros(expr, &schema))?;
     match &mut node {
         LogicalPlan::Sort(sort) => normalize_ties(&mut sort.expr, &schema),

@@ -11,11 +11,10 @@ use datafusion::arrow::datatypes::DataType;
 use datafusion::common::Result;
 use datafusion::datasource::listing::ListingTable;
 use datafusion::datasource::source_as_provider;
-use datafusion::logical_expr::utils::merge_schema;
 use datafusion::logical_expr::{Expr, ExprSchemable as _, LogicalPlan, Signature, Volatility};
 
 use super::casts::{contains, parts};
-use super::{convert_columns, rewrite_expressions};
+use super::{convert_columns, input_schema, rewrite_expressions};
 use crate::function::scalar_function;
 
 pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
@@ -30,7 +29,7 @@ pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
             |it: &DataType| if is_parquet { contains(it, has_required) } else { it.is_nested() };
         return convert_columns(node, hides, cleared);
     }
-    let schema = merge_schema(&node.inputs());
+    let schema = input_schema(&node);
     rewrite_expressions(node, |expr| {
         let masks = matches!(&expr, Expr::Case(_))
             || matches!(&expr, Expr::ScalarFunction(it) if it.name() == "nullif");

@@ -11,18 +11,17 @@ use datafusion::arrow::array::{
 };
 use datafusion::arrow::datatypes::DataType;
 use datafusion::common::{Result, ScalarValue};
-use datafusion::logical_expr::utils::merge_schema;
 use datafusion::logical_expr::{
     BinaryExpr, ColumnarValue, Expr, ExprSchemable as _, LogicalPlan, Operator, ScalarFunctionArgs,
     ScalarUDF, ScalarUDFImpl, Signature, Volatility,
 };
 use datafusion::physical_expr_common::datum::apply_cmp;
 
-use super::rewrite_expressions;
+use super::{input_schema, rewrite_expressions};
 use crate::mixed::parse_timestamp;
 
 pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
-    let schema = merge_schema(&node.inputs());
+    let schema = input_schema(&node);
     let is_scalar = |it: &Expr| it.get_type(&schema).is_ok_and(|it| !it.is_nested());
     let is_constant = |it: &Expr| !it.any_column_refs() && !it.contains_outer();
     rewrite_expressions(node, |expr| {

@@ -1,7 +1,7 @@
-//! Makes a plan forget its unique keys above `unnest`.
+//! Makes a plan forget that the columns of `GROUP BY` or `DISTINCT` are unique.
 //!
-//! `DataFusion` knows that the columns of `GROUP BY` or `DISTINCT` are unique, and still assumes so after `unnest` has repeated the
-//! rows. It would then omit a `DISTINCT`, further group keys and further sort keys.
+//! `DataFusion` uses this to omit a `DISTINCT`, further group keys and further sort keys. It still does so after `unnest` or a join has
+//! repeated the rows, and it takes `ts::date` for the unique column `ts`, because both have the same name.
 
 use std::cmp::Ordering;
 use std::collections::HashSet;
@@ -21,7 +21,7 @@ use datafusion::logical_expr::{
 use datafusion::optimizer::AnalyzerRule;
 use datafusion::sql::sqlparser::ast::TableFactor;
 
-/// Removes the keys of each subquery or view with `unnest` while one statement is planned. The planner uses keys to extend a
+/// Removes the keys of each subquery or view while one statement is planned. The planner uses keys to extend a
 /// `GROUP BY` and to choose the frame of a window.
 #[derive(Debug, Default)]
 pub(crate) struct KeylessRelations {
@@ -41,7 +41,7 @@ impl RelationPlanner for KeylessRelations {
             return Ok(RelationPlanning::Original(Box::new(table)));
         }
         let mut plan = context.plan(table)?;
-        if has_keys(&plan) && plan.exists(|it| Ok(matches!(it, LogicalPlan::Unnest(_))))? {
+        if has_keys(&plan) {
             let schema = without_keys(&plan)?;
             match &mut plan {
                 LogicalPlan::SubqueryAlias(it) => it.schema = schema,
@@ -55,7 +55,7 @@ impl RelationPlanner for KeylessRelations {
     }
 }
 
-/// Adds a [`Keyless`] node above each `unnest` whose input has keys, or can get them from the optimizer.
+/// Adds a [`Keyless`] node above `unnest` and below each node that would use keys, if the input has keys or can get them from the optimizer.
 #[derive(Debug)]
 pub(super) struct ForgetKeys;
 
@@ -67,13 +67,19 @@ impl AnalyzerRule for ForgetKeys {
             Ok(if is_found { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
         };
         let mut is_changed = false;
-        let changed = plan.transform_up_with_subqueries(|node| {
-            if matches!(node, Unnest(_))
-                && node.apply_with_subqueries(find_keys)? == TreeNodeRecursion::Stop
-            {
+        let changed = plan.transform_up_with_subqueries(|mut node| {
+            let mut forget = |rows: LogicalPlan| {
+                if rows.apply_with_subqueries(find_keys)? != TreeNodeRecursion::Stop {
+                    return Ok(Transformed::no(rows));
+                }
                 is_changed = true;
-                let node = Arc::new(Keyless::new(node)?);
-                return Ok(Transformed::yes(LogicalPlan::Extension(Extension { node })));
+                let node = Arc::new(Keyless::new(rows)?);
+                Ok(Transformed::yes(LogicalPlan::Extension(Extension { node })))
+            };
+            if matches!(node, Unnest(_)) {
+                node = forget(node)?.data;
+            } else if uses_keys(&node) {
+                node = node.map_children(forget)?.data;
             }
             if is_changed {
                 node.recompute_schema().map(Transformed::yes)
@@ -86,6 +92,14 @@ impl AnalyzerRule for ForgetKeys {
 
     fn name(&self) -> &'static str {
         "forget_keys"
+    }
+}
+
+fn uses_keys(node: &LogicalPlan) -> bool {
+    match node {
+        LogicalPlan::Aggregate(it) => !it.group_expr.is_empty(),
+        LogicalPlan::Sort(it) => it.expr.len() > 1,
+        _ => matches!(node, LogicalPlan::Distinct(_)),
     }
 }
 

@@ -12,7 +12,6 @@ use datafusion::arrow::datatypes::DataType;
 use datafusion::arrow::util::display::FormatOptions;
 use datafusion::common::{DFSchema, Result, exec_err};
 use datafusion::logical_expr::expr::ScalarFunction;
-use datafusion::logical_expr::utils::merge_schema;
 use datafusion::logical_expr::{
     Cast, Expr, ExprSchemable as _, LogicalPlan, Projection, TryCast, WindowFrameBound,
     WindowFrameUnits,
@@ -20,7 +19,7 @@ use datafusion::logical_expr::{
 
 use super::literals::element;
 use super::local_times::changing_zone;
-use super::rewrite_expressions;
+use super::{input_schema, rewrite_expressions};
 use crate::function::conversion;
 use crate::time_text::{format_late_times, late_times};
 
@@ -38,7 +37,7 @@ pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
         let series = series.alias_qualified(Some(scan.table_name.clone()), field.name());
         return Projection::try_new(vec![series], Arc::new(node)).map(LogicalPlan::Projection);
     }
-    let schema = merge_schema(&node.inputs());
+    let schema = input_schema(&node);
     rewrite_expressions(node, |mut expr| {
         let needs_guard = match &mut expr {
             Expr::ScalarFunction(call) => correct_call(call, &schema),

@@ -17,7 +17,6 @@ use datafusion::common::config::ConfigOptions;
 use datafusion::common::tree_node::Transformed;
 use datafusion::common::{DFSchema, Result, exec_datafusion_err};
 use datafusion::logical_expr::planner::{ExprPlanner, PlannerResult, RawBinaryExpr};
-use datafusion::logical_expr::utils::merge_schema;
 use datafusion::logical_expr::{
     BinaryExpr, Cast, Expr, ExprSchemable as _, LogicalPlan, Operator, Signature, TryCast,
     Volatility, cast, try_cast,
@@ -29,7 +28,7 @@ use datafusion::sql::sqlparser::ast::{
 
 use super::arithmetic::mark;
 use super::final_types::IMPLICIT;
-use super::rewrite_expressions;
+use super::{input_schema, rewrite_expressions};
 use crate::function::{conversion, scalar_function};
 use crate::time_text::{has_transitions, instant, ticks_per_second, with_offset};
 
@@ -103,7 +102,7 @@ impl AnalyzerRule for ReadInSessionZone {
         let (strings, zone) =
             (session_zone(options).map(ZonedStrings::new), session_zone(options).unwrap_or("UTC"));
         let rewritten = plan.transform_up_with_subqueries(|node| {
-            let schema = merge_schema(&node.inputs());
+            let schema = input_schema(&node);
             let read = |mut expr| {
                 read_before_cast(&mut expr, zone, &schema);
                 Ok(match &strings {
@@ -177,7 +176,7 @@ fn read_in_zone(mut expr: Expr, zoned: &DataType, schema: &DFSchema) -> Expr {
 
 /// Replaces the conversions of local times to instants in a zone whose offset changes. It needs coerced types.
 pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
-    let schema = merge_schema(&node.inputs());
+    let schema = input_schema(&node);
     rewrite_expressions(node, |expr| {
         let replaced = match &expr {
             Expr::Cast(Cast { expr: value, field }) => {

@@ -12,14 +12,13 @@ use datafusion::arrow::datatypes::{
 };
 use datafusion::common::tree_node::{Transformed, TreeNode as _};
 use datafusion::common::{DFSchema, Result};
-use datafusion::logical_expr::utils::merge_schema;
 use datafusion::logical_expr::{
     BinaryExpr, Cast, Expr, ExprSchemable as _, LogicalPlan, Signature, TryCast, Volatility,
 };
 
 use super::equal_values::map_scalars;
 use super::floats::reads_file;
-use super::{call_parts, convert_aggregates, convert_columns, rewrite_expressions};
+use super::{call_parts, convert_aggregates, convert_columns, input_schema, rewrite_expressions};
 use crate::function::scalar_function;
 use crate::search::nearest::distance;
 
@@ -33,7 +32,7 @@ pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
     if matches!(node, LogicalPlan::TableScan(_)) && reads_file(&node)? {
         return convert_columns(node, has_floats, canonical);
     }
-    let schema = merge_schema(&node.inputs());
+    let schema = input_schema(&node);
     let node = rewrite_expressions(node, |expr| {
         let is_source = may_create_nan(&expr, &schema);
         // Arithmetic and sums ignore the bits of a NaN, so only the outermost result is converted.

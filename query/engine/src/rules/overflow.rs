@@ -14,7 +14,6 @@ use datafusion::arrow::util::display::array_value_to_string;
 use datafusion::common::{DFSchema, Result, exec_err};
 use datafusion::functions::math::expr_fn::round;
 use datafusion::logical_expr::simplify::{ExprSimplifyResult, SimplifyContext};
-use datafusion::logical_expr::utils::merge_schema;
 use datafusion::logical_expr::{
     BinaryExpr, Cast, ColumnarValue, Expr, ExprSchemable as _, LogicalPlan, Operator,
     ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, TryCast, Volatility,
@@ -25,7 +24,7 @@ use datafusion::physical_expr_common::datum::apply;
 use super::arithmetic::Step;
 use super::differences::convert_sum;
 use super::numbers::INTERVAL;
-use super::{call_parts, convert_aggregates, rewrite_expressions};
+use super::{call_parts, convert_aggregates, input_schema, rewrite_expressions};
 use crate::bridge::check_time_limit;
 use crate::function::conversion;
 use crate::json::is_double;
@@ -36,7 +35,7 @@ pub(crate) const LOSSLESS: &str = "lossless";
 const ROUND_MIXED: &str = "round_mixed";
 
 pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
-    let schema = merge_schema(&node.inputs());
+    let schema = input_schema(&node);
     let integer_type = |expr: &Expr| expr.get_type(&schema).ok().filter(DataType::is_integer);
     let node = rewrite_expressions(node, |mut expr| {
         if let Expr::Cast(Cast { expr, field }) | Expr::TryCast(TryCast { expr, field }) = &mut expr

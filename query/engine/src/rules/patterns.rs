@@ -11,13 +11,12 @@ use datafusion::arrow::compute;
 use datafusion::arrow::datatypes::{DataType, Int64Type};
 use datafusion::common::{Result, exec_err};
 use datafusion::functions::regex::compile_and_cache_regex;
-use datafusion::logical_expr::utils::merge_schema;
 use datafusion::logical_expr::{
     BinaryExpr, Expr, ExprSchemable as _, Like, LogicalPlan, Operator, Signature, Volatility,
     binary_expr, cast, lit,
 };
 
-use super::rewrite_expressions;
+use super::{input_schema, rewrite_expressions};
 use crate::function::{conversion, scalar_function};
 
 /// A reference to a group that does not exist, and is therefore replaced by nothing. It starts a translated replacement, because a
@@ -25,7 +24,7 @@ use crate::function::{conversion, scalar_function};
 const NO_GROUP: &str = "${__no_group}";
 
 pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
-    let schema = merge_schema(&node.inputs());
+    let schema = input_schema(&node);
     rewrite_expressions(node, |mut expr| {
         protect_regex(&mut expr);
         correct_replacement(&mut expr);

@@ -4,9 +4,10 @@ use std::sync::Arc;
 
 use datafusion::common::Result;
 use datafusion::common::config::ConfigOptions;
-use datafusion::common::tree_node::{Transformed, TreeNode as _};
+use datafusion::common::tree_node::{Transformed, TreeNode as _, TreeNodeRecursion};
 use datafusion::physical_expr_common::physical_expr::is_volatile;
 use datafusion::physical_optimizer::PhysicalOptimizerRule;
+use datafusion::physical_optimizer::filter_pushdown::FilterPushdown;
 use datafusion::physical_optimizer::optimizer::PhysicalOptimizer;
 use datafusion::physical_plan::aggregates::AggregateExec;
 use datafusion::physical_plan::filter::FilterExec;
@@ -15,8 +16,8 @@ use datafusion::physical_plan::projection::ProjectionExec;
 use datafusion::physical_plan::sorts::sort::SortExec;
 use datafusion::physical_plan::{ExecutionPlan, replace_children_if_necessary};
 
+use super::facts::{OpaqueExec, hide_false_facts};
 use super::time_limit::TimeLimited;
-use crate::joins::{OpaqueExec, hide_optional_constants};
 
 type Plan = Arc<dyn ExecutionPlan>;
 
@@ -25,10 +26,13 @@ pub(crate) fn physical_rules() -> Vec<Arc<dyn PhysicalOptimizerRule + Send + Syn
     let mut rules = PhysicalOptimizer::new().rules;
     // This is the last rule that needs statistics.
     let selection = rules.iter().position(|rule| rule.name() == "join_selection");
-    let hide = Rule("hide_optional_constants", hide_optional_constants);
+    let hide = Rule("hide_false_facts", hide_false_facts);
     rules.insert(selection.expect("joins are selected") + 1, Arc::new(hide));
+    let pushdown = rules.iter().position(|rule| rule.name() == "FilterPushdown");
+    rules[pushdown.expect("filters are pushed down")] = Arc::new(FilterScans);
     rules.insert(0, Arc::new(Rule("filter_volatile_values", filter_volatile_values)));
     rules.insert(0, Arc::new(Rule("sort_above_offsets", sort_above_offsets)));
+    rules.insert(0, Arc::new(Rule("skip_sorted_rows", skip_sorted_rows)));
     rules.insert(0, Arc::new(crate::file::RemoveFloatExtremes));
     rules.push(Arc::new(Rule("remove_unusable_limit", remove_unusable_limit)));
     rules.into_iter().map(|it| Arc::new(TimeLimited(it)) as _).collect()
@@ -52,6 +56,33 @@ impl PhysicalOptimizerRule for Rule {
     }
 }
 
+/// Pushes a filter down only if it is above a scan. The logical optimizer has moved every other filter as far as possible. Below a
+/// join, a filter could get another column with the same name.
+#[derive(Debug)]
+struct FilterScans;
+
+impl PhysicalOptimizerRule for FilterScans {
+    fn optimize(&self, plan: Plan, config: &ConfigOptions) -> Result<Plan> {
+        let combines_rows = |it: &Plan| Ok(it.children().len() > 1 || it.is::<AggregateExec>());
+        let pushed = plan.transform_down(|node| {
+            if !node.is::<FilterExec>() || node.exists(combines_rows)? {
+                return Ok(Transformed::no(node));
+            }
+            let pushed = FilterPushdown::new().optimize(node, config)?;
+            Ok(Transformed::new(pushed, true, TreeNodeRecursion::Jump))
+        });
+        Ok(pushed?.data)
+    }
+
+    fn name(&self) -> &'static str {
+        "filter_scans"
+    }
+
+    fn schema_check(&self) -> bool {
+        true
+    }
+}
+
 /// Keeps a filter above a projection with a call such as `random()`. Below it, the filter would make a call of its own.
 fn filter_volatile_values(node: Plan) -> Result<Transformed<Plan>> {
     let input = node.downcast_ref::<FilterExec>().map(FilterExec::input).filter(|input| {
@@ -60,6 +91,16 @@ fn filter_volatile_values(node: Plan) -> Result<Transformed<Plan>> {
     });
     let Some(input) = input.cloned() else { return Ok(Transformed::no(node)) };
     replace_children_if_necessary(node, vec![OpaqueExec::above(input)]).map(Transformed::yes)
+}
+
+/// Moves an `OFFSET` without a `LIMIT` below projections. If one of them dropped the sort key first, the sort would seem unnecessary.
+fn skip_sorted_rows(node: Plan) -> Result<Transformed<Plan>> {
+    let offset = node.downcast_ref::<GlobalLimitExec>().filter(|it| it.fetch().is_none());
+    let input = offset.map(GlobalLimitExec::input).filter(|it| it.is::<ProjectionExec>());
+    let Some(projection) = input.cloned() else { return Ok(Transformed::no(node)) };
+    let offset = replace_children_if_necessary(node, vec![Arc::clone(projection.children()[0])])?;
+    replace_children_if_necessary(projection, vec![skip_sorted_rows(offset)?.data])
+        .map(Transformed::yes)
 }
 
 /// Keeps a required order from being pushed into an input with an `OFFSET`. The pushdown takes a number of rows along, which does not
@@ -82,14 +123,19 @@ fn sort_above_offsets(node: Plan) -> Result<Transformed<Plan>> {
     })
 }
 
-/// Removes the limit of a `DISTINCT` whose input has become ordered since the limit was pushed into it. Its execution would fail.
+/// Removes the limit of a `DISTINCT` whose input has become ordered since the limit was pushed into it, and of an aggregate whose
+/// key can be NaN. Their execution would fail.
 #[expect(clippy::unnecessary_wraps, reason = "all rules have this signature")]
 fn remove_unusable_limit(node: Plan) -> Result<Transformed<Plan>> {
+    let has_float_key =
+        || node.schema().fields().first().is_some_and(|it| it.data_type().is_floating());
     Ok(match node.downcast_ref::<AggregateExec>() {
         Some(it)
-            if it.aggr_expr().is_empty()
-                && it.limit_options().is_some_and(|limit| limit.descending.is_none())
-                && !it.is_unordered_unfiltered_group_by_distinct() =>
+            if let Some(limit) = it.limit_options()
+                && (has_float_key()
+                    || it.aggr_expr().is_empty()
+                        && limit.descending.is_none()
+                        && !it.is_unordered_unfiltered_group_by_distinct()) =>
         {
             Transformed::yes(Arc::new(it.with_new_limit_options(None)))
         }

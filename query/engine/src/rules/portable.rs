@@ -17,7 +17,8 @@ use datafusion::logical_expr::{AggregateUDF, Expr, Operator, ScalarUDF, cast, li
 
 use super::arithmetic::Step;
 use super::{
-    casts, floats, hidden_values, instants, nans, overflow, rounding, simplifier, statistics, sum,
+    casts, counted, floats, hidden_values, instants, nans, overflow, rounding, simplifier,
+    statistics, sum,
 };
 use crate::json;
 use crate::mixed::{KeyConversion, TextClass};
@@ -27,6 +28,7 @@ static FIXED: LazyLock<BTreeMap<String, Vec<Arc<ScalarUDF>>>> = LazyLock::new(||
     let own = super::scalar_functions().chain(json::functions::operators());
     let own = own.chain(instants::comparisons()).map(Arc::new);
     let all = SessionStateDefaults::default_scalar_functions().into_iter().chain(own);
+    let all = all.chain(counted::functions());
     let mut named = BTreeMap::<_, Vec<_>>::new();
     for function in all.chain(internal_calls().into_iter().filter_map(function_of)) {
         named.entry(function.name().to_owned()).or_default().push(function);

@@ -15,7 +15,6 @@ use datafusion::common::{
 };
 use datafusion::functions_aggregate::array_agg::array_agg_udaf;
 use datafusion::logical_expr::function::AccumulatorArgs;
-use datafusion::logical_expr::utils::merge_schema;
 use datafusion::logical_expr::{
     Accumulator, Cast, Expr, ExprSchemable as _, LogicalPlan, Signature, Volatility, cast,
     create_udaf, lit,
@@ -23,12 +22,14 @@ use datafusion::logical_expr::{
 
 use super::numbers::INTERVAL;
 use super::rounding::{round_double, with_fixed_type};
-use super::{ResultConversion, call_parts, constant, convert_aggregates, rewrite_expressions};
+use super::{
+    ResultConversion, call_parts, constant, convert_aggregates, input_schema, rewrite_expressions,
+};
 use crate::function::{conversion, scalar_function};
 use crate::time_text::ticks_per_second;
 
 pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
-    let schema = merge_schema(&node.inputs());
+    let schema = input_schema(&node);
     let node = rewrite_expressions(node, |expr| {
         check_default(&expr, &schema)?;
         let replacements = [

@@ -10,21 +10,20 @@ use datafusion::arrow::datatypes::{
 use datafusion::common::tree_node::TreeNode as _;
 use datafusion::common::{DFSchema, Result};
 use datafusion::logical_expr::binary::decimal_coercion;
-use datafusion::logical_expr::utils::merge_schema;
 use datafusion::logical_expr::{
     BinaryExpr, Cast, Expr, ExprSchemable as _, LogicalPlan, Operator, TryCast, cast, lit,
 };
 
 use super::arithmetic::Step;
 use super::rational::Formula;
-use super::{compared_operands, rewrite_expressions};
+use super::{compared_operands, input_schema, rewrite_expressions};
 use crate::limits::{INTERMEDIATE_FRACTION_DIGITS, QUOTIENT_FRACTION_DIGITS};
 
 /// The places that Arrow adds to those of a dividend.
 const ADDED_PLACES: i8 = 4;
 
 pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
-    let schema = merge_schema(&node.inputs());
+    let schema = input_schema(&node);
     rewrite_expressions(node, |expr| Quotients(&schema).rewrite(expr))
 }
 

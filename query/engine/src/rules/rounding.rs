@@ -8,18 +8,17 @@ use datafusion::arrow::datatypes::{
     DataType, Decimal128Type, Float64Type, Int64Type, TimeUnit, TimestampMicrosecondType,
 };
 use datafusion::common::{DFSchema, Result, exec_err};
-use datafusion::logical_expr::utils::merge_schema;
 use datafusion::logical_expr::{
     Cast, Expr, ExprSchemable as _, LogicalPlan, Signature, TryCast, Volatility, cast, try_cast,
 };
 
 use super::arithmetic::Step;
-use super::rewrite_expressions;
+use super::{input_schema, rewrite_expressions};
 use crate::function::{conversion, invoke, scalar_function};
 
 /// Rewrites a node before types are coerced, while all casts are explicit.
 pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
-    let schema = merge_schema(&node.inputs());
+    let schema = input_schema(&node);
     rewrite_expressions(node, |mut expr| {
         round_timestamp(&mut expr, &schema);
         let Expr::ScalarFunction(call) = &mut expr else { return Ok(expr) };
@@ -99,7 +98,7 @@ fn round_digits(value: f64, places: i32, is_nearest: bool) -> Option<f64> {
 
 /// Removes the detour through a double from `CAST(trunc(n) AS BIGINT)`. It needs the coerced type of `n`.
 pub(super) fn keep_integers(node: LogicalPlan) -> Result<LogicalPlan> {
-    let schema = merge_schema(&node.inputs());
+    let schema = input_schema(&node);
     rewrite_expressions(node, |mut expr| {
         if let Expr::Cast(Cast { expr: value, field })
         | Expr::TryCast(TryCast { expr: value, field }) = &mut expr

@@ -1,28 +1,37 @@
-//! Hides from `DataFusion`'s simplifier the expressions whose results it would change.
+//! Hides from `DataFusion`'s optimizer the expressions whose results it would change.
 
 use std::sync::Arc;
 
 use datafusion::arrow::array::ArrayRef;
+use datafusion::arrow::compute::is_not_null;
+use datafusion::arrow::compute::kernels::zip::zip;
 use datafusion::arrow::datatypes::{DataType, TimeUnit};
 use datafusion::common::tree_node::TreeNode as _;
 use datafusion::common::{DFSchema, Result, ScalarValue};
-use datafusion::logical_expr::expr::{Case, InList, ScalarFunction};
-use datafusion::logical_expr::utils::merge_schema;
+use datafusion::logical_expr::expr::{Case, InList, InSubquery, ScalarFunction};
 use datafusion::logical_expr::{
     BinaryExpr, Cast, Expr, ExprSchemable as _, LogicalPlan, Operator, Signature, TryCast,
     Volatility, binary_expr, lit,
 };
 
 use super::floats::normalize_zero;
-use super::{compared_operands, constant, rewrite_expressions};
+use super::{compared_operands, constant, input_schema, project_rows, rewrite_expressions};
 use crate::function::{invoke, scalar_function};
 
 /// The name of the function that hides an expression.
 const OPAQUE: &str = "opaque";
 
 /// Hides a scalar subquery, which has the nullability of its column although it is null if there is no row.
+/// Also renames the column of an `IN` subquery if an outer column without a table has its name, because their join would be ambiguous.
 pub(super) fn hide_subqueries(node: LogicalPlan) -> Result<LogicalPlan> {
+    let schema = input_schema(&node);
     rewrite_expressions(node, |mut expr| {
+        if let Expr::InSubquery(InSubquery { subquery: rows, .. }) = &mut expr
+            && let [column] = &rows.subquery.schema().columns()[..]
+            && schema.iter().any(|(table, it)| table.is_none() && *it.name() == column.name)
+        {
+            project_rows(rows, column.clone().into())?;
+        }
         if matches!(&expr, Expr::ScalarSubquery(it)
             if it.outer_ref_columns.is_empty() && !it.subquery.schema().field(0).is_nullable())
         {
@@ -34,16 +43,23 @@ pub(super) fn hide_subqueries(node: LogicalPlan) -> Result<LogicalPlan> {
 
 /// Rewrites the expressions of a node whose types have been coerced.
 pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
-    let schema = merge_schema(&node.inputs());
+    let schema = input_schema(&node);
     rewrite_expressions(node, |mut expr| {
         reveal_times(compared_operands(&mut expr), &schema);
         match &mut expr {
             widening if coarse_time(widening, &schema).is_some() => hide(widening),
+            Expr::Cast(Cast { expr: value, field })
+            | Expr::TryCast(TryCast { expr: value, field }) => {
+                protect_order(value, field.data_type(), &schema);
+            }
             Expr::BinaryExpr(binary) => protect_operands(binary, &schema),
             Expr::Between(between) => protect_cast(&mut between.expr, &schema),
             Expr::Case(case) => protect_guards(case, &schema),
             Expr::InList(list) => return Ok(protect_list(list, &schema).unwrap_or(expr)),
             Expr::ScalarFunction(call) if call.name() == "array_has" => protect_search(call),
+            Expr::ScalarFunction(call) if matches!(call.name(), "coalesce" | "nvl") => {
+                protect_choice(call)
+            }
             _ => {}
         }
         Ok(expr)
@@ -75,6 +91,23 @@ fn reveal_times(mut operands: Vec<&mut Expr>, schema: &DFSchema) {
     }
 }
 
+/// Hides the operand of a cast that changes the order of values. The order and the extremes of the operand would be used for the result.
+fn protect_order(value: &mut Expr, to: &DataType, schema: &DFSchema) {
+    use DataType::{Boolean, Time32, Time64, Timestamp};
+    let is_ordered = |it: &DataType| it.is_numeric() || it.is_temporal() || *it == Boolean;
+    let reorders = |from: DataType| match (&from, to) {
+        (Timestamp(..), Time32(_) | Time64(_)) => true,
+        (_, Boolean) if from.is_numeric() => true,
+        _ => from.is_string() && is_ordered(to) || is_ordered(&from) && to.is_string(),
+    };
+    if !matches!(value, Expr::ScalarFunction(it) if it.name() == OPAQUE)
+        && value.any_column_refs()
+        && value.get_type(schema).is_ok_and(reorders)
+    {
+        hide(value);
+    }
+}
+
 /// Keeps `array_has` from becoming an `IN` list, which is null instead of false if an element is null.
 fn protect_search(call: &mut ScalarFunction) {
     let may_be_null = |it: &Expr| {
@@ -93,11 +126,26 @@ fn protect_search(call: &mut ScalarFunction) {
     }
 }
 
+/// Keeps `coalesce` from becoming a `CASE`, which would call `random()` once to test an argument and again to return it.
+fn protect_choice(call: &mut ScalarFunction) {
+    if call.args.iter().rev().skip(1).any(Expr::is_volatile) {
+        let signature = Signature::variadic_any(Volatility::Immutable);
+        let first_valid = |values: &[ArrayRef]| {
+            let or =
+                |first: ArrayRef, next: &ArrayRef| Ok(zip(&is_not_null(&first)?, &first, next)?);
+            values[1..].iter().try_fold(Arc::clone(&values[0]), or)
+        };
+        call.func = scalar_function("first_valid", signature, None, first_valid).into();
+    }
+}
+
 fn protect_operands(BinaryExpr { left, op, right }: &mut BinaryExpr, schema: &DFSchema) {
-    use Operator::{And, BitwiseXor, Or};
+    use Operator::{And, BitwiseXor, Modulo, Or};
     match op {
         // `x ^ x` would be 0 for null.
         BitwiseXor if !left.column_refs().is_disjoint(&right.column_refs()) => hide(right),
+        // `x % 1` would be 0.
+        Modulo if left.get_type(schema).is_ok_and(|it| it.is_decimal()) => hide(left),
         // Lists that exclude each other would become false for null, and the negation of that true.
         And | Or => {
             if let Some((a, b)) = membership(left).zip(membership(right))

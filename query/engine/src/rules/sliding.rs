@@ -1,7 +1,7 @@
 //! Replaces the aggregate functions that `DataFusion` computes wrongly over a window frame.
 //!
 //! It subtracts the floats that leave a sliding frame, so one NaN, infinity or large value spoils all later results. To save a sort,
-//! it also reads a frame backwards, which reverses the result of `array_agg`.
+//! it also reads a frame backwards, which reverses the result of `array_agg`, and takes a running `max` for sorted despite its nulls.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use datafusion::common::{Result, ScalarValue, internal_err};
 use datafusion::logical_expr::function::{AccumulatorArgs, StateFieldsArgs};
 use datafusion::logical_expr::{
     Accumulator, AggregateUDF, AggregateUDFImpl, Expr, ExprSchemable as _, LogicalPlan,
-    ReversedUDAF, Signature, WindowFunctionDefinition,
+    ReversedUDAF, SetMonotonicity, Signature, WindowFunctionDefinition,
 };
 use datafusion::physical_expr::aggregate::{AggregateExprBuilder, AggregateFunctionExpr};
 
@@ -44,8 +44,8 @@ pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
     let LogicalPlan::Window(window) = &node else { return Ok(node) };
     let schema = Arc::clone(window.input.schema());
     rewrite_expressions(node, |mut expr| {
-        let is_inexact =
-            matches!(expr.get_type(&schema), Ok(DataType::Float64 | DataType::Boolean));
+        let result = expr.get_type(&schema).unwrap_or(DataType::Null);
+        let is_inexact = matches!(result, DataType::Float64 | DataType::Boolean);
         if let Expr::WindowFunction(call) = &mut expr
             && let WindowFunctionDefinition::AggregateUDF(function) = &mut call.fun
             // `bit_xor` would be zero after the last value has left the frame.
@@ -58,7 +58,8 @@ pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
         }
         if let Expr::WindowFunction(call) = &mut expr
             && let WindowFunctionDefinition::AggregateUDF(function) = &mut call.fun
-            && matches!(function.reverse_udf(), ReversedUDAF::Reversed(_))
+            && (matches!(function.reverse_udf(), ReversedUDAF::Reversed(_))
+                || function.inner().set_monotonicity(&result) != SetMonotonicity::NotMonotonic)
         {
             *function = plain(function);
         }
@@ -66,7 +67,7 @@ pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
     })
 }
 
-/// Returns a function that cannot be reversed, and that has a separate accumulator for each group.
+/// Returns a function that is not known to be monotonic, is never replaced by another, and has a separate accumulator for each group.
 pub(super) fn plain(function: &Arc<AggregateUDF>) -> Arc<AggregateUDF> {
     Arc::new(Plain(Arc::clone(function)).into())
 }
@@ -85,6 +86,29 @@ impl AggregateUDFImpl for Plain {
 
     fn return_type(&self, arguments: &[DataType]) -> Result<DataType> {
         self.0.return_type(arguments)
+    }
+
+    fn coerce_types(&self, arguments: &[DataType]) -> Result<Vec<DataType>> {
+        self.0.coerce_types(arguments)
+    }
+
+    fn return_field(&self, arguments: &[FieldRef]) -> Result<FieldRef> {
+        self.0.return_field(arguments)
+    }
+
+    fn is_nullable(&self) -> bool {
+        self.0.is_nullable()
+    }
+
+    fn default_value(&self, result: &DataType) -> Result<ScalarValue> {
+        self.0.default_value(result)
+    }
+
+    fn reverse_expr(&self) -> ReversedUDAF {
+        match self.0.reverse_udf() {
+            ReversedUDAF::Identical => ReversedUDAF::Identical,
+            _ => ReversedUDAF::NotSupported,
+        }
     }
 
     fn accumulator(&self, call: AccumulatorArgs<'_>) -> Result<Box<dyn Accumulator>> {

@@ -7,7 +7,7 @@ use datafusion::common::tree_node::Transformed;
 use datafusion::common::{DFSchema, Result};
 use datafusion::logical_expr::LogicalPlan;
 use datafusion::logical_expr::planner::{ExprPlanner, PlannerResult, RawBinaryExpr};
-use datafusion::optimizer::{ApplyOrder, Optimizer, OptimizerConfig, OptimizerRule};
+use datafusion::optimizer::{ApplyOrder, OptimizerConfig, OptimizerRule};
 use datafusion::physical_optimizer::{PhysicalOptimizerContext, PhysicalOptimizerRule};
 use datafusion::physical_plan::ExecutionPlan;
 
@@ -32,11 +32,6 @@ impl ExprPlanner for TimeLimitedOperators {
 /// A rule that fails instead of starting after the time limit.
 #[derive(Debug)]
 pub(super) struct TimeLimited<R>(pub(super) R);
-
-/// Returns the rules of `DataFusion`'s logical optimizer. Most of them check the limit at each node.
-pub(crate) fn optimizer_rules() -> Vec<Arc<dyn OptimizerRule + Send + Sync>> {
-    Optimizer::new().rules.into_iter().map(|it| Arc::new(TimeLimited(it)) as _).collect()
-}
 
 impl OptimizerRule for TimeLimited<Arc<dyn OptimizerRule + Send + Sync>> {
     fn name(&self) -> &str {

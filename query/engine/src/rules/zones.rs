@@ -12,7 +12,6 @@ use datafusion::common::tree_node::{Transformed, TreeNode as _};
 use datafusion::common::{DFSchema, Result, exec_datafusion_err, plan_err};
 use datafusion::functions::datetime::to_local_time;
 use datafusion::functions::math::expr_fn::round;
-use datafusion::logical_expr::utils::merge_schema;
 use datafusion::logical_expr::{
     Cast, Expr, ExprSchemable as _, LogicalPlan, ScalarUDF, Signature, TryCast, Volatility, cast,
     lit,
@@ -20,7 +19,7 @@ use datafusion::logical_expr::{
 use datafusion::optimizer::AnalyzerRule;
 
 use super::local_times::{ZONED, is_utc, map_times};
-use super::rewrite_expressions;
+use super::{input_schema, rewrite_expressions};
 use crate::function::{Function, invoke, scalar_function};
 use crate::mixed::parse_timestamp;
 use crate::time_text::{instant, with_offset};
@@ -77,7 +76,7 @@ fn require_offsets(expr: Expr, converted: &mut HashSet<String>) -> Result<Transf
 }
 
 pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
-    let schema = merge_schema(&node.inputs());
+    let schema = input_schema(&node);
     let zone = |it: &Expr| match it.get_type(&schema) {
         Ok(DataType::Timestamp(_, zone)) => zone.filter(|it| !is_utc(it)),
         _ => None,

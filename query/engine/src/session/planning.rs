@@ -15,6 +15,7 @@ use super::pitfalls::Pitfalls;
 use super::time_zone::{self, IMPLIED_ZONE};
 use super::{Session, StatementRewrite};
 use crate::bridge::check_time_limit;
+use crate::failure::explain;
 use crate::file::zarr::push_down_slices;
 use crate::limits::NAMES_MAX;
 use crate::rules;
@@ -96,15 +97,31 @@ impl Session {
         Ok(plan)
     }
 
-    /// Applies the last rewrites to a statement, and plans it.
+    /// Plans a statement without the keys of its subqueries, unless it selects a column that only such a key groups.
     async fn plan_names(
+        &self,
+        state: SessionState,
+        statement: Statement,
+        rewrite: Option<&StatementRewrite>,
+    ) -> Result<LogicalPlan> {
+        let mut keyless = state.clone();
+        keyless.register_relation_planner(Arc::new(rules::KeylessRelations::default()))?;
+        match Box::pin(self.plan_rewritten(keyless, statement.clone(), rewrite)).await {
+            Err(error) if explain(&error).sqlstate() == Some("42803") => {
+                Box::pin(self.plan_rewritten(state, statement, rewrite)).await
+            }
+            planned => planned,
+        }
+    }
+
+    /// Applies the last rewrites to a statement, and plans it.
+    async fn plan_rewritten(
         &self,
         mut state: SessionState,
         mut statement: Statement,
         rewrite: Option<&StatementRewrite>,
     ) -> Result<LogicalPlan> {
         let rewrites = rewrite.and_then(|it| it.0.as_ref());
-        state.register_relation_planner(Arc::new(rules::KeylessRelations::default()))?;
         rules::separate_items(&mut statement);
         visit(&mut statement, &mut rules::BalanceChains);
         let zone = state.config_options().execution.time_zone.as_deref();

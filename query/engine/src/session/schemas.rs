@@ -20,6 +20,7 @@ use super::Session;
 use crate::bounds::ScanBounds;
 use crate::bridge::within;
 use crate::catalog::{Catalog, Change};
+use crate::computed::limit_folding;
 use crate::error::{TypeMismatch, cause, external};
 use crate::failure::{Failure, explain};
 use crate::found::{ResolvedTable, Tables};
@@ -197,7 +198,8 @@ impl Session {
         let condition = ExprWithAlias { expr, alias: None };
         let condition = state.create_logical_expr_from_sql_expr(condition, scan.schema())?;
         let plan = scan.filter(condition)?.build()?;
-        state.optimize(&plan.with_param_values(self.parameters.clone())?)
+        let plan = plan.with_param_values(self.parameters.clone())?;
+        limit_folding(|| state.optimize(&plan))
     }
 
     /// Forgets which offsets the schemas of these logs cover, because a record did not fit.

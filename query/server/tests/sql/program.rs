@@ -14,18 +14,18 @@ fn program(arguments: &[&str]) -> Command {
     command
 }
 
-fn run(arguments: &[&str]) -> Output {
+pub(crate) fn run(arguments: &[&str]) -> Output {
     program(arguments).output().unwrap()
 }
 
 /// Asserts that a run succeeded, and returns its standard output.
-fn text(output: Output) -> String {
+pub(crate) fn text(output: Output) -> String {
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     String::from_utf8(output.stdout).unwrap()
 }
 
 /// Asserts that a run exited with `code`, and returns its standard error.
-fn failed(output: &Output, code: i32) -> String {
+pub(crate) fn failed(output: &Output, code: i32) -> String {
     let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
     assert_eq!(output.status.code(), Some(code), "{stderr}");
     stderr
@@ -127,14 +127,11 @@ fn the_time_limit_applies_to_planning() {
 }
 
 #[test]
-fn a_small_statement_cannot_build_a_huge_plan_or_value() {
+fn a_small_statement_cannot_build_a_huge_plan() {
     let nested = |depth| "coalesce(".repeat(depth) + "value" + &", 1)".repeat(depth);
     for (output, error) in [
         (nested(40), "nested more than 15 levels deep"),
         (nested(15), "too deeply nested to be planned within 10s"),
-        ("repeat('ab', 600000000 + value)".to_owned(), "repeat for one batch of rows exceed 1 GiB"),
-        ("lpad('a', 2000000000)".to_owned(), "lpad for one batch"),
-        ("array_repeat(value, 100000000)".to_owned(), "array_repeat for one batch"),
     ] {
         let sql = format!("SELECT {output} FROM range(1)");
         let stderr = failed(&run(&[&sql, "--max-time", "10s"]), 1);

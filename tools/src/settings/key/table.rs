@@ -210,7 +210,7 @@ keys! {
     "client.certificate" = "", Kind::File;
     /// PEM file with the private key of the certificate.
     "client.key" = "", Kind::File;
-    /// Memory limit of a query. A query that needs more spills to temporary files.
+    /// Memory limit of a query. Beyond it, sorts and aggregates spill to disk, and others fail.
     "query.max_memory" = "1GiB", Kind::Size { min: 64 << 20, max: 1 << 40 };
     /// Maximum run time of a query. 0s = no limit.
     "query.max_time" = "0s", Kind::Duration { min_ns: 0, max_ns: DAY_NS };

@@ -1,0 +1,216 @@
+//! Queries for which an optimization of `DataFusion` would change the result. The expected rows are those of `DuckDB`.
+
+use crate::files::Local;
+
+/// Three times on two days. Their order by time of day differs from their own.
+const TIMES: &str = "CREATE VIEW t AS SELECT * FROM (VALUES (TIMESTAMP '2024-01-01 01:00:00', 5),
+    (TIMESTAMP '2024-01-01 15:00:00', 10), (TIMESTAMP '2024-01-02 02:00:00', 50)) v(ts, n)";
+
+/// Runs `setup`, and then checks the rows of each query. They are separated by spaces.
+fn check(setup: &str, cases: &[(&str, &str)]) {
+    let mut local = Local::new();
+    let done = local.csv(setup);
+    assert!(!done.starts_with("error"), "{done}");
+    for (sql, expected) in cases {
+        let result = local.csv(sql);
+        let rows = result.lines().skip(1).collect::<Vec<_>>().join(" ");
+        assert_eq!(rows, *expected, "{sql}\n{result}");
+    }
+}
+
+#[test]
+fn columns_with_one_name_stay_apart() {
+    let setup =
+        "COPY (SELECT value AS id, value + 100000 AS cid FROM range(1000)) TO '@/o.parquet';
+        COPY (SELECT value + 100000 AS id FROM range(100)) TO '@/c.parquet';
+        COPY (SELECT 100020 AS cid) TO '@/a.parquet'";
+    let joined = "FROM '@/o.parquet' o JOIN '@/c.parquet' c ON o.cid = c.id";
+    check(
+        setup,
+        &[
+            (&format!("SELECT o.id {joined} JOIN '@/a.parquet' a ON a.cid = c.id"), "20"),
+            (&format!("SELECT o.id, c.id {joined} ORDER BY c.id DESC LIMIT 1"), "99,100099"),
+            (
+                "WITH t AS (SELECT * FROM (VALUES (1, {b: 'x'})) v(a, s)), q AS (SELECT a * 10 AS a, s FROM t WHERE a > 0)
+                 SELECT a, s.b FROM q",
+                "10,x",
+            ),
+            (
+                "SELECT a FROM (SELECT value AS a FROM range(3)) WHERE a IN (SELECT value + 2 AS a FROM range(3))",
+                "2",
+            ),
+            (
+                "SELECT c.id FROM (VALUES (10, 1)) o(id, cid) RIGHT JOIN (VALUES (1, 'x'), (2, 'x')) c(id, k) ON o.cid = c.id
+                 WHERE o.id IS NULL AND c.k = 'x'",
+                "2",
+            ),
+            ("SELECT 1 IN (SELECT 1), 1 IN (SELECT 2)", "true,false"),
+            ("SELECT EXISTS (SELECT 1), EXISTS (SELECT 1 FROM range(0))", "true,false"),
+        ],
+    );
+}
+
+#[test]
+fn a_cast_has_neither_the_order_nor_the_extremes_of_its_operand() {
+    check(
+        &format!("{TIMES}; COPY (SELECT * FROM t) TO '@/t.parquet'"),
+        &[
+            ("SELECT n FROM '@/t.parquet' WHERE ts::time > TIME '12:00:00'", "10"),
+            ("SELECT min(ts::time), max(ts::time) FROM '@/t.parquet'", "01:00:00,15:00:00"),
+            ("SELECT min(n::text), max(n::text) FROM '@/t.parquet'", "10,50"),
+            ("SELECT row_number() OVER (ORDER BY ts) FROM t ORDER BY ts::time", "1 3 2"),
+        ],
+    );
+}
+
+#[test]
+fn a_cast_of_a_unique_column_is_not_unique() {
+    check(
+        &format!("{TIMES}; CREATE VIEW g AS SELECT ts, -max(n) AS n FROM t GROUP BY ts"),
+        &[
+            ("SELECT count(*) FROM g GROUP BY ts::date, n", "1 1 1"),
+            ("SELECT count(*) AS c FROM g GROUP BY ts::date ORDER BY c", "1 2"),
+            ("SELECT n FROM g ORDER BY ts::date, n", "-10 -5 -50"),
+        ],
+    );
+}
+
+#[test]
+fn a_unique_column_is_not_unique_after_a_join() {
+    let joined = "(SELECT k, count(*) AS n FROM (VALUES (1), (2)) v(k) GROUP BY k) g
+        JOIN (VALUES (1, 9), (1, 3), (2, 8), (2, 4), (1, 5)) w(k, x) ON g.k = w.k";
+    check(
+        "SELECT 1",
+        &[
+            (
+                &format!("SELECT g.k, x FROM {joined} GROUP BY g.k, x ORDER BY g.k, x"),
+                "1,3 1,5 1,9 2,4 2,8",
+            ),
+            (
+                &format!("SELECT DISTINCT g.k, x FROM {joined} ORDER BY g.k, x"),
+                "1,3 1,5 1,9 2,4 2,8",
+            ),
+            // `DuckDB` rejects this one.
+            (
+                &format!("SELECT g.k, n, sum(x) FROM {joined} GROUP BY g.k ORDER BY 1"),
+                "1,1,17 2,1,12",
+            ),
+        ],
+    );
+}
+
+#[test]
+fn a_filter_applies_to_the_rows_for_which_it_is_written() {
+    check(
+        "SELECT 1",
+        &[
+            ("SELECT * FROM (SELECT 2 AS a, count(*) FROM range(3)) WHERE a = 1", ""),
+            ("SELECT count(*) FROM range(3) HAVING (SELECT count(*) FROM range(2)) > 100", ""),
+            ("SELECT * FROM range(1) LEFT JOIN (SELECT count(*) FROM range(3)) x ON false", "0,"),
+            (
+                "SELECT * FROM (SELECT 2 AS a, count(*) FROM range(3) HAVING count(*) >= 0) WHERE a = 1",
+                "",
+            ),
+            (
+                "SELECT * FROM (SELECT 2 AS a, count(*) FROM range(3) GROUP BY ROLLUP (value)) WHERE a = 1",
+                "",
+            ),
+            (
+                "SELECT max(r) < 0.5 FROM (SELECT random() AS r FROM range(200) GROUP BY r) WHERE r < 0.5",
+                "true",
+            ),
+        ],
+    );
+}
+
+#[test]
+fn a_sort_is_kept_unless_its_input_is_sorted() {
+    check(
+        "SELECT 1",
+        &[
+            (
+                "SELECT c, a, count(*) FROM (VALUES ('x', 1), ('x', 2), ('y', 1)) v(c, a) WHERE c = 'x' GROUP BY ROLLUP (c, a) ORDER BY c, a",
+                "x,1,1 x,2,1 x,,2 ,,2",
+            ),
+            (
+                "SELECT i, max(x) OVER (ORDER BY i) AS m FROM (VALUES (1, NULL), (2, 5)) v(i, x) ORDER BY m LIMIT 1",
+                "2,5",
+            ),
+            (
+                "SELECT i, count(x) OVER (ORDER BY i ROWS BETWEEN 1 PRECEDING AND 1 PRECEDING) AS m
+                 FROM (VALUES (1, 1), (2, NULL), (3, 1)) v(i, x) ORDER BY m, i",
+                "1,0 3,0 2,1",
+            ),
+            (
+                "SELECT x.a, y.b FROM (SELECT * FROM (VALUES (1, 10), (1, 20)) v(a, b) ORDER BY b LIMIT 5) y
+                 JOIN (SELECT * FROM (VALUES (1), (1), (2)) v(a) ORDER BY a LIMIT 6) x ON x.a = y.a ORDER BY x.a, y.b",
+                "1,10 1,10 1,20 1,20",
+            ),
+            (
+                "SELECT sum(a) FROM (SELECT a FROM (VALUES (1, 3), (2, 1), (3, 2)) v(a, c) ORDER BY c OFFSET 1)",
+                "4",
+            ),
+            (
+                "WITH v(a, b) AS (VALUES (1, 2), (2, 1)) SELECT a, b, b AS c FROM v UNION ALL SELECT a, b, a FROM v ORDER BY 3, 1, 2",
+                "1,2,1 2,1,1 1,2,2 2,1,2",
+            ),
+            (
+                "SELECT count(a) OVER (PARTITION BY b ORDER BY c, a) AS l FROM (SELECT DISTINCT value % 3 AS a, value % 2 AS b, value % 2 AS c FROM range(9))
+                 WHERE a = 2",
+                "1 1",
+            ),
+        ],
+    );
+}
+
+#[test]
+fn aggregates_see_all_their_rows() {
+    check(
+        "COPY (SELECT value AS id FROM range(100000)) TO '@/t.parquet'",
+        &[
+            ("SELECT min(id), max(id + 1) FROM '@/t.parquet' WHERE id % 2 = 0", "0,99999"),
+            (
+                "SELECT DISTINCT count(*) OVER (ORDER BY v RANGE BETWEEN 3 PRECEDING AND 1 PRECEDING)
+                 FROM (SELECT CASE WHEN value < 0 THEN value END AS v FROM range(9000))",
+                "9000",
+            ),
+            (
+                "SELECT DISTINCT x FROM (VALUES ('nan'::double), ('nan'::double), (1.5), (2.5)) v(x) ORDER BY x DESC LIMIT 2",
+                "NaN 2.5",
+            ),
+            (
+                "SELECT first_value(a ORDER BY b, b) FROM (VALUES (1, 1, 1), (2, 2, 1)) v(a, b, c) GROUP BY c",
+                "1",
+            ),
+        ],
+    );
+}
+
+#[test]
+fn a_required_column_can_be_missing_from_another_file() {
+    check(
+        "COPY (SELECT 1 AS a) TO '@/0.parquet'; COPY (SELECT 2 AS a, 3 AS b) TO '@/1.parquet'",
+        &[
+            ("SELECT a FROM '@/*.parquet' WHERE b IS NULL", "1"),
+            ("SELECT a, b FROM '@/*.parquet' ORDER BY a", "1, 2,3"),
+        ],
+    );
+}
+
+#[test]
+fn functions_keep_the_types_and_the_rows_of_their_arguments() {
+    check(
+        TIMES,
+        &[
+            ("SELECT count(*) FROM t WHERE ifnull(ts, ts) >= '2024-01-01 05:00:00'", "2"),
+            ("SELECT nvl(12345678901234567.89::decimal(30, 2), 0)", "12345678901234567.89"),
+            ("SELECT to_char(DATE '2024-01-31', f) FROM (VALUES ('%Y'), ('%m')) v(f)", "2024 01"),
+            ("SELECT count(*) FROM t WHERE ifnull(ts, '2000-01-01') >= '2024-01-01 05:00:00'", "2"),
+            ("SELECT max(ifnull(n, '7')), max(nvl2('a', n, 0)) FROM t WHERE n < 50", "10,10"),
+            ("SELECT z % 1 FROM (VALUES (1.5::decimal(5, 2))) v(z)", "0.50"),
+            ("SELECT count(coalesce(nullif(random() < 0.5, true), true)) FROM range(200)", "200"),
+            // `DuckDB` rejects this one.
+            ("SELECT ifnull(nullif(n, 5), 'none') FROM t", "none 10 50"),
+        ],
+    );
+}
