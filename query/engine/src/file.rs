@@ -166,13 +166,11 @@ impl Files {
             let inferred = with_options(&options)?.infer_schema(state).await;
             schema = inferred.ok().and_then(|it| it.file_schema).map(|it| only_classes(&it));
         }
-        let mut schema = match schema {
-            Some(schema) => schema,
-            None => {
-                let inferred = config.clone().infer_schema(state).await?.file_schema;
-                Arc::unwrap_or_clone(inferred.expect("the schema has been inferred"))
-            }
-        };
+        if schema.is_none() {
+            schema =
+                config.clone().infer_schema(state).await?.file_schema.map(Arc::unwrap_or_clone);
+        }
+        let mut schema = schema.expect("the schema has been inferred");
         if self.locations.len() > 1 {
             // A column that is required in one file may be missing from another.
             schema.fields =

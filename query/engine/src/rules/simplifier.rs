@@ -58,7 +58,7 @@ pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
             Expr::InList(list) => return Ok(protect_list(list, &schema).unwrap_or(expr)),
             Expr::ScalarFunction(call) if call.name() == "array_has" => protect_search(call),
             Expr::ScalarFunction(call) if matches!(call.name(), "coalesce" | "nvl") => {
-                protect_choice(call)
+                protect_choice(call);
             }
             _ => {}
         }
