@@ -117,11 +117,15 @@ impl DatabaseHost {
         match (name, arguments) {
             ("internal/run", [Value::String(sql), Value::Vector(values)]) => {
                 let mut statement = self.admit(sql)?;
-                let documents = statement.standard().map(|it| self.connection.json_parameters(it));
-                let documents = documents.map(|it| self.runtime.block_on(it)).unwrap_or_default();
+                let assigned =
+                    statement.standard().map(|it| self.connection.assigned_parameters(it));
+                let assigned = assigned.map(|it| self.runtime.block_on(it)).unwrap_or_default();
                 let values = values.elements().enumerate();
-                let values =
-                    values.map(|(at, it)| values::argument(it, documents.contains(&at), meter));
+                let values = values.map(|(at, it)| match (assigned.get(&at), it.as_int()) {
+                    // Only a column keeps the zeros of `10.00`. `LIMIT` and many functions need an integer.
+                    (None, Ok(int)) => values::argument(&Value::Int(int), false, meter),
+                    (is_json, _) => values::argument(it, is_json == Some(&true), meter),
+                });
                 let values = values.collect::<Result<Vec<_>>>().map_err(failure)?;
                 self.session.bind(match &mut statement {
                     Statement::Sql(sql) => prepare_json(sql, &values)?,

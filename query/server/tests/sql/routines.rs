@@ -133,7 +133,8 @@ fn a_copied_value_keeps_its_text() {
              (deffunction used {:returns "text"} [n]
                (pr-str [(= n 2) (get [5 6 7] n) ({2 :a} n) (range n) (int? n) (json/write {n n})]))
              (deffunction divided {:returns "int"} [n] (quot 1 n))
-             (defproc store [n] (insert! :b {:id n} [:id])) $$;
+             (defproc store [n] (insert! :b {:id n} [:id]))
+             (defproc element [n] (execute (sql "SELECT '[5, 6, 7]'::jsonb -> $1 AS e LIMIT $1" n))) $$;
            INSERT INTO a VALUES (1, 1.10, '{"z": 1.50,  "a": 1e2, "a": 0}', '{"p": [10.50]}', '5e-324'), (2, 10.00, '[ 1.0 ]', '[2.50]', '1e300')"#,
     );
     let rows = |table| {
@@ -154,6 +155,7 @@ fn a_copied_value_keeps_its_text() {
     }
     shop.check_error("SELECT divided(0.00)", "division by zero");
     assert!(shop.run("CALL store(7.00)").unwrap().contains(":7}"));
+    assert!(shop.run("CALL element(2.00)").unwrap().contains(":7}"));
 }
 
 #[test]

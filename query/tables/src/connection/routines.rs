@@ -3,7 +3,7 @@
 //! The code gets a second connection, whose open transaction is that of the caller. Its statements therefore take the same path
 //! as those of a client, and commit or fail with the caller.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
@@ -64,8 +64,8 @@ impl Connection {
         }
     }
 
-    /// Returns the positions of the parameters that a change assigns to JSON columns. Running an invalid statement reports its error.
-    pub async fn json_parameters(&self, sql: &Sql) -> BTreeSet<usize> {
+    /// Returns the indexes of the parameters that a change assigns directly, each with whether its column is JSON.
+    pub async fn assigned_parameters(&self, sql: &Sql) -> BTreeMap<usize, bool> {
         let found = async {
             let name = table_name(Clauses::of(sql)?.table).ok()?;
             let view = self.view(&mut *self.state.lock().await).await.ok()??;
@@ -74,7 +74,7 @@ impl Connection {
                 matches!(table.columns[slot].column_type, ColumnType::Json | ColumnType::Jsonb)
             };
             let assigned = assigned_parameters(sql, &table).ok()?.into_iter();
-            Some(assigned.filter(|it| is_json(it.1)).map(|it| it.0).collect())
+            Some(assigned.map(|(parameter, slot)| (parameter, is_json(slot))).collect())
         };
         found.await.unwrap_or_default()
     }
