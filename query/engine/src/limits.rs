@@ -77,6 +77,9 @@ pub const FOLDED_BYTES_MAX: usize = 1 << 20;
 /// The size of a literal above which its copies for a batch are counted. Below it, they take at most 8 MiB.
 pub const REPEATED_LITERAL_BYTES_MAX: usize = 1 << 10;
 
+/// The maximum size of the separator of `string_agg`. A batch then adds at most 32 MiB of separators.
+pub const SEPARATOR_BYTES_MAX: usize = 4 << 10;
+
 /// The maximum size of a value that is computed outside a session, such as the argument of a table function.
 pub const UNPLANNED_VALUE_BYTES_MAX: usize = 256 << 20;
 

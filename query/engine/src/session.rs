@@ -180,7 +180,6 @@ impl Session {
         // These optimizations confuse columns that have the same name, or skip rows that another aggregate needs.
         options.optimizer.enable_join_dynamic_filter_pushdown = false;
         options.optimizer.enable_aggregate_dynamic_filter_pushdown = false;
-        options.optimizer.enable_leaf_expression_pushdown = false;
         let files = Arc::new(Encrypting::new().map_err(|error| explain(&error))?);
         let runtime = RuntimeEnvBuilder::new()
             .with_disk_manager_builder(DiskManager::builder().with_temp_file_factory(files))

@@ -13,8 +13,9 @@ use datafusion::logical_expr::planner::{
 };
 use datafusion::logical_expr::{Expr, cast};
 
-use super::constant;
 use super::sliding::plain;
+use super::{call_parts, constant};
+use crate::limits::SEPARATOR_BYTES_MAX;
 
 /// The starts of the names of the aggregate functions that honor `DISTINCT`, or whose results do not depend on it.
 const WITH_DISTINCT: &str = "any_value approx_distinct approx_median array_agg avg bit_ bool_ count first_value last_value max median min \
@@ -69,6 +70,12 @@ impl ExprPlanner for CorrectAggregates {
 /// Corrects a call of an aggregate or window function, and keeps its type.
 pub(super) fn correct_arguments(expr: &mut Expr) -> Result<()> {
     correct_distinct(expr)?;
+    // The memory of a result is counted only after a whole batch has added its separators.
+    if let Some(("string_agg", [_, separator], _)) = call_parts(expr)
+        && constant(separator).is_some_and(|it| it.size() > SEPARATOR_BYTES_MAX)
+    {
+        return plan_err!("the separator of string_agg exceeds {} KiB", SEPARATOR_BYTES_MAX >> 10);
+    }
     match expr {
         Expr::AggregateFunction(AggregateFunction { func, params })
             if !params.order_by.is_empty() =>

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use datafusion::common::Result;
-use datafusion::common::tree_node::Transformed;
+use datafusion::common::tree_node::{Transformed, TreeNode as _};
 use datafusion::logical_expr::{Expr, LogicalPlan, Projection, lit};
 use datafusion::optimizer::{ApplyOrder, Optimizer, OptimizerConfig, OptimizerRule};
 
@@ -15,17 +15,18 @@ type Rule = Arc<dyn OptimizerRule + Send + Sync>;
 pub(crate) fn optimizer_rules() -> Vec<Rule> {
     let corrected = Optimizer::new().rules.into_iter().flat_map(|rule| match rule.name() {
         "optimize_projections" => vec![Arc::new(DistinguishProjections), rule],
-        "push_down_filter" => vec![Arc::new(PushDownFilter(rule)) as Rule],
+        "push_down_filter" => vec![Arc::new(Except(rule, filters_unusual_groups)) as Rule],
+        "push_down_leaf_projections" => vec![Arc::new(Except(rule, reuses_a_name)) as Rule],
         _ => vec![rule],
     });
     corrected.map(|it| Arc::new(TimeLimited(it)) as _).collect()
 }
 
-/// Pushes filters down, but not below an aggregate that has a row for an empty input or a key such as `random()`.
+/// A rule, and a test for the nodes that it would rewrite wrongly.
 #[derive(Debug)]
-struct PushDownFilter(Rule);
+struct Except(Rule, fn(&LogicalPlan) -> bool);
 
-impl OptimizerRule for PushDownFilter {
+impl OptimizerRule for Except {
     fn name(&self) -> &str {
         self.0.name()
     }
@@ -39,20 +40,24 @@ impl OptimizerRule for PushDownFilter {
         node: LogicalPlan,
         config: &dyn OptimizerConfig,
     ) -> Result<Transformed<LogicalPlan>> {
-        let mut filtered = &node;
-        while let LogicalPlan::Filter(it) = filtered {
-            filtered = &it.input;
-        }
-        let is_plain = |key: &Expr| !matches!(key, Expr::GroupingSet(_)) && !key.is_volatile();
-        match filtered {
-            LogicalPlan::Aggregate(it)
-                if it.group_expr.is_empty() || !it.group_expr.iter().all(is_plain) =>
-            {
-                Ok(Transformed::no(node))
-            }
-            _ => self.0.rewrite(node, config),
-        }
+        if self.1(&node) { Ok(Transformed::no(node)) } else { self.0.rewrite(node, config) }
     }
+}
+
+/// Returns whether a node filters an aggregate that has a row for an empty input, or a key such as `random()`.
+fn filters_unusual_groups(mut node: &LogicalPlan) -> bool {
+    while let LogicalPlan::Filter(it) = node {
+        node = &it.input;
+    }
+    let is_plain = |key: &Expr| !matches!(key, Expr::GroupingSet(_)) && !key.is_volatile();
+    matches!(node, LogicalPlan::Aggregate(it) if it.group_expr.is_empty() || !it.group_expr.iter().all(is_plain))
+}
+
+/// Returns whether a projection or one below it has an output such as `a * 10 AS a`, which the pushdown of fields takes for `a`.
+fn reuses_a_name(node: &LogicalPlan) -> bool {
+    let redefines =
+        |it: &LogicalPlan| Ok(matches!(it, LogicalPlan::Projection(it) if redefines_a_column(it)));
+    matches!(node, LogicalPlan::Projection(_)) && node.exists(redefines).unwrap_or(true)
 }
 
 /// Keeps the next rule from dropping one of two equal projections, as in `SELECT x + 1 AS x FROM (SELECT x + 1 AS x FROM t)`.
@@ -90,11 +95,10 @@ impl OptimizerRule for DistinguishProjections {
     }
 }
 
-/// Returns whether a projection gives a new value to the name of an input column. Otherwise, applying it twice changes nothing.
+/// Returns whether a projection gives a new value to the name of an input column.
 fn redefines_a_column(projection: &Projection) -> bool {
     let input = projection.input.schema();
-    projection.expr.iter().zip(projection.schema.iter()).any(|(value, (table, field))| {
-        !matches!(value, Expr::Column(_))
-            && input.index_of_column_by_name(table, field.name()).is_some()
+    projection.expr.iter().zip(projection.schema.fields()).any(|(value, field)| {
+        !matches!(value, Expr::Column(_)) && input.has_column_with_unqualified_name(field.name())
     })
 }

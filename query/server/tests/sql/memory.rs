@@ -88,6 +88,12 @@ fn a_window_that_keeps_its_rows_counts_them() {
 }
 
 #[test]
+fn a_huge_separator_is_rejected() {
+    let sql = "SELECT string_agg('a', repeat('x', 400000)) FROM range(6000)";
+    assert!(failed(&run(&[sql]), 2).contains("separator of string_agg"));
+}
+
+#[test]
 fn values_count_only_while_they_exist() {
     // 400 MB in all.
     let total = "SELECT sum(octet_length(repeat('a', 1000 + value % 2))) AS n FROM range(400000)";

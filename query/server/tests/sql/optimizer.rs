@@ -51,6 +51,15 @@ fn columns_with_one_name_stay_apart() {
 }
 
 #[test]
+fn a_scan_selects_the_fields_of_a_struct() {
+    let mut local = Local::new();
+    local.write("t.ndjson", r#"{"kind": "a", "s": {"x": 1, "y": 2}}"#);
+    let plan = local
+        .csv("EXPLAIN SELECT s.x AS x, count(*) FROM '@/t.ndjson' WHERE kind = 'a' GROUP BY 1");
+    assert!(plan.contains("__datafusion_extracted"), "{plan}");
+}
+
+#[test]
 fn a_cast_has_neither_the_order_nor_the_extremes_of_its_operand() {
     check(
         &format!("{TIMES}; COPY (SELECT * FROM t) TO '@/t.parquet'"),
