@@ -16,7 +16,7 @@ use std::sync::{Arc, mpsc};
 
 use pyralog_formats::time_spec::rfc3339;
 use rustls::crypto::CryptoProvider;
-use rustls::crypto::ring::{cipher_suite, default_provider};
+use rustls::crypto::ring::cipher_suite;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
@@ -381,7 +381,7 @@ fn provider() -> Arc<CryptoProvider> {
         cipher_suite::TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256,
         cipher_suite::TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256,
     ];
-    Arc::new(CryptoProvider { cipher_suites, ..default_provider() })
+    Arc::new(CryptoProvider { cipher_suites, ..pyralog_tls::provider() })
 }
 
 fn tls_error(path: &Path, problem: impl fmt::Display) -> TlsError {

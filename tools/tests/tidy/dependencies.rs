@@ -7,8 +7,9 @@ use crate::tree::{File, cargo_metadata, root, sources};
 
 /// The workspace packages that each package may depend on (the second table of the design document). Development
 /// dependencies are unrestricted, because a test may use anything.
-const ARROWS: [(&str, &[&str]); 36] = [
-    ("pyralog-runtime", &[]),
+const ARROWS: [(&str, &[&str]); 37] = [
+    ("pyralog-tls", &[]),
+    ("pyralog-runtime", &["pyralog-tls"]),
     ("pyralog-formats", &[]),
     ("pyralog-seq", &["pyralog-runtime", "pyralog-formats"]),
     ("pyralog-log", &["pyralog-runtime", "pyralog-formats"]),
@@ -16,7 +17,7 @@ const ARROWS: [(&str, &[&str]); 36] = [
     ("pyralog-store", &["pyralog-log", "pyralog-runtime"]),
     ("pyralog-wire", &["pyralog-formats"]),
     ("pyralog-state", &["pyralog-wire", "pyralog-formats"]),
-    ("pyralog-client", &["pyralog-state", "pyralog-wire", "pyralog-formats"]),
+    ("pyralog-client", &["pyralog-state", "pyralog-tls", "pyralog-wire", "pyralog-formats"]),
     ("pyralog-schemas", &["pyralog-state", "pyralog-wire", "pyralog-formats"]),
     (
         "pyralog-http",
@@ -26,7 +27,7 @@ const ARROWS: [(&str, &[&str]); 36] = [
     ("pyralog-kafka", &["pyralog-groups", "pyralog-wire", "pyralog-formats"]),
     ("pyralog-resp", &["pyralog-kv", "pyralog-wire", "pyralog-formats"]),
     ("pyralog-kv", &["pyralog-wire", "pyralog-formats"]),
-    ("pyralog-auth", &["pyralog-wire", "pyralog-formats"]),
+    ("pyralog-auth", &["pyralog-tls", "pyralog-wire", "pyralog-formats"]),
     ("pyralog-catalog", &["pyralog-auth", "pyralog-wire", "pyralog-formats"]),
     ("pyralog-links", &["pyralog-replication", "pyralog-runtime", "pyralog-log", "pyralog-wire"]),
     ("pyralog-replication", &["pyralog-runtime", "pyralog-log", "pyralog-seq"]),
@@ -94,6 +95,7 @@ const ARROWS: [(&str, &[&str]); 36] = [
             "pyralog-client",
             "pyralog-http",
             "pyralog-text",
+            "pyralog-tls",
         ],
     ),
     (
@@ -172,6 +174,7 @@ const GUARDED: [(&str, &str, &[&str]); 7] = [
             "pyralog-engine",
             "pyralog-graph",
             "pyralog-http",
+            "pyralog-network",
             "pyralog-python",
             "pyralog-query",
             "pyralog-routines",
@@ -200,7 +203,7 @@ const GUARDED: [(&str, &str, &[&str]); 7] = [
         "object_store",
         &["pyralog-store", "pyralog-perf", "pyralog-engine", "pyralog-tables"],
     ),
-    ("axum", "axum", &["pyralog-http", "pyralog-query"]),
+    ("axum", "axum", &["pyralog-http", "pyralog-network", "pyralog-query"]),
 ];
 
 /// A dependency of a package.
@@ -228,7 +231,8 @@ fn metadata() -> (Vec<PackageDependency>, BTreeMap<String, String>) {
         }
     }
     assert!(folders.len() >= 8, "only {} packages were found", folders.len());
-    // This package is a workspace of its own. Without an entry, its files would count as those of `wire`.
+    // These are workspaces of their own. Without an entry, their files would count as those of the enclosing package.
+    folders.insert("replication/network/".to_owned(), "pyralog-network".to_owned());
     folders.insert("wire/python/".to_owned(), "pyralog-python".to_owned());
     (arrows, folders)
 }

@@ -14,7 +14,6 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use tokio_rustls::rustls::client::Resumption;
-use tokio_rustls::rustls::crypto::ring::default_provider;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use tokio_rustls::rustls::sign::{CertifiedKey, SingleCertAndKey};
@@ -68,7 +67,7 @@ impl Tls {
     }
 
     fn new(authorities: Vec<CertificateDer<'static>>) -> Result<Self, ClientError> {
-        let provider = Arc::new(default_provider());
+        let provider = Arc::new(pyralog_tls::provider());
         let verifier =
             ServerVerifier::new(authorities, Arc::clone(&provider)).ok_or_else(|| {
                 ClientError::config("client.ca", "no usable certificate authority was found")

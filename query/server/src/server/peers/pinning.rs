@@ -11,7 +11,6 @@ use tokio_rustls::client::TlsStream;
 use tokio_rustls::rustls::client::danger::{
     HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier,
 };
-use tokio_rustls::rustls::crypto::ring::default_provider;
 use tokio_rustls::rustls::crypto::{
     WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature,
 };
@@ -41,7 +40,7 @@ pub(super) async fn connect(
     stream: TcpStream,
     fingerprint: &str,
 ) -> io::Result<TlsStream<TcpStream>> {
-    let (provider, fingerprint) = (default_provider(), fingerprint.to_owned());
+    let (provider, fingerprint) = (pyralog_tls::provider(), fingerprint.to_owned());
     let algorithms = provider.signature_verification_algorithms;
     let config = ClientConfig::builder_with_provider(Arc::new(provider))
         .with_safe_default_protocol_versions()

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{AlwaysResolvesClientRawPublicKeys, Resumption, UnbufferedClientConnection};
-use rustls::crypto::ring::{cipher_suite, default_provider, kx_group};
+use rustls::crypto::ring::{cipher_suite, default_provider};
 use rustls::crypto::{CryptoProvider, verify_tls13_signature_with_raw_key};
 use rustls::kernel::KernelConnection;
 use rustls::pki_types::{CertificateDer, ServerName, SubjectPublicKeyInfoDer, UnixTime};
@@ -173,14 +173,10 @@ fn ciphers<D: 'static>(
     )
 }
 
-/// Returns a provider with one cipher suite and one key exchange group, which suffices because all nodes run this
-/// program. A later version may offer more.
+/// Returns a provider with one cipher suite, which suffices because all nodes run this program.
 fn provider() -> Arc<CryptoProvider> {
-    Arc::new(CryptoProvider {
-        cipher_suites: vec![cipher_suite::TLS13_AES_128_GCM_SHA256],
-        kx_groups: vec![kx_group::X25519],
-        ..default_provider()
-    })
+    let cipher_suites = vec![cipher_suite::TLS13_AES_128_GCM_SHA256];
+    Arc::new(CryptoProvider { cipher_suites, ..pyralog_tls::provider() })
 }
 
 fn client(identity: &NodeIdentity, accepted: Peers) -> Result<ClientConfig, Error> {
