@@ -329,7 +329,7 @@ impl PartitionStateMachine {
         survey: &mut AppendSummary,
     ) -> Result<(), AppendError> {
         // Proofs must cover every offset, so a log with proofs cannot have gaps.
-        if self.settings.unhashed_bytes > 0 {
+        if self.settings.unhashed_bytes > 0 && (header.gap_before > 0 || header.removed > 0) {
             return Err(AppendError::ProofsEnabled);
         }
         if header.session.is_some() {

@@ -187,7 +187,7 @@ impl fmt::Display for AppendError {
             Self::Unsupported { requested } => {
                 write!(formatter, "a memory-only log does not support `{requested}` durability")
             }
-            Self::ProofsEnabled => formatter.write_str("a log with proofs does not accept transactions or mirrored records: use another \
+            Self::ProofsEnabled => formatter.write_str("a log with proofs does not accept transactions or gaps in its offsets: use another \
                  log"),
             Self::TooManyTransactions => formatter.write_str(
                 "the log has too many aborted transactions: shorten its retention, or enable compaction",

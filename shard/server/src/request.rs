@@ -23,6 +23,7 @@ mod fetch;
 mod keys;
 pub(crate) mod large_records;
 mod logs;
+mod mirror;
 mod node;
 mod proofs;
 pub(crate) mod read_level;

@@ -10,7 +10,7 @@ use pyralog_wire::message::{
     DescribeProperties, Health, LogDescription, LogProperty, MeasureLogs, NodeHealth,
     PartitionUsage, RewrapKey, WrappedKey,
 };
-use pyralog_wire::{LogOptions, ReplicationMode, name};
+use pyralog_wire::{LogChanges, LogOptions, ReplicationMode, name};
 
 use crate::client::{Client, checked_log_name};
 use crate::error::ClientError;
@@ -147,10 +147,25 @@ impl Client {
         value: Option<&str>,
     ) -> Result<(), ClientError> {
         let mut properties = self.log_properties(log).await?;
-        let previous = Some(properties.clone());
+        let previous = properties.clone();
         properties.retain(|it| it.name != name);
         properties.extend(value.map(|it| LogProperty { name: name.into(), value: it.into() }));
-        let (name, options) = (log.to_owned(), LogOptions::default());
+        self.configure_log(log, LogChanges::default(), previous, properties).await
+    }
+
+    /// Atomically applies `changes` to a log and replaces its properties, if they still equal `previous`.
+    ///
+    /// # Errors
+    /// Fails like [`Self::allow_large_records`], or with [`ErrorCode::Busy`] if the log has other properties.
+    pub async fn configure_log(
+        &self,
+        log: &str,
+        changes: LogChanges,
+        previous: Vec<LogProperty>,
+        properties: Vec<LogProperty>,
+    ) -> Result<(), ClientError> {
+        let options = LogOptions { changeable: changes, ..LogOptions::default() };
+        let (name, previous) = (checked_log_name(log)?, Some(previous));
         let request = ConfigureLog { name, options, properties, previous };
         name_unknown_log(log, self.call(request, RetrySafety::NotIdempotent).await).map(drop)
     }

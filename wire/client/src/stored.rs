@@ -72,6 +72,7 @@ pub struct StoredReader {
     corrupt: bool,
     keeps_encrypted: bool,
     level: ReadLevel,
+    bytes_max: u32,
 }
 
 impl Client {
@@ -99,6 +100,7 @@ impl Client {
             corrupt: false,
             keeps_encrypted: false,
             level: ReadLevel::Committed,
+            bytes_max: STORED_BYTES,
         })
     }
 }
@@ -157,6 +159,11 @@ impl StoredReader {
         self.level = ReadLevel::Eventual;
     }
 
+    /// Lowers the size of later reads. A read still returns at least one batch.
+    pub fn limit_bytes(&mut self, bytes_max: u32) {
+        self.bytes_max = bytes_max.clamp(1, STORED_BYTES);
+    }
+
     /// Moves the reader to offset `to`.
     pub fn seek(&mut self, to: Offset) {
         self.corrupt = false;
@@ -175,7 +182,7 @@ impl StoredReader {
         let by = self.client.deadline("Fetch", self.client.config().request_timeout);
         loop {
             let (log, partition, from) = (self.log.route.id, self.partition, self.position());
-            let fetch = FetchEncrypted { log, partition, from, bytes_max: STORED_BYTES };
+            let fetch = FetchEncrypted { log, partition, from, bytes_max: self.bytes_max };
             let request: Request = if self.keeps_encrypted {
                 fetch.into()
             } else {

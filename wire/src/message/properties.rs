@@ -22,6 +22,25 @@ impl LogProperty {
     /// The name of the property that limits the size of a Kafka batch, in bytes.
     pub const MESSAGE_BYTES: &str = "max.message.bytes";
 
+    /// The name of the property that makes a log a mirror, which accepts only batches that specify their offsets. The
+    /// value tells a rejected producer where the records come from.
+    pub const MIRROR: &str = "pyralog.mirror";
+
+    /// The name of the property that makes a log reject batches that specify their offsets. It fences the process that
+    /// filled the log while it was a mirror.
+    pub const PROMOTED: &str = "pyralog.promoted";
+
+    /// The name of the property that lets writers without an account append with a proof of work. The value is the
+    /// maximum number of such records per second on each node.
+    pub const PUBLIC: &str = "pyralog.public";
+
+    /// Returns the value of [`Self::PUBLIC`], unless it is missing, invalid or zero.
+    #[must_use]
+    pub fn public_rate(properties: &[Self]) -> Option<u32> {
+        let rate = properties.iter().find(|it| it.name == Self::PUBLIC)?;
+        rate.value.parse().ok().filter(|it| *it > 0)
+    }
+
     /// Returns whether a log with these properties accepts large records. It does if its [`Self::MESSAGE_BYTES`] exceeds
     /// the ordinary limit for values.
     #[must_use]

@@ -15,8 +15,8 @@ use pyralog_runtime::spawn;
 use pyralog_wire::message::Append;
 use pyralog_wire::{ErrorCode, ErrorReply};
 
-use super::large_records;
 use super::read_level::unconfirmed_leader;
+use super::{large_records, mirror};
 use crate::cluster::LeaderEpoch;
 use crate::encryption;
 use crate::partitions::OwnedPartition;
@@ -93,7 +93,7 @@ pub(crate) fn submit_batches(
         }
     };
     let (payload, is_verified) = (replaced.as_deref().unwrap_or(payload), is_made || key.is_some());
-    if let Err(error) = check_size(&shard, owned, payload) {
+    if let Err(error) = check_batches(&shard, owned, payload) {
         pending.refuse(error);
         return Ok(());
     }
@@ -163,8 +163,9 @@ fn reject(shard: Rc<Shard>, owned: &OwnedPartition, key: u64, error: AppendError
     spawn(task).detach(); // The task owns the operation.
 }
 
-/// Checks that the log and every node of the cluster accept batches of this size.
-fn check_size(shard: &Shard, owned: &OwnedPartition, payload: &[u8]) -> Result<(), ErrorReply> {
+/// Checks that the log and every node of the cluster accept these batches.
+fn check_batches(shard: &Shard, owned: &OwnedPartition, payload: &[u8]) -> Result<(), ErrorReply> {
+    mirror::check_writer(shard, owned, payload)?;
     if has_large_records(payload) {
         return large_records::check_allowed(shard, owned);
     }
