@@ -59,13 +59,13 @@ pub(crate) use operate::{
     CompletionsArgs, ConfigCommand, DoctorArgs, QuickstartArgs, ServeArgs, ValidateArgs,
 };
 pub(crate) use produce::{Compression, InputFormat, ProduceArgs};
-pub(crate) use proof::{AuditArgs, KeyArgs, NotarizeArgs, VerifyArgs};
+pub(crate) use proof::{AuditArgs, KeyArgs, NotarizeArgs, SubmitArgs, VerifyArgs};
 pub(crate) use search::SearchArgs;
 pub(crate) use sequence::{
     CounterCreateArgs, CounterListArgs, CounterModeArg, CounterNextArgs, CounterRaiseArgs,
     CounterStatArgs, IdCommand, IdDecodeArgs, IdFormat, IdNextArgs, ObeliskCommand,
 };
-pub(crate) use sql::{BatutaArgs, ExampleArgs, SqlArgs};
+pub(crate) use sql::{BatutaArgs, ExampleArgs, NetworkArgs, SqlArgs};
 pub(crate) use tls::{TlsCommand, TlsInitArgs, TlsIssueArgs};
 pub(crate) use txn::{TxnAbortArgs, TxnCommand, TxnListArgs};
 
@@ -215,6 +215,8 @@ pub(crate) enum Command {
     /// Manage a cluster: initialize it, join nodes, show its status, drain nodes
     #[command(subcommand)]
     Cluster(ClusterCommand),
+    /// Connect clusters: mirrors, witnesses, a shared ledger, zero-knowledge proofs, tunnels
+    Network(NetworkArgs),
     /// Show the leaders and replica lag of a log's partitions, or transfer leadership
     #[command(subcommand)]
     Partition(PartitionCommand),
@@ -231,6 +233,8 @@ pub(crate) enum Command {
     Key(KeyArgs),
     /// Record a file's cryptographic commitment in a log, and get a receipt
     Notarize(NotarizeArgs),
+    /// Append a record to a public log, with a proof of work instead of an account
+    Submit(SubmitArgs),
     /// Verify a receipt and its file, without a server
     Verify(VerifyArgs),
     /// Recompute a server's signed checkpoints and raise an alarm on any mismatch

@@ -127,6 +127,12 @@ fn describe(session: &Session, name: &str, client: &ClientArgs) -> Result<(), Fa
         if LogProperty::allow_large_records(&properties) {
             document["large_records"] = true.into();
         }
+        if let Some(rate) = LogProperty::public_rate(&properties) {
+            document["public_rate"] = rate.into();
+        }
+        if let Some(source) = properties.iter().find(|it| it.name == LogProperty::MIRROR) {
+            document["mirror_of"] = source.value.as_str().into();
+        }
         if quorums.is_some() {
             document["replication"] = ReplicationMode::of_log(&properties).name().into();
         }
@@ -328,6 +334,17 @@ fn print(
     }
     if LogProperty::allow_large_records(properties) {
         output.line("accepts large records")?;
+    }
+    if let Some(rate) = LogProperty::public_rate(properties) {
+        output.line(&format!(
+            "public: anyone may append with a proof of work, {rate} records a second on each node"
+        ))?;
+    }
+    if let Some(source) = properties.iter().find(|it| it.name == LogProperty::MIRROR) {
+        output.line(&format!(
+            "read-only: mirrors {}",
+            pyralog_text::terminal::plain(&source.value)
+        ))?;
     }
     match ReplicationMode::of_log(properties) {
         ReplicationMode::Direct => {}

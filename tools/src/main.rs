@@ -34,15 +34,16 @@ mod obelisk_command;
 mod output;
 mod partition_command;
 mod produce;
+mod programs;
 mod progress;
 mod quickstart;
 mod restore;
 mod serve;
 mod session;
 mod settings;
-mod sql;
 mod status;
 mod stopwatch;
+mod submit;
 mod tls_command;
 mod txn;
 
@@ -78,10 +79,11 @@ fn run(command: Command, global: &GlobalArgs, mut session: Session) -> Result<()
         Command::Log(command) => log_command::run(&session, command),
         Command::Produce(args) => produce::run(&session, &args),
         Command::Consume(args) => consume::run(&session, args),
-        Command::Sql(args) => sql::run(&session, global, args),
-        Command::Batuta(args) => sql::batuta(&session, args),
-        Command::Search(args) => sql::run(&session, global, args.into()),
-        Command::Example(args) => sql::run(&session, global, args.into()),
+        Command::Sql(args) => programs::sql(&session, global, args),
+        Command::Batuta(args) => programs::batuta(&session, args),
+        Command::Network(args) => programs::network(&session, args),
+        Command::Search(args) => programs::sql(&session, global, args.into()),
+        Command::Example(args) => programs::sql(&session, global, args.into()),
         Command::Model(command) => model::run(&session, &command),
         Command::Kv(command) => kv::run(&session, &command),
         Command::Group(command) => group::run(&session, &command),
@@ -105,6 +107,7 @@ fn run(command: Command, global: &GlobalArgs, mut session: Session) -> Result<()
         Command::Tls(command) => tls_command::run(session, &command),
         Command::Key(args) => key_command::run(session, args),
         Command::Notarize(args) => notary::notarize(&session, &args),
+        Command::Submit(args) => submit::run(session.output, &args),
         Command::Audit(args) => audit::run(&session, &args),
         Command::Verify(args) => notary::verify(session.output, &args),
         Command::Status(args) => status::run(&session, &args),

@@ -6,7 +6,7 @@ use std::fmt::Write;
 use std::path::Path;
 use std::process::Command;
 
-const COMMANDS: [&str; 121] = [
+const COMMANDS: [&str; 123] = [
     "",
     "serve",
     "log",
@@ -81,6 +81,7 @@ const COMMANDS: [&str; 121] = [
     "cluster moves",
     "cluster recover",
     "cluster token",
+    "network",
     "user",
     "user add",
     "user list",
@@ -106,6 +107,7 @@ const COMMANDS: [&str; 121] = [
     "tls show",
     "key",
     "notarize",
+    "submit",
     "verify",
     "audit",
     "status",

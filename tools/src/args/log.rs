@@ -274,6 +274,9 @@ pub(crate) struct AlterArgs {
     /// Accept or reject new records over 4 MiB or with more than 64 headers
     #[arg(long, value_name = "on|off", value_enum)]
     pub(crate) large_records: Option<Switch>,
+    /// Let anyone append this many records a second to each node, with a proof of work
+    #[arg(long, value_name = "RATE|off", value_parser = parse_public_rate)]
+    pub(crate) public: Option<u32>,
     /// Switch an encrypted log to another master key; no records are rewritten
     #[arg(long, value_name = "KEY")]
     pub(crate) encrypt: Option<String>,
@@ -359,5 +362,14 @@ pub(super) fn millis(text: &str) -> Result<u64, String> {
     match u64::try_from(duration.as_millis()) {
         Ok(ms) if ms > 0 => Ok(ms),
         _ => Err("expected at least 1ms".to_owned()),
+    }
+}
+
+/// Parses the value of `--public`, where zero stands for `off`.
+fn parse_public_rate(text: &str) -> Result<u32, &'static str> {
+    if text == "off" {
+        Ok(0)
+    } else {
+        text.parse().map_err(|_| "expected a number of records per second, or off")
     }
 }

@@ -63,6 +63,25 @@ pub(crate) struct NotarizeArgs {
     pub(crate) client: ClientArgs,
 }
 
+/// Arguments of `submit`.
+#[derive(Args, Debug)]
+#[command(after_help = "\
+Examples:
+  pyralog log alter notary --public 100
+  sha256sum report.pdf | pyralog submit http://127.0.0.1:7480/public/notary")]
+pub(crate) struct SubmitArgs {
+    /// Address of the public log, as in `https://HOST:7480/public/LOG`
+    pub(crate) url: reqwest::Url,
+    /// File whose contents become one record [default: standard input]
+    pub(crate) file: Option<PathBuf>,
+    /// Do at least this much work, to go first under overload; each bit doubles the time
+    #[arg(long, value_name = "N", default_value_t = 0, hide_default_value = true)]
+    pub(crate) bits: u8,
+    /// Also trust the certificate authority in this file
+    #[arg(long, value_name = "FILE")]
+    pub(crate) ca: Option<PathBuf>,
+}
+
 /// Arguments of `audit`.
 #[derive(Args, Debug)]
 #[command(after_help = "\

@@ -1,4 +1,4 @@
-//! Arguments of `sql`, which are passed on to `pyralog-query`.
+//! Arguments of the commands that other programs implement.
 
 use std::ffi::OsString;
 
@@ -27,6 +27,19 @@ Examples:
   pyralog batuta run --help")]
 pub(crate) struct BatutaArgs {
     /// run, repl or test, with its arguments
+    #[arg(trailing_var_arg = true, allow_hyphen_values = true, value_name = "COMMAND")]
+    pub(crate) words: Vec<OsString>,
+}
+
+/// Arguments of `network`.
+#[derive(Args, Debug)]
+#[command(after_help = "\
+Examples:
+  pyralog network help
+  pyralog network quickstart
+  pyralog network mirror --help")]
+pub(crate) struct NetworkArgs {
+    /// Command of the program pyralog-network, with its arguments
     #[arg(trailing_var_arg = true, allow_hyphen_values = true, value_name = "COMMAND")]
     pub(crate) words: Vec<OsString>,
 }

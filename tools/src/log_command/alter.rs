@@ -1,7 +1,7 @@
 //! `pyralog log alter`.
 
 use pyralog_client::blocking::Client;
-use pyralog_client::{ClientError, LogChanges, LogDescription};
+use pyralog_client::{ClientError, LogChanges, LogDescription, LogProperty};
 use pyralog_formats::quantity::counted;
 use pyralog_text::exit::Failure;
 
@@ -32,6 +32,7 @@ pub(super) fn run(session: &Session, args: &AlterArgs) -> Result<(), Failure> {
     let has_others = args.partitions.or(args.replicas.replicas).is_some()
         || args.replicas.mode().is_some()
         || args.encrypt.is_some()
+        || args.public.is_some()
         || args.large_records.is_some();
     if !has_changes && !has_others {
         return Err(Failure::usage(format!("no change was specified for {}", args.name))
@@ -76,6 +77,12 @@ pub(super) fn run(session: &Session, args: &AlterArgs) -> Result<(), Failure> {
         let allowed = client.allow_large_records(&args.name, switch == Switch::On);
         allowed.map_err(|it| report(&made, explain(&it)))?;
         made.push("the new record size limit".to_owned());
+    }
+    if let Some(rate) = args.public {
+        let rate = (rate > 0).then(|| rate.to_string());
+        let changed = client.set_log_property(&args.name, LogProperty::PUBLIC, rate.as_deref());
+        changed.map_err(|it| report(&made, explain(&it)))?;
+        made.push("the new public rate".to_owned());
     }
     set_replicas(client, &args.name, &args.replicas).map_err(|it| report(&made, it))?;
     print_change(output, "changed", &log, args.replicas.quorums())

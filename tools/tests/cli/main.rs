@@ -31,6 +31,7 @@ mod outcomes;
 mod process;
 mod proofs;
 mod proven_backup;
+mod public;
 mod reading;
 mod records;
 mod restore;

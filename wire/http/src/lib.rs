@@ -13,6 +13,7 @@
 //! | `/readyz` | `200` if the node is fully ready, else `503` with one reason per line |
 //! | `/status` | the node's status as one JSON object |
 //! | `/logs`, `/logs/{log}/records` | records as JSON lines, for clients that [`HttpConfig`] admits |
+//! | `/public/{log}` | appends by writers without an account, with a proof of work |
 //! | `/v1/logs`, `/v1/traces`, `/v1/metrics` | OTLP exports from OpenTelemetry, with the same access checks |
 //! | `/subjects`, `/schemas`, `/compatibility`, `/config`, `/mode` | the schema registry for Kafka clients, with the same access checks |
 //!
@@ -38,6 +39,7 @@ mod routes;
 mod server;
 pub mod start;
 pub mod tls;
+pub mod work;
 
 pub use access::HttpConfig;
 pub use api_error::{ApiError, answer, json_line};

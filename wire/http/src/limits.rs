@@ -118,6 +118,22 @@ declare_limits! {
 
     /// Maximum depth, in fields, of the path to the key in a JSON document. Real documents are not nested this deeply.
     pub const KEY_PATH_DEPTH_MAX: usize = 16, "fields";
+    /// Minimum difficulty of a proof of work. Native code solves it in about 10 ms, and a script in 100 ms.
+    pub const WORK_BITS_MIN: u8 = 16, "bits";
+    /// Maximum difficulty of a proof of work. Four cores solve it within the lifetime of a challenge.
+    pub const WORK_BITS_MAX: u8 = 32, "bits";
+    /// Time for which a challenge is valid. It also limits how many proofs a writer can prepare for a burst.
+    pub const CHALLENGE_LIFETIME: Duration = Duration::from_mins(5), "ms";
+    /// Maximum number of spent challenges that are remembered, in about 20 MiB. Older challenges count as expired.
+    pub const SPENT_CHALLENGES_MAX: usize = 1 << 20, "challenges";
+    /// Maximum size of a record in a public log. It suits hashes, signed statements and forms.
+    pub const PUBLIC_RECORD_BYTES_MAX: usize = 64 << 10, "bytes";
+    /// Maximum number of writers that wait for one public log. It is a small share of the connections.
+    pub const PUBLIC_WAITERS_MAX: usize = 32, "requests";
+    /// Maximum time that a writer waits for its turn in a public log, and then for its request body.
+    pub const PUBLIC_WAIT_MAX: Duration = Duration::from_secs(5), "ms";
+    /// Maximum number of concurrent lookups of public logs, so that anonymous requests cannot occupy the cores.
+    pub const PUBLIC_LOOKUPS_MAX: usize = 4, "requests";
 }
 
 const _: () = assert!(STOP_GRACE.as_millis() < ANSWER_MAX.as_millis());

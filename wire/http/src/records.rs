@@ -11,6 +11,7 @@
 mod append;
 mod export;
 mod idempotency;
+pub(crate) mod public;
 mod read;
 
 use std::borrow::Cow;

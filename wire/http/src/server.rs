@@ -89,7 +89,11 @@ impl HttpServer {
         let required = if config.insecure { Certificates::default() } else { certificates.clone() };
         let own = Arc::new(RecordsContext::new(service));
         let routes = router(Arc::new(source)).merge(records::router(Arc::clone(&own)));
-        let routes = routes.layer(from_fn_with_state((own, Arc::new(config)), guard));
+        let mut key = [0; 32];
+        getrandom::fill(&mut key)
+            .map_err(|it| HttpError::Start(io::Error::other(it.to_string())))?;
+        let public = records::public::router(Arc::clone(&own), key);
+        let routes = routes.layer(from_fn_with_state((own, Arc::new(config)), guard)).merge(public);
         let routes = routes.layer(from_fn_with_state(required, tls::refuse_plain));
         let routes = routes.layer(from_fn(track_request));
         let thread = std::thread::Builder::new()

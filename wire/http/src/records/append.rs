@@ -531,7 +531,7 @@ fn extend(ranges: &mut LineRanges, line: u64) {
 }
 
 /// Appends a batch. Retries for up to `BUSY_MAX` while the server is busy.
-async fn append_with_retry(
+pub(super) async fn append_with_retry(
     records: &RecordsContext,
     (log, partition): (LogId, u32),
     expected_end: Option<Offset>,

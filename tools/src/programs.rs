@@ -1,8 +1,7 @@
-//! `pyralog sql` and `pyralog batuta`: finds the query program and replaces this process with it.
+//! `pyralog sql`, `batuta` and `network`: finds the program that implements the command, and replaces this process with it.
 //!
-//! The query engine is a separate program so that `pyralog` stays small; see
-//! `docs/internals/decisions/0018-queries.md`. The query program receives the settings through the same environment
-//! variables that `pyralog` accepts, and parses its own arguments.
+//! These programs are separate so that `pyralog` stays small; see `docs/internals/decisions/0018-queries.md`. They receive the
+//! settings through the same environment variables that `pyralog` accepts, and parse their own arguments.
 
 use std::env;
 use std::ffi::OsString;
@@ -13,20 +12,34 @@ use std::process::Command;
 use pyralog_formats::quantity::{duration_exact, size_exact};
 use pyralog_text::exit::Failure;
 
-use crate::args::{BatutaArgs, ColorWhen, GlobalArgs, SqlArgs};
+use crate::args::{BatutaArgs, ColorWhen, GlobalArgs, NetworkArgs, SqlArgs};
 use crate::credentials::Credentials;
 use crate::session::Session;
 use crate::settings::Settings;
 
-/// The file name of the query program.
-const PROGRAM: &str = "pyralog-query";
+/// Another program of Pyralog.
+struct Program {
+    name: &'static str,
+    /// The hint for a user who lacks the program.
+    installation: &'static str,
+}
+
+const QUERY: Program = Program {
+    name: "pyralog-query",
+    installation: "build it with `cargo build --release -p pyralog-query`, which takes 40 to 80 minutes on two cores",
+};
+
+const NETWORK: Program = Program {
+    name: "pyralog-network",
+    installation: "install it with `cargo install --locked --path replication/network`",
+};
 
 /// Replaces this process with the query program. Returns only on failure.
 ///
 /// # Errors
 /// Fails if the settings are invalid or the query program is not found.
-pub(crate) fn run(session: &Session, global: &GlobalArgs, args: SqlArgs) -> Result<(), Failure> {
-    let mut command = query_program(session, &args.words)?;
+pub(crate) fn sql(session: &Session, global: &GlobalArgs, args: SqlArgs) -> Result<(), Failure> {
+    let mut command = with_settings(&QUERY, session, &args.words)?;
     command.args(global.json.then_some("--json"));
     command.args(match global.color {
         ColorWhen::Auto => None,
@@ -36,10 +49,14 @@ pub(crate) fn run(session: &Session, global: &GlobalArgs, args: SqlArgs) -> Resu
     Err(replace_process(command.args(args.words)))
 }
 
-/// Returns the query program with the settings and the saved login in its environment. `words` are its arguments.
-fn query_program(session: &Session, words: &[OsString]) -> Result<Command, Failure> {
+/// Returns a program with the settings and the saved login in its environment. `words` are its arguments.
+fn with_settings(
+    program: &Program,
+    session: &Session,
+    words: &[OsString],
+) -> Result<Command, Failure> {
     let settings = session.settings()?;
-    let mut command = Command::new(find()?);
+    let mut command = Command::new(find(program)?);
     command
         .env("PYRALOG__CLIENT__SERVERS", settings.servers.join(","))
         .env("PYRALOG__CLIENT__TIMEOUT", duration_exact(settings.timeout))
@@ -82,7 +99,20 @@ fn query_program(session: &Session, words: &[OsString]) -> Result<Command, Failu
 /// # Errors
 /// Fails if the settings are invalid or the query program is not found.
 pub(crate) fn batuta(session: &Session, args: BatutaArgs) -> Result<(), Failure> {
-    Err(replace_process(query_program(session, &args.words)?.arg("--batuta").args(args.words)))
+    Err(replace_process(
+        with_settings(&QUERY, session, &args.words)?.arg("--batuta").args(args.words),
+    ))
+}
+
+/// Replaces this process with the network program. Returns only on failure.
+///
+/// # Errors
+/// Fails if the settings are invalid or the network program is not found.
+pub(crate) fn network(session: &Session, args: NetworkArgs) -> Result<(), Failure> {
+    let mut command = with_settings(&NETWORK, session, &args.words)?;
+    // Its quickstart starts servers.
+    command.envs(env::current_exe().map(|path| ("PYRALOG", path)));
+    Err(replace_process(command.args(args.words)))
 }
 
 fn replace_process(command: &mut Command) -> Failure {
@@ -90,8 +120,7 @@ fn replace_process(command: &mut Command) -> Failure {
     Failure::failed(format!("cannot start {}: {error}", command.get_program().display()))
 }
 
-/// Returns the servers that the query program will connect to. The caller passes the saved login for these servers to
-/// the query program.
+/// Returns the servers that a program will connect to, so that it receives their saved login.
 fn servers(settings: &Settings, words: &[OsString]) -> Vec<String> {
     let mut words = words.iter().filter_map(|word| word.to_str()).take_while(|word| *word != "--");
     let mut named = Vec::new();
@@ -105,18 +134,14 @@ fn servers(settings: &Settings, words: &[OsString]) -> Vec<String> {
     if named.is_empty() { settings.servers.clone() } else { named }
 }
 
-/// Searches for the query program in the directory of this executable, then on `PATH`.
-fn find() -> Result<PathBuf, Failure> {
+/// Searches for a program in the directory of this executable, then on `PATH`.
+fn find(Program { name, installation }: &Program) -> Result<PathBuf, Failure> {
     let beside = env::current_exe().ok().and_then(|path| Some(path.parent()?.to_owned()));
     let path = env::var_os("PATH").unwrap_or_default();
     let folders = beside.into_iter().chain(env::split_paths(&path));
-    folders.map(|folder| folder.join(PROGRAM)).find(|program| program.is_file()).ok_or_else(|| {
-        Failure::failed(format!(
-            "the query program {PROGRAM} was not found in the directory of this program or on PATH"
-        ))
-        .hint(
-            "build it with `cargo build --release -p pyralog-query`, which takes 40 to 80 minutes \
-             on two cores",
-        )
+    folders.map(|folder| folder.join(name)).find(|program| program.is_file()).ok_or_else(|| {
+        let text =
+            format!("the program {name} was not found in the directory of this program or on PATH");
+        Failure::failed(text).hint(*installation)
     })
 }
