@@ -132,6 +132,7 @@ fn a_copied_value_keeps_its_text() {
              (deffunction written {:returns "text"} [x] (json/write x))
              (deffunction used {:returns "text"} [n]
                (pr-str [(= n 2) (get [5 6 7] n) ({2 :a} n) (range n) (int? n) (json/write {n n})]))
+             (deffunction same {:returns "numeric"} [n] n)
              (deffunction divided {:returns "int"} [n] (quot 1 n))
              (defproc store [n] (insert! :b {:id n} [:id]))
              (defproc element [n] (execute (sql "SELECT '[5, 6, 7]'::jsonb -> $1 AS e LIMIT $1" n))) $$;
@@ -149,10 +150,12 @@ fn a_copied_value_keeps_its_text() {
     for condition in [
         r#"changed(j)::text IN ('{"a":0,"c":1,"z":1.5}', '[1.0,1]')"#,
         r#"written(j) IN ('{"a":0,"z":1.5}', '[1.0]')"#,
+        "same(n)::text = n::text",
         r#"used(2.00) = '[true 7 :a (0 1) true "{\"2\":2}"]'"#,
     ] {
         shop.check(&format!("SELECT count(*) FROM a WHERE {condition}"), "\n2\n");
     }
+    shop.check_error("SELECT b -> n FROM a", "must be text or an integer");
     shop.check_error("SELECT divided(0.00)", "division by zero");
     assert!(shop.run("CALL store(7.00)").unwrap().contains(":7}"));
     assert!(shop.run("CALL element(2.00)").unwrap().contains(":7}"));

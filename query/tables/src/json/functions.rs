@@ -127,6 +127,12 @@ fn content(json: String) -> Bytes {
 }
 
 fn get(arguments: &[Argument<'_>], convert: fn(String) -> Bytes) -> Bytes {
+    if let Argument::Json(step) = &arguments[1] {
+        return Err(fail(
+            "42883",
+            format!("a JSON key or index must be text or an integer, not {step}"),
+        ));
+    }
     let (document, step) = (arguments[0].document()?, arguments[1].text()?);
     let is_array = document.trim_start().starts_with('[');
     let found = member(&document, step)

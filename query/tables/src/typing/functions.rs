@@ -20,6 +20,7 @@ use crate::column_type::ColumnType::{
     self, BigInt, Boolean, Bytea, Char, Date, Double, Integer, Interval, Numeric, PlainNumeric,
     Real, Text, Time, Timestamp, TimestampTz, Uuid,
 };
+use crate::connection::is_stored_function;
 use crate::error::{Result, fail, unsupported};
 use crate::limits::WIDE_NUMERIC_SCALE;
 use crate::scalar::calendar::{self, Zone};
@@ -83,6 +84,7 @@ impl Typer<'_> {
             (name, _) if name.contains("json") || KEEP_PADDING.split(' ').any(|it| it == name) => {
                 Ok(expr)
             }
+            _ if is_stored_function(&function) => Ok(expr),
             _ => self.computation(expr, first),
         }
     }
