@@ -8,6 +8,7 @@
 //! | `GET /logs`, `GET /logs/{log}` | the size and growth rate of logs, see [`overview`] |
 //! | `GET /groups` | the committed offsets of consumer groups |
 //! | `GET /status`, `DELETE /queries/{id}` | the load of the servers, and query cancellation |
+//! | `GET /metrics` | the [`metrics`] of this server |
 //! | `GET /actors`, `DELETE /actors/{id}` | the supervision tree, see [`actors`] |
 //! | `GET /whoami` | the account of the caller, and its grants |
 //! | `GET /iceberg/v1/…` | the Iceberg REST catalog, see [`iceberg`] |
@@ -26,6 +27,7 @@ mod graphql;
 mod http;
 mod iceberg;
 pub(crate) mod logins;
+mod metrics;
 mod overview;
 mod page;
 mod peers;
@@ -156,6 +158,7 @@ struct Shared {
     flock: Flock<actors::Inspector>,
     membership: Option<Arc<Membership>>,
     graphql: graphql::State,
+    metrics: metrics::Metrics,
     queue: Queue,
     runtimes: Runtimes,
     /// Limits the number of WebSocket connections.
@@ -252,6 +255,7 @@ pub async fn serve(
         transform_logs: server.transform_logs,
         runtimes,
         graphql: graphql::State::default(),
+        metrics: metrics::Metrics::new(),
         queue: Queue::new(server.queries),
         sockets: Arc::new(Semaphore::new(CONNECTIONS_MAX)),
     });
@@ -307,6 +311,7 @@ fn routes(shared: Arc<Shared>) -> Router {
         .route("/cluster", get(overview::cluster))
         .route("/groups", get(overview::groups))
         .route("/status", get(overview::status))
+        .route("/metrics", get(metrics::serve))
         .route("/queries/{id}", delete(overview::stop))
         .route("/actors", get(actors::list))
         .route("/actors/{id}", delete(actors::kill))

@@ -252,7 +252,12 @@ impl Query {
         // As the time limit of the query, `statement_timeout` also ends its planning, which no timer can interrupt.
         let limit = user.shared.settings.time.into_iter().chain(statement_timeout).min();
         let start = Instant::now();
-        if let Err(mut failure) = Box::pin(bounded(limit, stopped, query)).await {
+        let failure = Box::pin(bounded(limit, stopped, query)).await.err();
+        // A statement that proves not to be short starts again in another class.
+        if !failure.as_ref().is_some_and(is_not_short) {
+            user.shared.metrics.record(permit_class, start.elapsed(), failure.as_ref());
+        }
+        if let Some(mut failure) = failure {
             if failure.sqlstate() == Some("57014")
                 && statement_timeout.is_some_and(|it| start.elapsed() >= it)
             {

@@ -192,6 +192,15 @@ impl Queue {
         number.map(|number| self.stop(number));
     }
 
+    /// Returns how many queries of a class are running, and how many are waiting.
+    pub(super) fn count(&self, class: Class) -> [u32; 2] {
+        let mut counts = [0; 2];
+        for entry in self.entries.borrow().values().filter(|it| it.class == class) {
+            counts[usize::from(!entry.is_running)] += 1;
+        }
+        counts
+    }
+
     /// Returns the queries that an account may see, oldest first.
     pub(super) fn list(&self, rights: &Rights) -> Value {
         let (entries, caller) = (self.entries.borrow(), Caller::of(rights));
