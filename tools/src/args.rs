@@ -241,6 +241,8 @@ pub(crate) enum Command {
     Audit(AuditArgs),
     /// Show the status of a running server
     Status(StatusArgs),
+    /// Watch the rates, latencies and lag of all nodes, logs and groups
+    Top(TopArgs),
     /// Back up the logs and counters of a running server
     Backup(BackupArgs),
     /// Create a data directory from a backup
@@ -317,6 +319,28 @@ Examples:
   pyralog status
   pyralog status --server 10.0.0.7:7400 --json")]
 pub(crate) struct StatusArgs {
+    /// Options for connecting to a server.
+    #[command(flatten)]
+    pub(crate) client: ClientArgs,
+}
+
+/// Arguments of `top`.
+#[derive(Args, Debug)]
+#[command(after_help = "\
+Examples:
+  pyralog top
+  pyralog top --count 1 --json")]
+pub(crate) struct TopArgs {
+    /// Seconds between refreshes
+    #[arg(short, long, value_name = "SECONDS", default_value_t = 2)]
+    #[arg(value_parser = clap::value_parser!(u64).range(1..=3600))]
+    pub(crate) interval: u64,
+    /// Stop after this many refreshes [default: run until Ctrl-C]
+    #[arg(short = 'n', long, value_name = "N")]
+    pub(crate) count: Option<u64>,
+    /// Show at most this many logs, and as many groups
+    #[arg(long, value_name = "N", default_value_t = 8)]
+    pub(crate) rows: usize,
     /// Options for connecting to a server.
     #[command(flatten)]
     pub(crate) client: ClientArgs,

@@ -173,6 +173,14 @@ fn fetch_group_progress(
     readings.collect()
 }
 
+/// Returns the group, the log and the lag for every existing log that a group reads.
+pub(crate) fn lags(
+    client: &Client,
+) -> Result<impl Iterator<Item = (String, String, u64)>, Failure> {
+    let progress = fetch_group_progress(client, None)?.into_iter();
+    Ok(progress.filter_map(|it| it.lag().map(|lag| (it.group, it.log_name, lag))))
+}
+
 /// Returns the type of every consumer group that has members, and the members of those groups. If `group` is given,
 /// only that group's members are returned.
 fn members(client: &Client, group: Option<&str>) -> Result<(GroupTypes, Vec<Member>), Failure> {

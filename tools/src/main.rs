@@ -45,6 +45,7 @@ mod status;
 mod stopwatch;
 mod submit;
 mod tls_command;
+mod top;
 mod txn;
 
 use std::process::ExitCode;
@@ -111,6 +112,7 @@ fn run(command: Command, global: &GlobalArgs, mut session: Session) -> Result<()
         Command::Audit(args) => audit::run(&session, &args),
         Command::Verify(args) => notary::verify(session.output, &args),
         Command::Status(args) => status::run(&session, &args),
+        Command::Top(args) => top::run(&session, &args),
         Command::Backup(args) => backup::run(&session, &args),
         Command::Restore(args) => restore::run(&session, &args),
         Command::Inspect(args) => inspect::run(&session, &args),

@@ -115,7 +115,7 @@ fn row(shard: &ShardStats) -> Vec<String> {
 }
 
 /// Adds a shard's counters to `sum`. Percentiles cannot be added, so the maximum over the shards is kept.
-fn add(mut sum: ShardStats, shard: &ShardStats) -> ShardStats {
+pub(crate) fn add(mut sum: ShardStats, shard: &ShardStats) -> ShardStats {
     sum.partitions += shard.partitions;
     sum.connections += shard.connections;
     sum.requests += shard.requests;

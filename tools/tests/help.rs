@@ -6,7 +6,7 @@ use std::fmt::Write;
 use std::path::Path;
 use std::process::Command;
 
-const COMMANDS: [&str; 123] = [
+const COMMANDS: [&str; 124] = [
     "",
     "serve",
     "log",
@@ -111,6 +111,7 @@ const COMMANDS: [&str; 123] = [
     "verify",
     "audit",
     "status",
+    "top",
     "backup",
     "backup verify",
     "restore",

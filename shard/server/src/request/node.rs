@@ -114,5 +114,10 @@ fn gauges(shards: &[ShardSnapshot]) -> Vec<Gauge> {
         sum("io_buffers_bytes", |shard| shard.memory_limit_bytes),
         sum("unwritten_bytes", |shard| shard.unwritten_bytes),
         sum("unwritten_bytes_max", |shard| shard.unwritten_bytes_max),
+        sum("appends", |shard| shard.histograms.write_latency_us.iter().map(Histogram::len).sum()),
+        sum("append_time_us", |shard| {
+            let steps = shard.histograms.write_latency_us.iter().flat_map(Histogram::iter_recorded);
+            steps.map(|it| it.value_iterated_to() * it.count_at_value()).sum()
+        }),
     ]
 }
