@@ -15,12 +15,12 @@ from server import DEADLINE, Server, standalone
 MANUAL = Path(__file__).parents[3] / "docs/network/public-logs.md"
 
 
-def offer(server: Server, bits: int = 0) -> Any:
+def offer(server: Server, bits: int = 0) -> dict[str, Any]:
     with urllib.request.urlopen(f"http://{server.addresses['http']}/public/notary?bits={bits}") as response:
-        return json.load(response)
+        return dict(json.load(response))
 
 
-def solve(offered: Any) -> str:
+def solve(offered: dict[str, Any]) -> str:
     proofs = (f"{offered['challenge']}.{nonce}" for nonce in itertools.count())
     return next(p for p in proofs if int(hashlib.sha256(p.encode()).hexdigest(), 16) >> (256 - offered["bits"]) == 0)
 

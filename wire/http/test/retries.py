@@ -2,13 +2,12 @@
 
 import gzip
 import json
-import subprocess
 import sys
 import tempfile
 from contextlib import ExitStack
 from pathlib import Path
 
-from server import DEADLINE, Server, standalone, wait
+from server import Server, standalone, start_cluster, wait
 
 
 def send(server: Server, key: str, numbers: range, query: str) -> tuple[int, int]:
@@ -55,21 +54,7 @@ def a_retry_is_recognized_after_a_crash(program: str) -> None:
 
 def a_retry_is_recognized_after_a_failover(program: str) -> None:
     with tempfile.TemporaryDirectory() as directory, ExitStack() as stack:
-        first, second, third = nodes = [
-            Server(program, Path(directory) / name, "cluster.listen=127.0.0.1:0", f"server.node_name={name}")
-            for name in "abc"
-        ]
-        founded = subprocess.check_output([program, "cluster", "init", "--json", *first.settings], timeout=DEADLINE)
-        for node in nodes:
-            if node is not first:
-                first.run("cluster", "join", "--token", json.loads(founded)["token"], *node.settings)
-            stack.callback(node.kill)
-            node.start()
-
-        def voters() -> int:
-            return sum(member["voter"] for member in json.loads(first.run("cluster", "status", "--json"))["members"])
-
-        wait("three voters", lambda: voters() == 3)
+        first, second, third = start_cluster(program, Path(directory), stack)
         # Each node leads a partition, and each request has records for all partitions.
         first.run("log", "create", "events", "--partitions", "3")
         append_new(first, "before", range(100), "key=n")

@@ -5,7 +5,7 @@ import subprocess
 import tempfile
 import time
 from collections.abc import Callable, Iterator
-from contextlib import closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager
 from http.client import HTTPConnection
 from pathlib import Path
 from typing import Any
@@ -72,6 +72,24 @@ def standalone(program: str) -> Iterator[Server]:
             yield server
         finally:
             server.kill()
+
+
+def start_cluster(program: str, directory: Path, stack: ExitStack) -> list[Server]:
+    """Starts the nodes a, b and c, which end with `stack`."""
+    nodes = [Server(program, directory / it, "cluster.listen=127.0.0.1:0", f"server.node_name={it}") for it in "abc"]
+    first = nodes[0]
+    founded = subprocess.check_output([program, "cluster", "init", "--json", *first.settings], timeout=DEADLINE)
+    for node in nodes:
+        if node is not first:
+            first.run("cluster", "join", "--token", json.loads(founded)["token"], *node.settings)
+        stack.callback(node.kill)
+        node.start()
+
+    def voters() -> int:
+        return sum(member["voter"] for member in json.loads(first.run("cluster", "status", "--json"))["members"])
+
+    wait("three voters", lambda: voters() == 3)
+    return nodes
 
 
 def wait(what: str, is_true: Callable[[], bool]) -> None:
