@@ -7,7 +7,7 @@ use pyralog_client::{
 };
 use pyralog_formats::batch::{Codec, MirrorBatchBuilder, Record};
 use pyralog_network_ledger_protocol::limits::TRANSFER_BYTES;
-use pyralog_network_ledger_protocol::{Action, Hash, LedgerState, encode};
+use pyralog_network_ledger_protocol::{Action, Hash, Lane, LedgerState, encode};
 use pyralog_network_program::Failure;
 use pyralog_network_program::cluster::explain;
 
@@ -49,6 +49,15 @@ pub(crate) struct SealedWriter {
     builder: MirrorBatchBuilder,
     open: Vec<u8>,
     full: Vec<Vec<u8>>,
+}
+
+impl From<Lane> for Log {
+    fn from(lane: Lane) -> Self {
+        match lane {
+            Lane::Records => Self::Outbox,
+            Lane::Actions => Self::Actions,
+        }
+    }
 }
 
 impl LedgerLogs {

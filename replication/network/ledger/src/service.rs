@@ -13,7 +13,7 @@ use prometheus_client::registry::Registry;
 use pyralog_client::{ClientError, Consumer, FetchedBatch};
 use pyralog_formats::proof::NodeKey;
 use pyralog_formats::quantity::parse_duration;
-use pyralog_network_ledger_protocol::{Lane, LedgerState, Member, MemberKey, Membership};
+use pyralog_network_ledger_protocol::{Commit, Lane, LedgerState, Member, MemberKey, Membership};
 use pyralog_network_program::cluster::{ClusterArgs, explain};
 use pyralog_network_program::metrics::MetricsArgs;
 use pyralog_network_program::{Failure, Status, print};
@@ -64,10 +64,11 @@ pub struct RunArgs {
     /// Publish the checkpoints of this signed log in the ledger; a fork of the log then costs this member its stake (repeatable)
     #[arg(long, value_name = "LOG")]
     checkpoint: Vec<String>,
-    /// How often to publish new checkpoints
+    /// The interval at which new checkpoints are published
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = parse_duration)]
     checkpoint_interval: Duration,
-    /// Cast no vote until the ledger has this many blocks; after losing or restoring the cluster, pass the number of blocks that the other members have, plus 2
+    /// Cast no vote until the ledger has this many blocks; after losing or restoring the cluster, pass the number of
+    /// blocks that the other members have, plus 2
     #[arg(long, value_name = "BLOCKS", default_value_t = 0, hide_default_value = true)]
     abstain_until: u64,
     #[command(flatten)]
@@ -95,6 +96,7 @@ struct Incarnation {
     transport: Transport,
     /// The readers of the outbox and of the actions, indexed by [`Lane`].
     lanes: [Consumer; 2],
+    log_ids: [u64; 2],
     own: watch::Sender<Option<Membership>>,
 }
 
@@ -152,7 +154,8 @@ impl Service {
         let published = (arguments.checkpoint.as_slice(), arguments.checkpoint_interval);
         let publishing =
             checkpoints::publish(logs, published, ids[Lane::Actions as usize], watched);
-        let serving = self.serve(Incarnation { member, storage, transport, lanes, own });
+        let serving =
+            self.serve(Incarnation { member, storage, transport, lanes, log_ids: ids, own });
         tokio::select! {
             result = Box::pin(serving) => result,
             never = Box::pin(publishing) => Ok(never),
@@ -170,10 +173,10 @@ impl Service {
             tokio::select! {
                 Some(inbound) = transport.inbound.recv() => receive(member, inbound),
                 batch = outbox.next(), if member.has_room(Lane::Records) => {
-                    submit(member, Lane::Records, batch)?;
+                    self.submit(member, Lane::Records, batch)?;
                 }
                 batch = actions.next(), if member.has_room(Lane::Actions) => {
-                    submit(member, Lane::Actions, batch)?;
+                    self.submit(member, Lane::Actions, batch)?;
                 }
                 () = sleep(member.deadline().saturating_sub(self.now())) => {}
             }
@@ -185,15 +188,16 @@ impl Service {
                 while member.has_room(lane)
                     && let Some(batch) = consumer.next().now_or_never()
                 {
-                    submit(member, lane, batch)?;
+                    self.submit(member, lane, batch)?;
                 }
             }
         }
     }
 
     async fn execute(&self, incarnation: &mut Incarnation) -> Result<(), Failure> {
-        let Incarnation { member, storage, transport, own, .. } = incarnation;
+        let Incarnation { member, storage, transport, own, log_ids, .. } = incarnation;
         let output = member.poll(self.now());
+        self.check_earlier_bundles(&output.commits, *log_ids).await?;
         storage.store(&output, member.state()).await?;
         if !output.commits.is_empty() {
             transport.set_peers(self.addresses(member.state()));
@@ -215,6 +219,44 @@ impl Service {
         }
         for (gauge, (.., read)) in self.gauges.iter().zip(METRICS) {
             gauge.set(read(member, self.key()));
+        }
+        Ok(())
+    }
+
+    fn submit(
+        &self,
+        member: &mut Member,
+        lane: Lane,
+        batch: Result<Option<FetchedBatch>, ClientError>,
+    ) -> Result<(), Failure> {
+        let batch = batch.map_err(|error| match error {
+            ClientError::OutOfRange { .. } => storage::unusable(&self.logs, lane, error),
+            error => explain(error),
+        })?;
+        let batch =
+            batch.ok_or_else(|| storage::unusable(&self.logs, lane, "its reader has stopped"))?;
+        batch.records().for_each(|record| member.submit(lane, storage::submission(&record)));
+        Ok(())
+    }
+
+    /// Compares the logs with the bundles that an earlier process has signed. This must precede the storing of their blocks, so
+    /// that a restart repeats a failure.
+    async fn check_earlier_bundles(
+        &self,
+        commits: &[Commit],
+        log_ids: [u64; 2],
+    ) -> Result<(), Failure> {
+        let bundles =
+            commits.iter().flat_map(|it| &it.certified.block.bundles).map(|it| &it.bundle);
+        let started_ms = self.epoch.0.as_millis();
+        for bundle in
+            bundles.filter(|it| it.member == self.key() && u128::from(it.time_ms) < started_ms)
+        {
+            for (lane, section) in Lane::ALL.into_iter().zip(&bundle.sections) {
+                if section.log == log_ids[lane as usize] {
+                    Box::pin(storage::check_submitted(&self.logs, lane, section)).await?;
+                }
+            }
         }
         Ok(())
     }
@@ -250,24 +292,6 @@ impl Service {
     fn now(&self) -> Duration {
         self.epoch.0 + self.epoch.1.elapsed()
     }
-}
-
-fn submit(
-    member: &mut Member,
-    lane: Lane,
-    batch: Result<Option<FetchedBatch>, ClientError>,
-) -> Result<(), Failure> {
-    let log = if lane == Lane::Records { "the outbox" } else { "the log of actions" };
-    let batch = batch.map_err(|error| match error {
-        ClientError::OutOfRange { .. } => {
-            Failure::failed(format!("cannot continue {log}: {error}"))
-                .hint("save the records that you still need, delete that log, and start again")
-        }
-        error => explain(error),
-    })?;
-    let batch = batch.ok_or_else(|| Failure::failed(format!("{log} has ended")))?;
-    batch.records().for_each(|record| member.submit(lane, storage::submission(&record)));
-    Ok(())
 }
 
 fn parse_peer(text: &str) -> Result<(MemberKey, String), String> {

@@ -4,13 +4,14 @@
 //! older instance cannot journal, and therefore cannot send, another vote.
 
 use pyralog_client::{
-    ConditionalConfig, ConditionalOutcome, ConditionalWriter, Consumer, ConsumerConfig,
-    FetchedRecord, PartitionId, ReadLevel, StartFrom, Timestamp,
+    ClientError, ConditionalConfig, ConditionalOutcome, ConditionalWriter, Consumer,
+    ConsumerConfig, FetchedBatch, FetchedRecord, PartitionId, ReadLevel, StartFrom, Timestamp,
 };
 use pyralog_formats::batch::Record;
 use pyralog_formats::limits::BATCH_BYTES_MAX;
+use pyralog_network_ledger_protocol::limits::TIME_US_MAX;
 use pyralog_network_ledger_protocol::{
-    Commit, Lane, LedgerState, Output, Recovery, Submission, encode,
+    Commit, Lane, LedgerState, Output, Recovery, Section, Submission, encode,
 };
 use pyralog_network_program::cluster::explain;
 use pyralog_network_program::{Failure, random};
@@ -173,11 +174,40 @@ pub(crate) async fn follow(
     lane: Lane,
     offset: u64,
 ) -> Result<Consumer, Failure> {
-    let log = if lane == Lane::Records { Log::Outbox } else { Log::Actions };
     let from = if offset == 0 { StartFrom::Earliest } else { StartFrom::Offset(offset.into()) };
     let config = ConsumerConfig { from, ..ConsumerConfig::default() };
     let client = logs.client.with_read_level(ReadLevel::Committed);
-    client.consumer(&logs.name(log), config).await.map_err(explain)
+    client.consumer(&logs.name(lane.into()), config).await.map_err(explain)
+}
+
+/// Checks that a log still has the last record of a section that this member submitted earlier. After a restore from a backup
+/// it may not, and the ledger would then skip the new records that reuse those offsets.
+pub(crate) async fn check_submitted(
+    logs: &LedgerLogs,
+    lane: Lane,
+    section: &Section,
+) -> Result<(), Failure> {
+    let Some(last) = section.submissions.last() else { return Ok(()) };
+    let mut reader = logs.read(lane.into(), StartFrom::Offset(last.offset.into())).await?;
+    let is_intact = match reader.next().await {
+        Ok(batch) => batch.iter().flat_map(FetchedBatch::records).next().is_some_and(|it| {
+            let is_same = it.create_time.get().clamp(0, TIME_US_MAX) == last.time_us
+                && (last.is_oversized || it.value == last.value.as_deref());
+            // Compaction or retention may have removed the record.
+            is_same || it.offset.get() > last.offset
+        }),
+        Err(ClientError::OutOfRange { low, .. }) => low.get() > last.offset,
+        Err(error) => return Err(explain(error)),
+    };
+    is_intact.then_some(()).ok_or_else(|| {
+        unusable(logs, lane, format!("the ledger has another record {}", last.offset))
+    })
+}
+
+/// Returns the failure for a log from which the member cannot continue to submit.
+pub(crate) fn unusable(logs: &LedgerLogs, lane: Lane, reason: impl std::fmt::Display) -> Failure {
+    Failure::failed(format!("cannot submit from {}: {reason}", logs.name(lane.into())))
+        .hint("save the records that the ledger lacks, delete that log, and start again")
 }
 
 pub(crate) fn submission(record: &FetchedRecord<'_>) -> Submission {

@@ -92,6 +92,26 @@ fn a_second_instance_fences_the_first_and_another_genesis_is_rejected() {
 }
 
 #[test]
+fn a_restored_outbox_is_reported_instead_of_losing_its_new_records() {
+    let mut all = Organization::four();
+    start(&mut all);
+    let backup = all[0].back_up();
+    all[0].submit("before the restore");
+    all[1].records(1);
+    all[0].restore(&backup);
+    all[0].submit("at the same offset");
+    let abstain = ["--abstain-until", "3"];
+    for _ in 0..2 {
+        all[0].start(&abstain);
+        assert_eq!(all[0].service.as_mut().unwrap().wait(), Some(1));
+    }
+    all[0].server.run(&["log", "delete", "shipments.outbox", "--yes"], "").succeeded();
+    all[0].start(&abstain);
+    all[0].submit("in a new outbox");
+    assert_eq!(all[0].records(2)[1]["value"], "in a new outbox");
+}
+
+#[test]
 fn bad_input_gets_a_clear_error() {
     let [mut it, other, ..] = Organization::four();
     let genesis = fs::read_to_string(it.directory.path().join("ledger.toml")).unwrap();

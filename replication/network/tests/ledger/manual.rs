@@ -48,7 +48,8 @@ fn the_commands_of_the_manual_work() {
     let record = &all[0].records(1)[0];
     assert_eq!(record["headers"][0], json!({"name": "pyralog.member", "value": "carrier"}));
     assert_eq!(record["headers"][1], json!({"name": "pyralog.offset", "value": "0"}));
-    assert!(sh(&all[0], next()).contains("blocks: 1, records: 1"));
+    let read = next();
+    eventually("the first block", || sh(&all[0], read).find("blocks: 1, records: 1"));
     let denied = all[0].server.run(&["produce", "shipments"], "direct").failed(1);
     assert!(denied.contains("read-only"), "{denied}");
 
@@ -62,6 +63,9 @@ fn the_commands_of_the_manual_work() {
         all[0].event("passed", count)
     };
     vote(&all, next(), 1);
+    for it in &all {
+        eventually("the admission", || it.status()["members"].get(4).cloned());
+    }
     assert_eq!(all[4].records(1)[0], *record);
     vote(&all, next(), 2);
     eventually("the removal", || {
@@ -69,7 +73,7 @@ fn the_commands_of_the_manual_work() {
     });
 
     let evidence = fork(&mut all[3]);
-    all[0].event("checkpoint", 1);
+    all[0].event("checkpoint", 2);
     all[0].write("orders.equivocation", evidence);
     assert_eq!(sh(&all[0], next()), "submitted the evidence against trader\n");
     assert_eq!(all[1].event("slashed", 1)["reason"], "forked_log");
@@ -88,11 +92,7 @@ fn the_commands_of_the_manual_work() {
 fn fork(liar: &mut Organization) -> Vec<u8> {
     let append =
         |liar: &Organization, value| liar.server.run(&["produce", "orders"], value).succeeded();
-    let copy = |from: &std::path::Path, to: &std::path::Path| {
-        fs::remove_dir_all(to).unwrap();
-        Finished::of(Command::new("cp").arg("-aT").args([from, to]), "").succeeded();
-    };
-    let (backup, state) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let state = tempfile::tempdir().unwrap();
     let audit = ["audit", "orders", "--json", "--state", state.path().to_str().unwrap()];
     liar.server
         .run(&["log", "create", "orders", "--integrity", "signed", "--partitions", "1"], "")
@@ -100,16 +100,11 @@ fn fork(liar: &mut Organization) -> Vec<u8> {
     append(liar, "first");
     liar.start(&["--checkpoint", "orders", "--checkpoint-interval", "100ms"]);
     assert_eq!(liar.event("checkpoint", 1)["end_offset"], 1);
-    liar.server.kill();
-    copy(liar.server.data_directory(), backup.path());
-    liar.server.restart();
+    let backup = liar.back_up();
     append(liar, "true");
     assert_eq!(liar.event("checkpoint", 2)["end_offset"], 2);
     liar.server.run(&audit, "").succeeded();
-    liar.service = None;
-    liar.server.kill();
-    copy(backup.path(), liar.server.data_directory());
-    liar.server.restart();
+    liar.restore(&backup);
     append(liar, "false");
     liar.server.run(&["consume", "orders", "--verify", "every"], "").succeeded();
     let alarms = liar.server.run(&audit, "").stdout;

@@ -3,6 +3,7 @@
 use std::fmt::Write as _;
 use std::fs;
 use std::net::{Ipv4Addr, TcpListener};
+use std::path::Path;
 use std::process::Command;
 use std::sync::atomic::{AtomicU8, Ordering};
 
@@ -74,6 +75,23 @@ impl Organization {
         self.service.insert(service).line();
     }
 
+    /// Copies the files of the server, which restarts.
+    pub(crate) fn back_up(&mut self) -> TempDir {
+        let backup = tempfile::tempdir().unwrap();
+        self.server.kill();
+        copy(self.server.data_directory(), backup.path());
+        self.server.restart();
+        backup
+    }
+
+    /// Kills the service, and restarts the server with older files.
+    pub(crate) fn restore(&mut self, backup: &TempDir) {
+        self.service = None;
+        self.server.kill();
+        copy(backup.path(), self.server.data_directory());
+        self.server.restart();
+    }
+
     pub(crate) fn submit(&self, lines: impl AsRef<[u8]>) {
         self.server.run(&["produce", "shipments.outbox"], lines).succeeded();
     }
@@ -116,4 +134,9 @@ pub(crate) fn free_address() -> String {
     let [.., high, low] = std::process::id().to_be_bytes();
     let host = Ipv4Addr::new(127, high, low, NEXT.fetch_add(1, Ordering::Relaxed));
     TcpListener::bind((host, 0)).unwrap().local_addr().unwrap().to_string()
+}
+
+fn copy(from: &Path, to: &Path) {
+    fs::remove_dir_all(to).unwrap();
+    Finished::of(Command::new("cp").arg("-aT").args([from, to]), "").succeeded();
 }
