@@ -1,5 +1,6 @@
 //! The proof file and its verification, which needs no server and no clock.
 
+use std::ops::Range;
 use std::path::Path;
 
 use pyralog_client::PublicKey;
@@ -89,13 +90,19 @@ impl ProofFile {
 
     /// Verifies the proof, and returns the commitment that it is about.
     pub(crate) fn verify(&self, keys: &[PublicKey]) -> Result<Commitment, Failure> {
-        let (claim, commitment) = (&self.claim, self.claim.open_commitment(keys)?);
-        let order = [commitment.record.start, claim.from, claim.to, commitment.end()];
+        let commitment = self.claim.open_commitment(keys)?;
+        self.verify_parts(commitment.record.start..commitment.end(), commitment.digest)?;
+        Ok(commitment)
+    }
+
+    /// Verifies the parts against the offsets and the digest of a commitment.
+    pub(crate) fn verify_parts(&self, chain: Range<u64>, digest: Digest) -> Result<(), Failure> {
+        let claim = &self.claim;
         let records: u64 = self.parts.iter().map(|it| u64::from(it.records)).sum();
         // The chain holds no offsets. They follow from the distance to the end of the commitment.
-        if !order.is_sorted()
+        if ![chain.start, claim.from, claim.to, chain.end].is_sorted()
             || !(1..=PARTS_MAX).contains(&(self.parts.len() as u64))
-            || records != commitment.end() - claim.from
+            || records != chain.end - claim.from
         {
             return Err(unverified("the range does not fit the commitment"));
         }
@@ -104,7 +111,7 @@ impl ProofFile {
             let &Part { records, covered, missing, count, sum, .. } = part;
             let (totals, next) =
                 (Totals { records, covered, missing, count, sum }, self.parts.get(index + 1));
-            let last = next.map_or(Some(commitment.digest), |it| Digest::decode(&it.first.0));
+            let last = next.map_or(Some(digest), |it| Digest::decode(&it.first.0));
             let is_valid = u64::from(covered) == remaining.min(records.into())
                 && Digest::decode(&part.first.0).zip(last).is_some_and(|(first, last)| {
                     verify(&claim.statement(first, last, totals), &part.proof.0)
@@ -114,7 +121,7 @@ impl ProofFile {
             }
             remaining -= u64::from(covered);
         }
-        Ok(commitment)
+        Ok(())
     }
 
     /// Describes a verified proof as JSON. Decimal numbers are strings, so that no parser rounds them.

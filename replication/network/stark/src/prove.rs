@@ -85,7 +85,7 @@ pub(crate) async fn prove(arguments: ProveArgs) -> Result<(), Failure> {
 
     let (checkpoint, commitment) = prove_inclusion(&source, Offset::new(*offset)).await?;
     let claim = Claim { format: FORMAT.to_owned(), from, to, min, max, checkpoint, commitment };
-    let file = ProofFile { parts: prove_parts(&claim, first, &values), claim };
+    let file = ProofFile { parts: prove_parts(&claim, first, &values, RECORDS_MAX), claim };
     files::replace(&arguments.output, to_json(&file).as_bytes())?;
     print(file.summary(target))
 }
@@ -116,10 +116,15 @@ async fn prove_inclusion(
     Ok((Binary(signed.encode().to_vec()), Binary(proof.encode())))
 }
 
-fn prove_parts(claim: &Claim, mut chain: Chain, mut values: &[Option<i64>]) -> Vec<Part> {
+fn prove_parts(
+    claim: &Claim,
+    mut chain: Chain,
+    mut values: &[Option<i64>],
+    records_max: u32,
+) -> Vec<Part> {
     let (mut parts, mut remaining) = (Vec::new(), claim.to - claim.from);
     while !values.is_empty() {
-        let (records, covered) = next_part(remaining, values.len());
+        let (records, covered) = next_part(remaining, values.len(), records_max);
         let part = values.split_off(..records).expect("a part is not longer than the rest");
         let (first, mut totals) = (chain, Totals::default());
         for value in part {
@@ -141,10 +146,10 @@ fn prove_parts(claim: &Claim, mut chain: Chain, mut values: &[Option<i64>]) -> V
 
 /// Returns the numbers of records and of covered records in the next part. The totals of each part are public, so the
 /// covered records are divided evenly: a short last part could reveal a single value.
-fn next_part(covered: u64, records: usize) -> (usize, u32) {
-    let parts = covered.div_ceil(RECORDS_MAX.into()).max(1);
-    let share = u32::try_from(covered.div_ceil(parts)).expect("a share is at most RECORDS_MAX");
-    (if parts > 1 { share as usize } else { records.min(RECORDS_MAX as usize) }, share)
+fn next_part(covered: u64, records: usize, records_max: u32) -> (usize, u32) {
+    let parts = covered.div_ceil(records_max.into()).max(1);
+    let share = u32::try_from(covered.div_ceil(parts)).expect("a share is at most `records_max`");
+    (if parts > 1 { share as usize } else { records.min(records_max as usize) }, share)
 }
 
 #[cfg(test)]
@@ -152,10 +157,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn covered_records_are_divided_evenly() {
-        assert_eq!(next_part(65_536, 65_536), (65_536, 65_536));
-        assert_eq!(next_part(65_537, 200_000), (32_769, 32_769));
-        assert_eq!(next_part(32_768, 167_231), (65_536, 32_768));
-        assert_eq!(next_part(0, 9), (9, 0));
+    fn parts_are_even_and_cannot_be_moved_or_omitted() {
+        let first = Chain::new(circuit::Digest::default(), &[1; 32]);
+        let (values, mut last) = ((1..=17).map(Some).collect::<Vec<_>>(), first);
+        for value in &values {
+            last.push(*value);
+        }
+        let (format, checkpoint, commitment) = (String::new(), Binary(vec![]), Binary(vec![]));
+        let claim = Claim { format, from: 100, to: 109, min: 0, max: 99, checkpoint, commitment };
+        let mut file = ProofFile { parts: prove_parts(&claim, first, &values, 8), claim };
+        let totals: Vec<_> = file.parts.iter().map(|it| (it.records, it.covered, it.sum)).collect();
+        assert_eq!(totals, [(5, 5, 15), (8, 4, 30), (4, 0, 0)]);
+        let is_valid = |file: &ProofFile, end| file.verify_parts(90..end, last.digest()).is_ok();
+        assert!(is_valid(&file, 117));
+        assert!(!is_valid(&file, 118));
+        file.parts.swap(0, 1);
+        assert!(!is_valid(&file, 117));
+        file.parts.swap(0, 1);
+        file.parts.pop();
+        assert!(!is_valid(&file, 113));
     }
 }
