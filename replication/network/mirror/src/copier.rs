@@ -28,11 +28,11 @@ use crate::state::LogIdentity;
 /// The size of a read at the end of a partition. It is small because all partitions may read at once.
 pub(crate) const TAIL_READ_BYTES: u32 = 256 << 10;
 
-/// The size of a read in a partition with a backlog. At a round trip of 40 ms, it allows 100 MB/s for each partition.
-const BULK_READ_BYTES: u32 = 4 << 20;
+/// The size of a read in a partition with a backlog. At a round trip of 40 ms, it allows 200 MB/s for each partition.
+const BULK_READ_BYTES: u32 = 8 << 20;
 
 /// Limits the bulk reads that the process holds in memory to 256 MiB, and as much for their copies.
-static BULK_READS: Semaphore = Semaphore::const_new(64);
+static BULK_READS: Semaphore = Semaphore::const_new(32);
 
 /// The pause after a read without records doubles between these limits. Polling is needed because the request that
 /// returns Kafka batches unconverted cannot wait for records.
