@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
 """Measures a ledger of four members on this machine, and CometBFT with four validators under the same load.
 
-Each member gets a quarter of an open-loop load of 256-byte records. Finality is the time from the intended submission of a
-record until a member's reader has it. CPU time covers all processes, including servers and load generators.
+Each member gets a quarter of an open-loop load of 256-byte records. Finality is the time from the intended submission
+of a record until a member's reader has it. CPU time covers all processes, including servers and load generators.
 
     cd replication/network && cargo build --release --workspace --bins --example ledger-load && cd ../..
     perf/network/ledger/compare.py target/release/pyralog replication/network/target/release
@@ -64,8 +64,11 @@ def free_addresses() -> list[str]:
 
 def start_ledger(run: Run, options: argparse.Namespace, rate: int) -> list[Process]:
     network, genesis = options.network / "pyralog-network", run.directory / "ledger.toml"
-    flags = "--json --shards 1 --set server.pin=false --listen 127.0.0.1:0 --http off --kafka off --redis off".split()
-    started = [run.start(options.pyralog, "serve", *flags, "--data-dir", run.directory / str(it)) for it in range(MEMBERS)]
+    flags = ["--json", "--shards=1", "--set=server.pin=false", "--listen=127.0.0.1:0"]
+    flags += ["--http=off", "--kafka=off", "--redis=off"]
+    started = [
+        run.start(options.pyralog, "serve", *flags, "--data-dir", run.directory / str(it)) for it in range(MEMBERS)
+    ]
     servers = [json.loads(run.line(it))["listen"] for it in started]
     addresses, text = free_addresses(), "name = 'bench'\n"
     for index, address in enumerate(addresses):
@@ -74,7 +77,9 @@ def start_ledger(run: Run, options: argparse.Namespace, rate: int) -> list[Proce
     genesis.write_text(text)
     for index, (address, server) in enumerate(zip(addresses, servers, strict=True)):
         key_file = run.directory / f"{index}.key"
-        run.line(run.start(network, "ledger", "run", genesis, "--key", key_file, "--listen", address, "--server", server))
+        run.line(
+            run.start(network, "ledger", "run", genesis, "--key", key_file, "--listen", address, "--server", server)
+        )
     return [run.start(options.network / "examples/ledger-load", it, rate // MEMBERS, options.seconds) for it in servers]
 
 
@@ -110,8 +115,8 @@ def measure(run: Run, loads: list[Process], rate: int, seconds: int) -> str:
     latencies = sorted((it[1] - it[0]) // 1000 for it in done)
     median, high = (latencies[len(latencies) * percent // 100] for percent in (50, 99))
     return (
-        f"{records} records, {records / elapsed:.0f}/s, finality p50 {median} ms, p99 {high} ms, max {latencies[-1]} ms, "
-        f"CPU {cpu:.1f} s, load average {os.getloadavg()[0]:.1f}"
+        f"{records} records, {records / elapsed:.0f}/s, finality p50 {median} ms, p99 {high} ms, "
+        f"max {latencies[-1]} ms, CPU {cpu:.1f} s, load average {os.getloadavg()[0]:.1f}"
     )
 
 
