@@ -80,8 +80,8 @@ pub(super) fn run(session: &Session, args: &AlterArgs) -> Result<(), Failure> {
     }
     if let Some(rate) = args.public {
         let rate = (rate > 0).then(|| rate.to_string());
-        let changed = client.set_log_property(&args.name, LogProperty::PUBLIC, rate.as_deref());
-        changed.map_err(|it| report(&made, explain(&it)))?;
+        let stored = client.set_log_property(&args.name, LogProperty::PUBLIC, rate.as_deref());
+        stored.map_err(|it| report(&made, explain(&it)))?;
         made.push("the new public rate".to_owned());
     }
     set_replicas(client, &args.name, &args.replicas).map_err(|it| report(&made, it))?;

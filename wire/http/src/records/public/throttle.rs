@@ -50,10 +50,9 @@ impl Throttle {
     /// Returns the difficulty for new challenges. One bit doubles the work, so the difficulty is stable only because it falls at
     /// a quarter of the load at which it rises.
     pub(super) fn bits(&mut self, now: Duration) -> u8 {
-        let periods = now.saturating_sub(self.period_start).div_duration_f32(PERIOD);
-        if periods >= 1.0 {
+        if let Some(idle) = now.checked_sub(self.period_start + PERIOD) {
             let target = u64::from(self.rate) << self.bits;
-            let idle = (now - self.period_start - PERIOD).as_secs().try_into().unwrap_or(u8::MAX);
+            let idle = idle.as_secs().try_into().unwrap_or(u8::MAX);
             let bits = self.bits + u8::from(self.work > target) - u8::from(self.work < target / 4);
             self.bits = bits.saturating_sub(idle).clamp(WORK_BITS_MIN, WORK_BITS_MAX);
             (self.period_start, self.work) = (now, 0);
