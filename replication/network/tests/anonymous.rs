@@ -145,4 +145,16 @@ fn a_reader_detects_records_that_bypass_the_gateway() {
     assert!(shell.run("pyralog network anonymous setup reports").failed(1).contains("exists"));
     let secret = shell.run("pyralog network anonymous add reports --file ann").failed(2);
     assert_eq!(secret, "error: entry 1 is not a public identity\n");
+
+    shell.run("pyralog log alter reports --partitions 2; echo hidden | pyralog produce reports --partition 1").succeeded();
+    assert!(
+        shell.run("pyralog network anonymous read reports").failed(4).contains("4 of 5 records")
+    );
+    shell.run("pyralog log alter reports.members --retention 30d").succeeded();
+    assert!(
+        shell
+            .run("pyralog network anonymous status reports")
+            .failed(1)
+            .contains("would delete the group")
+    );
 }

@@ -72,6 +72,17 @@ fn ranges_span_commitments_and_report_missing_values() {
     assert!(shell.run(audit).failed(4).contains("does not cover the proof"));
     assert_eq!(prove_and_verify(&shell, "--from 14"), json!([1, "-7", 0]));
     assert!(shell.run(audit).succeeded().contains("match 10 to 15; earlier records were deleted"));
+
+    let overwrite = shell.run("pyralog network totals prove n --from 14 --output n");
+    assert!(overwrite.failed(2).contains("n exists, and is not a proof"));
+    shell
+        .run("seq 2 | pyralog produce usage; pyralog log truncate usage --before 16 --yes")
+        .succeeded();
+    let commit = shell.run("pyralog network totals commit n --allow-missing");
+    assert!(commit.failed(1).contains("deleted its records before offset 16"));
+    assert!(
+        shell.run("pyralog network totals audit n --key $KEY").failed(1).contains("incomplete")
+    );
 }
 
 #[test]

@@ -66,6 +66,12 @@ impl Dataset {
     pub async fn create(&self, site: &str) -> Result<String, Failure> {
         check_name(site)?;
         let log = format!("{}{site}", self.prefix());
+        if let Ok(Some(own)) = self.own_log().await
+            && own.name != log
+        {
+            let site = &own.name[self.prefix().len()..];
+            return Err(Failure::failed(format!("this cluster is already the site {site}")));
+        }
         self.client.create_or_open_log(&log, LogConfig::internal()).await.map_err(explain)?;
         if self.is_mirror(&log).await? {
             return Err(Failure::failed(format!("another cluster is the site {site}")));
@@ -120,30 +126,42 @@ impl Dataset {
     /// # Errors
     /// Fails if this cluster has no log of its own for the dataset, or if a request fails.
     pub async fn writer(&self) -> Result<DatasetWriter, Failure> {
+        let only_mirrors = || self.missing("this cluster has only mirrors of the dataset");
+        let log = self.own_log().await?.ok_or_else(only_mirrors)?;
+        let config = ConditionalConfig { codec: Codec::Lz4, ..ConditionalConfig::default() };
+        let appender = self.client.conditional_writer(&log.name, config).await.map_err(explain)?;
+        let writer = format!("{:x}-{}", self.client.server().cluster, log.id);
+        Ok(DatasetWriter { dataset: self.clone(), writer, appender })
+    }
+
+    async fn own_log(&self) -> Result<Option<LogDescription>, Failure> {
         for log in self.logs().await? {
             // Logs with a longer name hold diverged records. They are merged, but not written.
             if !log.name[self.prefix().len()..].contains('.') && !self.is_mirror(&log.name).await? {
-                let config =
-                    ConditionalConfig { codec: Codec::Lz4, ..ConditionalConfig::default() };
-                let appender =
-                    self.client.conditional_writer(&log.name, config).await.map_err(explain)?;
-                let writer = format!("{:x}-{}", self.client.server().cluster, log.id);
-                return Ok(DatasetWriter { dataset: self.clone(), writer, appender });
+                return Ok(Some(log));
             }
         }
-        Err(self.missing("this cluster has only mirrors of the dataset"))
+        Ok(None)
     }
 
     async fn latest(&self, log: &str, key: &str) -> Result<Option<LatestRecord>, ClientError> {
+        self.once_open(|| self.client.latest(log, key.as_bytes())).await
+    }
+
+    /// Repeats a request while the server opens a new mirror.
+    async fn once_open<T, F: Future<Output = Result<T, ClientError>>>(
+        &self,
+        request: impl Fn() -> F,
+    ) -> Result<T, ClientError> {
         let deadline = Instant::now() + OPENING_TIMEOUT;
         loop {
-            match self.client.latest(log, key.as_bytes()).await {
+            match request().await {
                 Err(error)
                     if error.code() == Some(ErrorCode::Busy) && Instant::now() < deadline =>
                 {
                     sleep(self.client.config().backoff_min).await;
                 }
-                latest => return latest,
+                response => return response,
             }
         }
     }
@@ -153,7 +171,8 @@ impl Dataset {
     }
 
     async fn logs(&self) -> Result<Vec<LogDescription>, Failure> {
-        let logs = self.client.list_logs(&self.prefix()).await.map_err(explain)?;
+        let prefix = self.prefix();
+        let logs = self.once_open(|| self.client.list_logs(&prefix)).await.map_err(explain)?;
         if logs.is_empty() { Err(self.missing("there is no dataset")) } else { Ok(logs) }
     }
 

@@ -77,7 +77,8 @@ impl Genesis {
 pub(crate) fn checked_rule(source: &str) -> Result<String, String> {
     let source = source.replace("\r\n", "\n").trim_end().to_owned();
     match Rule::load(Some(&source)).error() {
-        Some(error) => Err(error.to_owned()),
+        // The later lines quote the source.
+        Some(error) => Err(error.lines().take(2).map(str::trim).collect::<Vec<_>>().join(" ")),
         None => Ok(source),
     }
 }

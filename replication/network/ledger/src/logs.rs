@@ -93,7 +93,19 @@ impl LedgerLogs {
         let config = self.client.create_or_open_log(&name, config).await.map_err(explain)?.config;
         if config.partitions != 1 || config.durability != Durability::Synced {
             let message = format!("{name} must have one partition and the durability `synced`");
-            return Err(Failure::failed(message).hint(NAME_TAKEN_HINT));
+            return Err(Failure::failed(message).hint("delete the log, and the service creates it"));
+        }
+        let expires = config.retention.age_ms > 0 || config.retention.bytes > 0;
+        let removes_needed_records = match log {
+            Log::Records | Log::Events => false,
+            Log::Outbox => config.compaction.is_on,
+            _ => config.compaction.is_on || expires,
+        };
+        if removes_needed_records {
+            let message = format!(
+                "the retention or compaction of {name} would remove records that the ledger needs"
+            );
+            return Err(Failure::failed(message).hint("turn it off with `pyralog log alter`"));
         }
         let properties = self.client.log_properties(&name).await.map_err(explain)?;
         let value = properties.into_iter().find(|it| it.name == property).map(|it| it.value);
@@ -113,7 +125,7 @@ impl LedgerLogs {
             (_, None) => Err(Failure::failed(format!("the log {name} already has other records"))
                 .hint(NAME_TAKEN_HINT)),
             (_, Some(other)) => Err(Failure::failed(format!("the log {name} belongs to {other}"))
-                .hint("the genesis file must never change; use `pyralog network ledger vote`")),
+                .hint("restore the original genesis file; if that file was wrong from the start, delete all logs of the ledger except its outbox")),
         }
     }
 

@@ -136,6 +136,9 @@ pub(crate) async fn run(mut arguments: RunArgs) -> Result<(), Failure> {
 impl Service {
     async fn recover_and_serve(&self) -> Result<Infallible, Failure> {
         let Self { arguments, genesis, secret, logs, .. } = self;
+        if arguments.abstain_until == 0 {
+            storage::check_journal(logs).await?;
+        }
         let (storage, mut recovery) = Box::pin(Storage::recover(logs, &genesis.state)).await?;
         recovery.abstain_until = arguments.abstain_until;
         let (own, ids) = (recovery.state.member(self.key()).cloned(), recovery.logs);
@@ -266,6 +269,12 @@ impl Service {
         for member in state.active_members().filter(|it| 3 * it.stake >= total) {
             let name = &member.profile.name;
             tracing::warn!("{name} has a third of the stake or more, so it can stop the ledger");
+        }
+        let until = self.arguments.abstain_until;
+        if state.height <= until {
+            tracing::warn!(
+                "this member counts as absent until the others have decided block {until}, and an idle ledger decides none"
+            );
         }
         let who = match state.member(self.key()) {
             Some(member) if member.stake > 0 => member.profile.name.clone(),

@@ -167,14 +167,30 @@ impl Storage {
     }
 }
 
-/// Follows the outbox or the log of actions from `offset`. At 0, the ledger has nothing from this log yet, so its oldest
-/// records may be gone.
+/// Fails if the member has run in this cluster before, but its journal is gone.
+pub(crate) async fn check_journal(logs: &LedgerLogs) -> Result<(), Failure> {
+    let exists = async |log| match logs.end(log).await {
+        Err(ClientError::UnknownLog { .. }) => Ok(false),
+        end => end.map(|it| it > 0).map_err(explain),
+    };
+    if exists(Log::State).await? && !exists(Log::Journal).await? {
+        let text = format!(
+            "{} is lost, so this member could contradict its votes",
+            logs.name(Log::Journal)
+        );
+        return Err(Failure::failed(text)
+            .hint("pass --abstain-until with the number of blocks of the other members, plus 2"));
+    }
+    Ok(())
+}
+
+/// Follows the outbox or the log of actions from `offset`. The consumer fails if retention has removed that offset.
 pub(crate) async fn follow(
     logs: &LedgerLogs,
     lane: Lane,
     offset: u64,
 ) -> Result<Consumer, Failure> {
-    let from = if offset == 0 { StartFrom::Earliest } else { StartFrom::Offset(offset.into()) };
+    let from = StartFrom::Offset(offset.into());
     let config = ConsumerConfig { from, ..ConsumerConfig::default() };
     let client = logs.client.with_read_level(ReadLevel::Committed);
     client.consumer(&logs.name(lane.into()), config).await.map_err(explain)
@@ -200,7 +216,11 @@ pub(crate) async fn check_submitted(
         Err(error) => return Err(explain(error)),
     };
     is_intact.then_some(()).ok_or_else(|| {
-        unusable(logs, lane, format!("the ledger has another record {}", last.offset))
+        unusable(
+            logs,
+            lane,
+            format!("it lacks the record at offset {} that this member has submitted", last.offset),
+        )
     })
 }
 

@@ -24,7 +24,7 @@ use crate::selection::{Pattern, Selection};
 use crate::setup::{Link, LogPair, SettingsArgs};
 use crate::site::{Site, Snapshot};
 use crate::source::{CREDENTIALS_HELP, SourceArgs};
-use crate::state::LogIdentity;
+use crate::state::{LogIdentity, Role};
 
 /// The maximum number of logs that one process follows. Each costs six requests in every interval.
 const LOGS_MAX: usize = 10_000;
@@ -146,6 +146,9 @@ async fn start(arguments: &FollowArgs) -> Result<(Link, Selection), Failure> {
     let source = arguments.source.connect(&local).await?;
     let selection = Selection::of(&source, &arguments.patterns).await?;
     selection.check(&arguments.patterns)?;
+    if selection.logs.is_empty() {
+        tracing::warn!("no log of the source matches yet, or the account may read none of them");
+    }
     let (keys, settings) = (arguments.source.keys.clone(), arguments.settings.clone());
     Ok((Link { local, source, keys, settings }, selection))
 }
@@ -230,6 +233,7 @@ impl LogFollower {
         let now = self.service.link.local.client.now().get();
         self.progress.send_modify(|it| {
             (it.contact_us, it.source_ends) = (Some(now), pair.source.highs());
+            it.is_indirect = pair.source.facts.state.role != Role::Home;
         });
         let wanted =
             [&pair.local, &pair.source].map(|it| (it.facts.identity, it.description.config));
@@ -275,6 +279,11 @@ impl LogFollower {
         self.load(local).await?;
         if failure.is_some() {
             self.progress.send_modify(|it| it.report(&self.log, "log", failure));
+        }
+        if local.facts.state.role == Role::Home {
+            // Nothing clears the problem of a home, so `status` shows it only while it is renewed.
+            let now = self.service.link.local.client.now().get();
+            self.progress.send_modify(|it| it.contact_us = Some(now));
         }
         let progress = self.progress.borrow().clone();
         let is_due = progress.contact_us > self.saved.contact_us.map(|it| it + HEARTBEAT_US);

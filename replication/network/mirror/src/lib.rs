@@ -11,6 +11,7 @@ mod copier;
 mod follow;
 mod groups;
 mod metrics;
+mod nodes;
 mod placement;
 mod progress;
 mod promote;

@@ -28,6 +28,8 @@ pub(crate) struct Progress {
     /// The time at which `source_ends` were read, in microseconds since 1970.
     pub(crate) contact_us: Option<i64>,
     pub(crate) source_ends: Vec<u64>,
+    /// Whether the source is itself a mirror, so that the home may have more records.
+    pub(crate) is_indirect: bool,
     /// The number of offsets that the source deleted before they were copied.
     pub(crate) missed: u64,
     /// The last accepted checkpoint of each partition of the source, in hexadecimal.
@@ -39,7 +41,7 @@ pub(crate) struct Progress {
 /// The progress that the tasks of one mirror update.
 pub(crate) type SharedProgress = Arc<watch::Sender<Progress>>;
 
-/// The intent to create a mirror. Creating a log and making it a mirror are two requests. This record shows that an empty
+/// The intent to create a mirror. Creating a log and making it a mirror are two requests. This record shows that a
 /// log is the result of the first one, and not a log that a user has created.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Creation {

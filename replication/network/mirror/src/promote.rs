@@ -10,14 +10,15 @@ use std::time::Duration;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use pyralog_client::{LogProperty, Offset};
 use pyralog_formats::quantity::parse_duration;
-use pyralog_network_program::cluster::ClusterArgs;
+use pyralog_network_program::cluster::{ClusterArgs, explain};
 use pyralog_network_program::{Failure, Status, print, random};
 use tokio::sync::watch;
 
 use crate::copier::Copier;
 use crate::groups::{ClampedOffset, GroupCopier, clamp};
+use crate::nodes::Nodes;
 use crate::progress::Progress;
-use crate::selection::{Pattern, mirrored};
+use crate::selection::{Pattern, Selection, mirrored};
 use crate::setup::{Link, LogPair, SettingsArgs};
 use crate::site::{Site, Snapshot};
 use crate::source::{CREDENTIALS_HELP, SourceArgs};
@@ -26,6 +27,9 @@ use crate::status::age;
 
 /// The number of logs, and of partitions in each log, that are copied at the same time.
 const CONCURRENCY: usize = 16;
+
+/// The number of attempts to change the state of a log. Each conflict takes another process a whole interval.
+const ATTEMPTS_MAX: u32 = 10;
 
 /// The arguments of `mirror promote`.
 #[derive(Debug, clap::Args)]
@@ -40,6 +44,9 @@ pub struct PromoteArgs {
     /// Do not copy or clamp the offsets of consumer groups
     #[arg(long)]
     no_groups: bool,
+    /// Do not wait until this node of the old home confirms the fence. It must stay stopped until producers have left that cluster
+    #[arg(long, value_name = "ID", conflicts_with = "force")]
+    ignore_node: Vec<u64>,
     /// Time to wait for the open transactions of the fenced home, and for its last records
     #[arg(long, value_name = "DURATION", default_value = "5min", value_parser = parse_duration)]
     timeout: Duration,
@@ -56,14 +63,15 @@ pub(crate) async fn run(arguments: PromoteArgs) -> Result<(), Failure> {
         return Err(Failure::failed("no mirror of this cluster matches"));
     }
     let mut logs = Vec::new();
-    for (log, state) in selected {
+    for (log, state) in &selected {
         if state.role == Role::Home {
             print(format!("{log}: this cluster is already the home"))?;
         } else {
-            logs.push(log);
+            logs.push(log.clone());
         }
     }
-    if logs.is_empty() {
+    let has_prefix = arguments.patterns.iter().any(|it| matches!(it, Pattern::Prefix(_)));
+    if logs.is_empty() && !has_prefix {
         return Ok(());
     }
     if arguments.force {
@@ -74,53 +82,86 @@ pub(crate) async fn run(arguments: PromoteArgs) -> Result<(), Failure> {
         return Ok(());
     }
     let hint = "if the old home is lost, promote with --force";
-    let source = arguments.source.connect(&local).await.map_err(|it| it.hint(hint))?;
+    let source = arguments.source.connect(&local).await;
+    let source =
+        source.map_err(|it| if it.status() == Status::Unavailable { it.hint(hint) } else { it })?;
+    let selection = Selection::of(&source, &arguments.patterns).await?;
+    if let Some(log) = selection.logs.iter().find(|log| selected.iter().all(|it| it.0 != **log)) {
+        let text = format!("the source has the log {log}, which has no mirror here");
+        return Err(
+            Failure::failed(text).hint("run `mirror follow` first, or name the logs to promote")
+        );
+    }
+    for (log, reason) in selection.rejected {
+        print(format!("{log}: stays in the source, because {reason}"))?;
+    }
+    let security = arguments.source.security().map_err(explain)?;
+    let nodes = Nodes::of(&source, security, &arguments.ignore_node).await?;
+    nodes.confirm(&[]).await?;
     let settings = SettingsArgs { encrypt: None, keep_settings: true };
     let link = Link { local, source, keys: arguments.source.keys.clone(), settings };
     // This first pass also finds missing permissions while the old home still accepts writes.
     let pairs = for_each(&logs, |log| catch_up(&link, log)).await?;
     let mut groups = (!arguments.no_groups).then(GroupCopier::default);
     copy_groups(&link, groups.as_mut(), &pairs).await?;
-    Box::pin(hand_over(&link, &logs, groups, arguments.timeout)).await.map_err(|failure| {
+    Box::pin(hand_over(&link, &nodes, &logs, groups, arguments.timeout)).await.map_err(|failure| {
         failure.hint(
-            "the old home may be fenced: repeat this command, or run `promote --force` on one of the clusters",
+            "the old home may be fenced: repeat this command; to cancel the promotion, run `promote --force` on the old home",
         )
     })
 }
 
 async fn hand_over(
     link: &Link,
+    nodes: &Nodes,
     logs: &[String],
     mut groups: Option<GroupCopier>,
     timeout: Duration,
 ) -> Result<(), Failure> {
     for_each(logs, |log| fence_home(link, log)).await?;
+    nodes.confirm(logs).await?;
     let pairs = for_each(logs, |log| drain(link, log, timeout)).await?;
     copy_groups(link, groups.as_mut(), &pairs).await?;
-    for LogPair { local, .. } in &pairs {
-        let state = local.facts.state.with_role(Role::Home);
-        link.local
-            .set_state(local, &state, "")
-            .await
-            .map_err(|it| it.with_context(local.name()))?;
-        let (log, generation) = (local.name(), state.generation().number);
-        print(format!(
-            "{log}: this cluster is now the home, in generation {generation}; no record was lost"
-        ))?;
+    for log in logs {
+        Box::pin(open(link, log)).await.map_err(|it| it.with_context(log))?;
     }
     Ok(())
+}
+
+/// Makes a drained mirror the home. A process that follows another mirror of the log may change its state at any time.
+async fn open(link: &Link, log: &str) -> Result<(), Failure> {
+    let mut attempts = 0;
+    let local = loop {
+        let local = Box::pin(check_handover(link, log)).await?.0.local;
+        attempts += 1;
+        match link.local.set_state(&local, &local.facts.state.with_role(Role::Home), "").await {
+            Err(it) if it.status() == Status::ConditionFailed && attempts < ATTEMPTS_MAX => {}
+            opened => break opened.map(|()| local)?,
+        }
+    };
+    let outcome = match Progress::load(&link.local, &local).await?.missed {
+        0 => "no record was lost".to_owned(),
+        missed => format!("the old home deleted {missed} offsets before they were copied"),
+    };
+    let generation = local.facts.state.generation().number;
+    print(format!("{log}: this cluster is now the home, in generation {generation}; {outcome}"))
 }
 
 /// Copies the records that the source has now. Returns the logs after the copy.
 async fn catch_up(link: &Link, log: &str) -> Result<LogPair, Failure> {
     let (pair, _) = check_handover(link, log).await?;
     let progress = Arc::new(watch::Sender::new(Progress::load(&link.local, &pair.local).await?));
-    let copier = Copier::new(link, &pair, progress);
+    let (missed, copier) =
+        (progress.borrow().missed, Copier::new(link, &pair, Arc::clone(&progress)));
     let tasks = pair.source.partitions().map(|partition| {
         let task = Box::pin(copier.copy(partition, Offset::ZERO, pair.source.high(partition)));
         async move { task.await.map_err(|it| it.with_context(&format!("partition {partition}"))) }
     });
     stream::iter(tasks).buffer_unordered(CONCURRENCY).try_collect::<()>().await?;
+    let progress = progress.borrow().clone();
+    if progress.missed > missed {
+        progress.save(&link.local, &pair.local).await?;
+    }
     Ok(check_handover(link, log).await?.0)
 }
 
@@ -228,6 +269,11 @@ fn report_losses(local: &Site, mirror: &Snapshot, progress: &Progress) -> Result
             "{log}: the old home deleted {} earlier offsets before they were copied",
             progress.missed
         ))?;
+    }
+    if progress.is_indirect {
+        return print(format!(
+            "{log}: the source was itself a mirror, so any number of the home's later records may also be lost"
+        ));
     }
     match age(local, progress).map(pyralog_formats::quantity::duration_human) {
         Some(age) => print(format!(

@@ -29,6 +29,9 @@ pub struct RejoinArgs {
     /// Logs of the source to follow again. A name that ends with * selects a prefix
     #[arg(value_name = "LOG", required = true, value_parser = Pattern::parse)]
     patterns: Vec<Pattern>,
+    /// Replace a writable log that has records, although the source is not known to be its successor
+    #[arg(short, long)]
+    yes: bool,
     /// Time to wait for the open transactions of a log
     #[arg(long, value_name = "DURATION", default_value = "5min", value_parser = parse_duration)]
     timeout: Duration,
@@ -55,14 +58,19 @@ pub(crate) async fn run(arguments: RejoinArgs) -> Result<(), Failure> {
     if selection.logs.is_empty() {
         return Err(Failure::failed("no log of the source matches"));
     }
-    let link = Link { local, source, keys: arguments.source.keys, settings: arguments.settings };
+    let link = Link {
+        local,
+        source,
+        keys: arguments.source.keys.clone(),
+        settings: arguments.settings.clone(),
+    };
     for log in &selection.logs {
-        Box::pin(rejoin(&link, log, arguments.timeout)).await.map_err(|it| it.with_context(log))?;
+        Box::pin(rejoin(&link, log, &arguments)).await.map_err(|it| it.with_context(log))?;
     }
     Ok(())
 }
 
-async fn rejoin(link: &Link, log: &str, timeout: Duration) -> Result<(), Failure> {
+async fn rejoin(link: &Link, log: &str, arguments: &RejoinArgs) -> Result<(), Failure> {
     if let Some(local) = link.local.find(log).await? {
         let source = link.source.snapshot(log).await?;
         match plan(&local.facts, &source.facts) {
@@ -72,16 +80,35 @@ async fn rejoin(link: &Link, log: &str, timeout: Duration) -> Result<(), Failure
             Plan::Reject(it @ (Obstacle::OutdatedSource | Obstacle::UnfinishedPromotion)) => {
                 return Err(explain(it, log));
             }
+            Plan::Reject(_)
+                if local.facts.state.role == Role::Home
+                    && !arguments.yes
+                    && offsets(&local) > 0 =>
+            {
+                let text = format!(
+                    "this would replace the writable log at {} ({} offsets) with a mirror of the log at {} ({} offsets)",
+                    link.local.address(),
+                    offsets(&local),
+                    link.source.address(),
+                    offsets(&source)
+                );
+                return Err(Failure::usage(text)
+                    .hint("check --server and --source, and confirm with --yes"));
+            }
             _ if local.facts.state.role == Role::Home => link.fence(&local).await?,
             _ => {}
         }
         link.local.await_fence(&local, Role::mirror(0)).await?;
-        let local = link.local.settled(log, timeout).await?;
+        let local = link.local.settled(log, arguments.timeout).await?;
         Box::pin(repair(link, &LogPair { local, source: link.source.snapshot(log).await? }))
             .await?;
     }
-    link.prepare(log).await?;
+    Box::pin(link.prepare(log)).await?;
     print(format!("{log}: the log is a mirror, and `pyralog network mirror follow` can fill it"))
+}
+
+fn offsets(log: &Snapshot) -> u64 {
+    log.facts.ends.iter().copied().fold(0, u64::saturating_add)
 }
 
 /// Replaces a fenced log with an empty mirror, unless the source can continue it.

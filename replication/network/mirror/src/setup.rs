@@ -1,15 +1,21 @@
 //! Executes the plan for a log: creates the mirror, fences it, attaches it to its source, and copies the settings.
 
-use pyralog_client::{Integrity, LogChanges, LogConfig, LogOptions, LogProperty, PublicKey};
+use pyralog_client::{
+    ErrorCode, Integrity, LogChanges, LogConfig, LogOptions, LogProperty, PublicKey, StateLog,
+};
 use pyralog_network_program::{Failure, Status, random};
+use pyralog_state::Transport as _;
+use pyralog_wire::message::ConfigureLog;
 
-use crate::progress::Creation;
+use crate::progress::{Creation, PROGRESS_LOG};
 use crate::site::{At as _, Site, Snapshot, with_state};
 use crate::state::{MirrorRole, Obstacle, Plan, Role, plan};
 
 /// The maximum number of steps until a log can be copied: create, fence, await the fence, attach, copy the settings, and
 /// as many again for conflicts with another process.
 const STEPS_MAX: usize = 10;
+
+pub(crate) const TWO_HOMES: &str = "both clusters accept writes for this log";
 
 /// The flags that determine the settings of a mirror.
 #[derive(Clone, Debug, Default, clap::Args)]
@@ -86,7 +92,7 @@ impl Link {
         unless_preempted(self.local.set_state(local, &state, &self.source.address()).await)
     }
 
-    /// Creates an empty mirror. An interrupted creation determines the master key, so that the log stays encrypted.
+    /// Creates an empty mirror that rejects producers. An interrupted creation determines the master key, so that the log stays encrypted.
     pub(crate) async fn create(
         &self,
         source: &Snapshot,
@@ -101,13 +107,31 @@ impl Link {
         let master_key = creation.master_key.or(wrapped.map(|it| it.master));
         let changeable = portable_settings(description.config);
         let options = LogOptions { changeable, ..description.config.into() };
-        create_log(&self.local, log, options, master_key.as_deref()).await?;
+        if master_key.is_some() {
+            // The request that creates an encrypted log cannot also set properties.
+            create_log(&self.local, log, options, master_key.as_deref()).await?;
+        } else {
+            let fence =
+                LogProperty { name: LogProperty::MIRROR.into(), value: self.source.address() };
+            let request = ConfigureLog {
+                name: log.to_owned(),
+                options,
+                properties: vec![fence],
+                previous: None,
+            };
+            let transport =
+                StateLog::open(&self.local.client, PROGRESS_LOG).await.at(&self.local)?;
+            match Box::pin(transport.call(request.into(), Vec::new())).await {
+                Err(error) if error.code() == Some(ErrorCode::LogExists) => {}
+                created => created.map(drop).at(&self.local)?,
+            }
+        }
         self.finish_creation(source).await
     }
 
     /// Returns whether the snapshot shows a mirror between the two requests that create it.
     async fn is_being_created(&self, local: &Snapshot) -> Result<bool, Failure> {
-        if local.has_state() || local.facts.ends.iter().any(|end| *end > 0) {
+        if local.has_state() {
             return Ok(false);
         }
         // Another process may have finished the creation since the snapshot.
@@ -190,7 +214,7 @@ pub(crate) async fn create_log(
         None => site.client.create_log_with(log, options).await,
     };
     match created {
-        Err(error) if error.code() == Some(pyralog_client::ErrorCode::LogExists) => Ok(()),
+        Err(error) if error.code() == Some(ErrorCode::LogExists) => Ok(()),
         Err(error) if master_key.is_some() && !error.is_unavailable() => {
             Err(error).at(site).map_err(|it| it.hint("select a master key with --encrypt"))
         }
@@ -206,7 +230,7 @@ pub(crate) fn is_compatible(ours: LogConfig, theirs: LogConfig) -> bool {
 
 pub(crate) fn rejoin_hint(log: &str) -> String {
     format!(
-        "to keep the differing records aside and follow the source, run `pyralog network mirror rejoin {log}`"
+        "to keep the differing records aside and follow the source, run `pyralog network mirror rejoin {log}` with the same --server and --source"
     )
 }
 
@@ -220,11 +244,11 @@ pub(crate) fn explain(obstacle: Obstacle, log: &str) -> Failure {
             "the log here has diverged: it has records from before a forced promotion that the source lacks",
             rejoin_hint(log),
         ),
-        Obstacle::TwoHomes => ("both clusters accept writes for this log", rejoin_hint(log)),
+        Obstacle::TwoHomes => (TWO_HOMES, rejoin_hint(log)),
         Obstacle::Ahead => ("the mirror has more records than the source", rejoin_hint(log)),
         Obstacle::OutdatedSource => (
-            "the source has an older generation than the mirror",
-            "follow the current home".to_owned(),
+            "the source has an older generation than this cluster",
+            "follow the current home, and run `mirror rejoin` with the outdated cluster as --server".to_owned(),
         ),
         Obstacle::UnfinishedPromotion => (
             "a forced promotion has not finished",

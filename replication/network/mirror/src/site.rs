@@ -16,12 +16,12 @@ use crate::state::{LogFacts, LogIdentity, LogState, Role};
 const STATE_PROPERTY: &str = "pyralog.mirror.state";
 
 /// The time that the leaders of a log get to learn a new role. It allows for an election.
-const FENCE_TIMEOUT: Duration = Duration::from_secs(30);
+pub(crate) const FENCE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The time that a server gets to open the partitions of a log that another process has just created.
 const CREATION_TIMEOUT: Duration = Duration::from_secs(5);
 
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// An offset that no log reaches, so an append at this offset always fails.
 const UNREACHABLE_OFFSET: u64 = 1 << 62;

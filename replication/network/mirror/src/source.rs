@@ -44,14 +44,15 @@ impl SourceArgs {
             return Err(Failure::usage("--source is required"));
         }
         let connected = async { connect(&self.source, self.security().map_err(explain)?).await };
-        let client = connected.await.map_err(|failure| failure.with_context(LABEL))?;
+        let hint = "the source has its own flags and login: see --source-ca and PYRALOG_SOURCE_TOKEN in --help";
+        let client = connected.await.map_err(|failure| failure.with_context(LABEL).hint(hint))?;
         if client.server().cluster == local.client.server().cluster {
             return Err(Failure::usage("--source and --server have the same cluster id"));
         }
         Ok(Site { client, label: LABEL })
     }
 
-    fn security(&self) -> Result<Security, ClientError> {
+    pub(crate) fn security(&self) -> Result<Security, ClientError> {
         let identity = self.source_certificate.as_ref().zip(self.source_certificate_key.as_ref());
         let system = || (self.source_tls || identity.is_some()).then(Tls::trusting_system);
         let tls = self.source_ca.as_ref().map(Tls::trusting).or_else(system).transpose()?;

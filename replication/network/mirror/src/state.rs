@@ -172,6 +172,10 @@ pub(crate) fn plan(local: &LogFacts, source: &LogFacts) -> Plan {
                 return Plan::StayHome;
             }
             (Role::Home, ..) if is_related => Obstacle::TwoHomes,
+            // For example, the old home was restored from a backup.
+            (Role::Home, ..) if ours.generation().number > theirs.generation().number => {
+                Obstacle::OutdatedSource
+            }
             (Role::Home, ..) => Obstacle::Unrelated,
             (Role::Mirror(role), _, true) if role.prefix_of == Some(source.identity) => {
                 return Plan::Copy;

@@ -11,6 +11,7 @@ use serde::Serialize;
 
 use crate::progress::Progress;
 use crate::selection::{Pattern, mirrored};
+use crate::setup::TWO_HOMES;
 use crate::site::Site;
 use crate::state::Role;
 
@@ -91,6 +92,7 @@ async fn read(local: &Site, log: &str) -> Result<LogStatus, Failure> {
         Role::Mirror(_) => "fenced",
         Role::Promoting => "promoting",
     };
+    let is_recent = age(local, &progress).is_some_and(|age| age <= CONTACT_AGE_MAX);
     if role != "mirror" {
         (progress.contact_us, progress.source_ends) = (None, Vec::new());
     }
@@ -101,8 +103,8 @@ async fn read(local: &Site, log: &str) -> Result<LogStatus, Failure> {
     };
     let mut problems: Vec<_> = progress.problems.iter().map(describe).collect();
     if state.role == Role::Home {
-        problems.clear();
-    } else if problems.is_empty() && age.is_none_or(|age| age > CONTACT_AGE_MAX) {
+        problems.retain(|it| is_recent && it.starts_with(TWO_HOMES));
+    } else if problems.is_empty() && (age.is_none() || !is_recent) {
         problems.push("no recent contact with the source; is `mirror follow` running?".to_owned());
     }
     let source = snapshot.properties.iter().find(|it| it.name == LogProperty::MIRROR);

@@ -137,7 +137,8 @@ async fn post_record(State(service): State<Arc<Service>>, body: Body) -> Respons
 async fn receive(body: Body) -> Option<(Submission, Vec<u8>)> {
     let bytes =
         tokio::time::timeout(UPLOAD_MAX, to_bytes(body, BODY_BYTES_MAX)).await.ok()?.ok()?;
-    let submission: Submission = serde_json::from_slice(&bytes).ok()?;
+    let submission: Submission =
+        serde_json::from_slice(bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(&bytes)).ok()?;
     let value = BASE64_STANDARD.decode(&submission.value).ok()?;
     (value.len() <= VALUE_BYTES_MAX).then_some((submission, value))
 }

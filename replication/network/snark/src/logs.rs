@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use pyralog_client::{
-    Client, ConditionalConfig, ConditionalOutcome, ConditionalWriter, ConsumerConfig,
+    Client, ClientError, ConditionalConfig, ConditionalOutcome, ConditionalWriter, ConsumerConfig,
     FetchedRecord, Offset, Record, StartFrom, Timestamp,
 };
 use pyralog_network_program::cluster::explain;
@@ -85,8 +85,23 @@ impl LogCursor {
 impl Group {
     pub(crate) async fn load(client: &Client, log: &str) -> Result<Self, Failure> {
         let hint = "`pyralog network anonymous setup` creates a group";
-        let cursor = LogCursor::open(client, &members_log(log), 0).await;
-        let mut cursor = cursor.map_err(|it| it.hint(hint))?;
+        let name = members_log(log);
+        let found = client.describe_log(&name).await.map_err(|error| match error {
+            ClientError::UnknownLog { .. } => explain(error).hint(hint),
+            error => explain(error),
+        })?;
+        if found.partitions.iter().any(|it| it.low > Offset::ZERO) {
+            let text = format!(
+                "the start of {name} was deleted, together with the definition of the group"
+            );
+            return Err(
+                Failure::failed(text).hint("restore that log from a backup, or set up a new group")
+            );
+        } else if found.config.retention.age_ms > 0 || found.config.retention.bytes > 0 {
+            let text = format!("the retention of {name} would delete the group");
+            return Err(Failure::failed(text).hint("remove that limit with `pyralog log alter`"));
+        }
+        let mut cursor = LogCursor::open(client, &name, 0).await?;
         let mut values = Vec::new();
         let keep = |record: &FetchedRecord<'_>, _| {
             values.push(record.value.unwrap_or_default().to_vec());

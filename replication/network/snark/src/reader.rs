@@ -46,8 +46,16 @@ pub(crate) async fn read(GroupArgs { log, cluster }: GroupArgs) -> Result<(), Fa
         }
     };
     cursor.read_to(end, visit).await?;
+    let mut total = end - start.get();
+    for other in client.describe_log(&log).await.map_err(explain)?.partitions.iter().skip(1) {
+        let count = other.high.since(other.low);
+        if count > 0 {
+            eprintln!("partition {}: gateways write only to partition 0", other.partition);
+        }
+        (invalid, total) = (invalid + count, total + count);
+    }
     if invalid > 0 {
-        let message = format!("{invalid} of {} records are invalid", end - start.get());
+        let message = format!("{invalid} of {total} records are invalid");
         return Err(Failure::new(Status::VerificationFailed, message));
     }
     Ok(())

@@ -31,13 +31,19 @@ pub(crate) async fn audit(AuditArgs { field, trust, proof }: AuditArgs) -> Resul
     if partitions.is_empty() {
         return Err(unverified("this declaration has no commitments"));
     }
+    let mut is_complete = true;
     for (partition, commitments) in partitions {
         let audited_from = audit_partition(&source, partition, &commitments, &trust.keys).await?;
+        is_complete &= audited_from < u64::MAX;
         unconfirmed.take_if(|(from, target)| {
             *from >= audited_from && commitments.values().any(|it| it == target)
         });
     }
-    unconfirmed.map_or(Ok(()), |_| Err(unverified("the audit does not cover the proof")))
+    match unconfirmed {
+        Some(_) => Err(unverified("the audit does not cover the proof")),
+        None if is_complete => Ok(()),
+        None => Err(Failure::failed("the audit is incomplete")),
+    }
 }
 
 /// Returns the first audited offset.
@@ -60,7 +66,9 @@ async fn audit_partition(
     for ((end, offset), commitment) in commitments.iter().filter(|((end, _), _)| *end >= from) {
         let wrong = |what| unverified(format!("the commitment at offset {offset} {what}"));
         if *end > stored.end || !is_in_history(source, commitment, keys).await? {
-            return Err(wrong("has a checkpoint of another log, history or key"));
+            let hint =
+                "after a restore or a change of keys, pass --key for the old and the new key";
+            return Err(wrong("has a checkpoint of another log, history or key").hint(hint));
         }
         let push = |_, record: &[u8]| {
             chain.push(declaration.field.read(record).ok()); // `None` is committed as missing.

@@ -112,5 +112,5 @@ pub(crate) async fn commit(arguments: CommitArgs) -> Result<(), Failure> {
         }
         print(report)?;
     }
-    Ok(())
+    producer.close().await.map_err(explain)
 }

@@ -73,6 +73,15 @@ impl DeclaredLog {
         mut offsets: Range<u64>,
         mut visit: impl FnMut(u64, &[u8]) -> Result<(), Failure>,
     ) -> Result<(), Failure> {
+        let start = self.offsets(log, partition).await?.start;
+        if !offsets.is_empty() && offsets.start < start {
+            let text = format!(
+                "partition {partition} of {log} has deleted its records before offset {start}"
+            );
+            return Err(
+                Failure::failed(text).hint("a new declaration covers the remaining records")
+            );
+        }
         let config = ConsumerConfig {
             from: StartFrom::Offset(offsets.start.into()),
             partitions: vec![partition.into()],

@@ -74,7 +74,8 @@ impl Claim {
         let commitment = record.value.and_then(|it| Commitment::decode(&it));
         let commitment = commitment.ok_or_else(|| unverified("the record is not a commitment"))?;
         match [signed.key(), commitment.signed.key()].iter().find(|it| !keys.contains(it)) {
-            Some(key) => Err(unverified(format!("the proof is signed with another key, {key}"))),
+            Some(key) => Err(unverified(format!("the proof is signed with another key, {key}"))
+                .hint("if the owner has announced a change of keys, pass --key for each of them")),
             None => Ok(commitment),
         }
     }

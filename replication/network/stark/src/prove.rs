@@ -39,6 +39,10 @@ pub struct ProveArgs {
 }
 
 pub(crate) async fn prove(arguments: ProveArgs) -> Result<(), Failure> {
+    let output = &arguments.output;
+    if output.metadata().is_ok_and(|it| it.len() > 0) && ProofFile::read(output).is_err() {
+        return Err(Failure::usage(format!("{} exists, and is not a proof", output.display())));
+    }
     let source = DeclaredLog::open(&arguments.field, &[]).await?;
     let (declaration, field) = (&source.declaration, &source.declaration.field);
     let bound = |text: &Option<String>, open| match text {

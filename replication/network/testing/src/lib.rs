@@ -8,7 +8,7 @@
 pub mod shell;
 
 use std::ffi::OsStr;
-use std::io::{BufRead as _, BufReader, Seek as _, Write as _};
+use std::io::{BufRead as _, BufReader, Read as _, Seek as _, Write as _};
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdout, Command, Stdio};
 use std::time::{Duration, Instant};
@@ -135,8 +135,11 @@ impl Server {
             }
         }
         serve.arg("--data-dir").arg(self.data.path()).args(&self.flags);
-        let process = self.process.insert(Running::start(&mut serve));
-        self.ready = serde_json::from_str(&process.line()).unwrap();
+        // Another socket may have taken the old port for a while. The server then exits without printing a line.
+        self.ready = eventually("the start of a server", || {
+            let process = self.process.insert(Running::start(&mut serve));
+            serde_json::from_str(&process.stdout.by_ref().lines().next()?.unwrap()).ok()
+        });
     }
 
     /// Returns the address of the native protocol.

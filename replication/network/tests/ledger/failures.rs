@@ -148,3 +148,23 @@ fn start(organizations: &mut [Organization]) {
         it.start(&[]);
     }
 }
+
+#[test]
+fn a_member_does_not_run_if_its_logs_have_lost_what_it_needs() {
+    let mut all = Organization::four();
+    let member = &mut all[0];
+    member.start(&[]);
+    member.service = None;
+    let member = &*member;
+    let refusal = |change: &str| {
+        member.server.run(&change.split(' ').collect::<Vec<_>>(), "").succeeded();
+        Finished::of(&mut member.run_command("127.0.0.1:0"), "").failed(1)
+    };
+    member.submit("expired\nkept");
+    let error = refusal("log truncate shipments.outbox --before 1 --yes");
+    assert!(error.contains("cannot submit from shipments.outbox"), "{error}");
+    let error = refusal("log alter shipments.blocks --retention 1d");
+    assert!(error.contains("retention or compaction of shipments.blocks"), "{error}");
+    let error = refusal("log delete shipments.journal --yes");
+    assert!(error.contains("--abstain-until"), "{error}");
+}

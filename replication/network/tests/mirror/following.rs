@@ -255,7 +255,7 @@ fn the_documented_grants_suffice_with_tls() {
     sites.east[0].restart();
     sites.run("east log create orders; seq 3 | east produce orders; east consume orders -g billing -n 1
         for site in east west; do $site user add admin; done
-        echo source-password | east user add reader 'read:log:orders*' 'read:group:*' --password-stdin
+        echo source-password | east user add reader 'read:log:orders*' 'read:group:*' read:server --password-stdin
         echo local-password | west user add writer 'manage:log:orders*' manage:log:pyralog.mirrors 'manage:group:*' --password-stdin");
     let login = "export PYRALOG_USER=writer PYRALOG_PASSWORD=local-password PYRALOG_SOURCE_USER=reader PYRALOG_SOURCE_PASSWORD";
     let (valid, ca) = (format!("{login}=source-password;"), "--source-ca $EAST_DATA/tls/ca.pem");

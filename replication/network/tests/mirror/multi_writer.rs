@@ -21,7 +21,7 @@ fn the_manual_works_and_values_converge_after_a_partition() {
     sites.run(&update);
     converge();
     assert_eq!(sites.run(&read).trim(), expected);
-    sites.fails("east network crdt create shop --site west", 1, "another cluster");
+    sites.fails("east network crdt create shop --site west", 1, "already the site east");
     sites.fails("east network crdt register get shop nothing", 5, "no value");
     sites.fails("east network crdt counter get unknown stock", 1, "no dataset");
 

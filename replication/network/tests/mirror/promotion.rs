@@ -2,8 +2,8 @@
 
 use pyralog_client::{Record, TransactionConfig};
 use pyralog_formats::batch::nothing_in;
-use pyralog_network_testing::Server;
 use pyralog_network_testing::shell::code_blocks;
+use pyralog_network_testing::{Server, eventually};
 
 use crate::{Sites, cluster, connect};
 
@@ -207,12 +207,52 @@ fn clusters_follow_and_promote_with_a_node_down_on_each_side() {
     sites.run("east log create orders -p 3 --replicas 3; for p in 0 1 2; do seq 100 | east produce orders -p $p; done");
     let _follower = sites.follow("orders");
     assert_eq!(sites.await_equal("orders"), 300);
+    sites.run("east log create early --replicas 3; echo one | east produce early");
+    let early = sites.follow("early");
+    sites.await_equal("early");
+    sites.until("mirror promote early --source $EAST");
+    drop(early);
     sites.east[0].kill();
     sites.west[0].kill();
     sites.run("for p in 0 1 2; do seq 100 | east produce orders -p $p; done; east consume orders -g billing");
     assert_eq!(sites.await_equal("orders"), 600);
-    sites.until("mirror promote orders --source $EAST");
+    let refusal = sites.until(
+        "(mirror promote orders --source $EAST 2>&1 || true) | grep -o -- '--ignore-node [0-9]*'",
+    );
+    assert!(!sites.run("east log describe orders").contains("read-only"));
+    sites.until(&format!("mirror promote orders --source $EAST {refusal}"));
     sites.fails("echo x | east produce orders", 1, "read-only");
     sites.until("echo new | west produce orders");
     assert_eq!(sites.run("west consume orders -g billing"), "new\n");
+}
+
+#[test]
+fn mistaken_commands_change_nothing() {
+    let sites = Sites::start(&[]);
+    sites.run(
+        "east log create orders -p 1; seq 3 | east produce orders; west log create orders -p 1",
+    );
+    let swapped = "pyralog network mirror rejoin orders -s $EAST --source $WEST";
+    sites.fails(swapped, 2, "would replace the writable log");
+    sites.run("mirror rejoin orders --source $EAST; east log create orders2");
+    sites.fails("mirror promote 'orders*' --source $EAST", 1, "orders2, which has no mirror");
+    sites.run("echo 4 | east produce orders");
+
+    // An unrelated log of generation 1 is what a restored backup of the old home looks like.
+    sites.run("mirror promote orders --force; east log delete orders --yes; east log create orders -p 1; seq 3 | east produce orders");
+    sites.fails("mirror rejoin orders --source $EAST --yes", 1, "older generation");
+    sites.run(&format!("{swapped} --yes"));
+    sites.fails("echo x | east produce orders", 1, "read-only");
+}
+
+#[test]
+fn a_new_mirror_is_never_writable() {
+    let sites = Sites::start(&[]);
+    sites.run("for n in $(seq 8); do east log create orders$n -p 1; done");
+    let _follower = sites.follow("'orders*'");
+    let all = "for n in $(seq 8); do if echo x | west produce orders$n > /dev/null; then echo accepted; fi; done";
+    eventually("all mirrors", || {
+        assert_eq!(sites.run(all), "");
+        (sites.run("mirror status --json").lines().count() == 8).then_some(())
+    });
 }

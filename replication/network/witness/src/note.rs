@@ -74,6 +74,7 @@ pub(crate) enum Signature {
 
 impl Verifier {
     pub(crate) fn parse(text: &str, kind: KeyKind) -> Result<Self, String> {
+        let text = text.trim_start_matches('\u{feff}').trim();
         let parsed = split_key(text, kind).and_then(|(name, key)| {
             Some(Self { name: name.to_owned(), key: PublicKey::from_bytes(&key).ok()?, kind })
         });

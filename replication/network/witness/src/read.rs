@@ -12,7 +12,7 @@ use pyralog_text::terminal::plain;
 
 use crate::history::prove_extension;
 use crate::policy::Policy;
-use crate::witnessed::{Witnessed, unverified};
+use crate::witnessed::{TRUST_HEADER, Witnessed, unverified};
 
 #[derive(Debug, clap::Args)]
 struct ReaderArgs {
@@ -25,6 +25,9 @@ struct ReaderArgs {
     #[command(flatten)]
     cluster: ClusterArgs,
 }
+
+/// The maximum size of a trust file. It allows 1 KiB for each of 250,000 partitions.
+const TRUST_BYTES_MAX: u64 = 256 << 20;
 
 /// The arguments of `witness read`.
 #[derive(Debug, clap::Args)]
@@ -111,6 +114,10 @@ pub(crate) async fn audit(arguments: AuditArgs) -> Result<(), Failure> {
         return Err(unverified(format!("{alarms} of {} logs failed the audit", logs.len())));
     }
     if let Some(path) = &arguments.trust {
+        let old = if path.exists() { files::read(path, TRUST_BYTES_MAX)? } else { Vec::new() };
+        if !old.is_empty() && !old.starts_with(TRUST_HEADER.as_bytes()) {
+            return Err(Failure::usage(format!("{} is not a trust file", path.display())));
+        }
         files::replace(path, witnessed.trust_file(logs)?.as_bytes())?;
     }
     Ok(())

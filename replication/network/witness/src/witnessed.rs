@@ -17,6 +17,9 @@ use crate::history::History;
 use crate::policy::Policy;
 use crate::{NOTE_KEY, NOTES_LOG};
 
+/// The first line of a trust file.
+pub(crate) const TRUST_HEADER: &str = "pyralog trust 1\n";
+
 /// The maximum size of a state file. It fits the maximum number of partitions with the longest names.
 const STATE_BYTES_MAX: u64 = 256 << 20;
 
@@ -123,7 +126,7 @@ impl Witnessed {
         &self,
         logs: impl IntoIterator<Item = &'a str>,
     ) -> Result<String, Failure> {
-        let mut text = "pyralog trust 1\n".to_owned();
+        let mut text = TRUST_HEADER.to_owned();
         for log in logs {
             for checkpoint in self.checkpoints(log)? {
                 writeln!(text, "{log} {}", to_hex(&checkpoint.encode())).ok(); // Writing to a string cannot fail.

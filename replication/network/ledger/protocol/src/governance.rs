@@ -367,6 +367,7 @@ fn publish(
     member.checkpoints.insert(source, *bytes);
     Ok(json!({
         "event": "checkpoint", "member": member.profile.name, "log": log,
+        "history": format!("{:x}-{}", checkpoint.cluster, checkpoint.log),
         "partition": checkpoint.partition.get(), "end_offset": checkpoint.end_offset.get(),
         "root": to_hex(&checkpoint.root), "checkpoint": to_hex(bytes),
     }))
