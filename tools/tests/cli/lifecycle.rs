@@ -91,7 +91,9 @@ impl LifecycleFixture {
         }
         let keyed = ["produce", "prices", "--key-separator", ":", "-q"];
         self.served().run_with(&keyed, prices.as_bytes()).text();
-        self.served().run_with(&["produce", "ledger", "-q"], ledger.as_bytes()).text();
+        // A slow machine would otherwise send smaller batches, which changes the number of segments.
+        let full_batches = ["produce", "ledger", "--linger", "10s", "-q"];
+        self.served().run_with(&full_batches, ledger.as_bytes()).text();
         self.served().run_with(&["produce", "visits", "-q"], ledger.as_bytes()).text();
     }
 
