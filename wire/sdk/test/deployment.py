@@ -95,7 +95,7 @@ class Deployment:
         self.addresses = [node.addresses["listen"] for node in self.nodes.values()]
         self.paused: Server | None = None
         self.password = secrets.token_hex(16)
-        self.run("user", "add", "admin", "--password-stdin", "--quiet", stdin=self.password)
+        self.run("user", "add", "admin", "--password-stdin", "--json", stdin=self.password)
         os.environ.update(PYRALOG_USER="admin", PYRALOG_PASSWORD=self.password)
         self.run("user", "add", "reader", "read:log:*", "read:query")
         self.reader_token = self.json("token", "add", "sdk", "--user", "reader")["token"]
