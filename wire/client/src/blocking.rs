@@ -156,6 +156,9 @@ waits! { Client(&self) {
     read_tree(log: &str, partition: PartitionId, nodes: (u64, u32)) -> TreeNodes;
     create_counter(counter: &str, config: CounterConfig) -> CounterInfo;
     counter_take(counter: &str, count: u32) -> Range<u64>;
+    take_ids(count: u32) -> Vec<ScarabId>;
+    #[cfg(feature = "receipts")]
+    notarize(log: &str, document: crate::receipts::Document) -> String;
     describe_counter(counter: &str) -> CounterInfo;
     list_counters(prefix: &str) -> Vec<CounterInfo>;
     raise_counter(counter: &str, value: u64) -> CounterInfo;

@@ -12,9 +12,10 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use pyralog_wire::limits::{COUNTER_NAME_BYTES_MAX, LIST_PAGE_COUNTERS_MAX};
+use pyralog_formats::scarab::{ScarabId, Slot, Tick};
+use pyralog_wire::limits::{COUNTER_NAME_BYTES_MAX, IDS_PER_REQUEST_MAX, LIST_PAGE_COUNTERS_MAX};
 use pyralog_wire::message::{
-    CounterConfig, CounterInfo, CounterMode, CreateCounter, DescribeCounter, ListCounters,
+    CounterConfig, CounterInfo, CounterMode, CreateCounter, DealIds, DescribeCounter, ListCounters,
     RaiseCounter, TakeNumbers,
 };
 use pyralog_wire::name::{self, NameError};
@@ -92,6 +93,21 @@ impl Client {
         let end =
             end.ok_or(ClientError::Unexpected { expected: "the requested count of numbers" })?;
         Ok(taken.first..end)
+    }
+
+    /// Returns `count` unique ids from the connected node, in increasing order. `count` must be from 1 to 2^20. Each call
+    /// is one request, so use an [`crate::IdSource`] for high rates, or to keep issuing ids during an outage.
+    ///
+    /// # Errors
+    /// Fails with a connection, timeout or server error. A retry is safe.
+    pub async fn take_ids(&self, count: u32) -> Result<Vec<ScarabId>, ClientError> {
+        range("count", count as usize, 1..=IDS_PER_REQUEST_MAX as usize)?;
+        let response = self.call(DealIds { count }, RetrySafety::Idempotent).await?;
+        let issued = answer!(DealIds, response, "ids")?;
+        let first = Slot::new(issued.slot).zip(Tick::new(issued.first_tick));
+        let first = first.filter(|_| issued.count == count).map(|it| ScarabId::new(it.0, it.1));
+        let ids: Option<_> = (0..count).map(|index| first?.nth(index.into())).collect();
+        ids.ok_or(ClientError::Unexpected { expected: "the requested count of ids" })
     }
 
     /// Returns the configuration and state of a counter.

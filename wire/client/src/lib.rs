@@ -38,6 +38,8 @@ pub mod fleet;
 pub mod host;
 pub mod limits;
 pub mod reading;
+#[cfg(feature = "receipts")]
+pub mod receipts;
 pub mod stage;
 pub mod verifying;
 pub mod window;
@@ -66,6 +68,7 @@ mod link;
 mod logs;
 mod new_partitions;
 mod partitioner;
+mod pinned_log;
 mod producer;
 mod read_level;
 mod receive;
@@ -103,6 +106,8 @@ pub use key_reader::{KeyReader, LatestRecord};
 pub use leases::{Lease, LeaseConfig};
 pub use ledger::ProducerStats;
 pub use partitioner::{Partitioner, partition_of_key};
+#[doc(hidden)]
+pub use pinned_log::{AppendFailure, AppendNumber, PinnedLog};
 pub use producer::Producer;
 pub use read_level::ReadLevel;
 pub use record::Record;
