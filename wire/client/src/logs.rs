@@ -45,8 +45,24 @@ impl Client {
     ) -> Result<LogDescription, ClientError> {
         let property =
             LogProperty { name: ReplicationMode::PROPERTY.into(), value: mode.name().into() };
-        let (name, properties) = (checked_log_name(log)?, vec![property]);
-        let request = ConfigureLog { name, options, properties, previous: None };
+        self.create_log_with_properties(log, options, vec![property], None).await
+    }
+
+    /// Creates a log like [`Client::create_log_with`], together with its properties. With a `master` key, the log is
+    /// encrypted as by [`Client::create_encrypted_log`].
+    ///
+    /// # Errors
+    /// Returns the errors of `create_encrypted_log`, or a server error if a property is invalid, or if a node runs a
+    /// release before 0.3.
+    pub async fn create_log_with_properties(
+        &self,
+        log: &str,
+        options: LogOptions,
+        properties: Vec<LogProperty>,
+        master: Option<&str>,
+    ) -> Result<LogDescription, ClientError> {
+        let (name, master) = (checked_log_name(log)?, master.map(str::to_owned));
+        let request = ConfigureLog { name, options, properties, previous: None, master };
         let created = self.call(request, RetrySafety::NotIdempotent).await?;
         answer!(ConfigureLog, created, "the description of a log")
     }
@@ -166,7 +182,7 @@ impl Client {
     ) -> Result<(), ClientError> {
         let options = LogOptions { changeable: changes, ..LogOptions::default() };
         let (name, previous) = (checked_log_name(log)?, Some(previous));
-        let request = ConfigureLog { name, options, properties, previous };
+        let request = ConfigureLog { name, options, properties, previous, master: None };
         name_unknown_log(log, self.call(request, RetrySafety::NotIdempotent).await).map(drop)
     }
 

@@ -170,7 +170,7 @@ impl Broker {
     ) -> Result<Request, KafkaError> {
         let (name, properties) = (topic.to_owned(), configs.properties());
         if self.core.stores_properties() && (previous.is_some() || !properties.is_empty()) {
-            return Ok(ConfigureLog { name, options, properties, previous }.into());
+            return Ok(ConfigureLog { name, options, properties, previous, master: None }.into());
         }
         if let Some(LogProperty { name, value }) =
             properties.iter().find(|it| configs.needs_property(&it.name))

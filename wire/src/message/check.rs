@@ -207,9 +207,16 @@ impl Hello {
 
 impl ConfigureLog {
     fn check(&self) -> Result<(), ErrorReply> {
-        match self.previous {
-            Some(_) => name::check_changeable(&self.name)?,
-            None => name::check_new(&self.name)?,
+        match (&self.previous, &self.master) {
+            (Some(_), Some(_)) => {
+                let text = "only a new log can be given a master key";
+                return Err(ErrorReply::new(ErrorCode::InvalidRequest, text));
+            }
+            (Some(_), None) => name::check_changeable(&self.name)?,
+            (None, master) => {
+                name::check_new(&self.name)?;
+                master.as_deref().map_or(Ok(()), check_master_key_name)?;
+            }
         }
         let bytes = LogProperty::total_bytes(&self.properties) as u64;
         Ok(crate::config::range("bytes of properties", bytes, 0, LOG_PROPERTIES_BYTES_MAX as u64)?)

@@ -69,6 +69,8 @@ pub struct ConfigureLog {
     /// The properties that the existing log must still have, or `None` to create the log. If the log has other
     /// properties, the request fails with `Busy`.
     pub previous: Option<Vec<LogProperty>>,
+    /// The master key that encrypts a new log, instead of the server's default. It must be `None` for an existing log.
+    pub master: Option<String>,
 }
 
 /// Requests the properties of a log.

@@ -100,7 +100,8 @@ impl AuditedChange {
             Request::ConfigureLog(it) => {
                 let properties =
                     it.properties.iter().map(|it| format!(" {}={}", it.name, it.value));
-                it.name.clone() + &properties.collect::<Vec<_>>().concat()
+                let master = it.master.iter().map(|master| format!(" with {master}"));
+                it.name.clone() + &master.chain(properties).collect::<Vec<_>>().concat()
             }
             Request::AddPartitions(add) => format!("{} to {}", add.name, add.partitions),
             Request::DeleteLog(delete) => delete.name.clone(),

@@ -148,7 +148,14 @@ fn requests(log: LogId, name: &str) -> Vec<Request> {
         DescribeKey { name: name() }.into(),
         ExportCatalog { section: CatalogSection::Accounts, after: after() }.into(),
         DealIds { count: 1 }.into(),
-        ConfigureLog { name: name(), options, properties: Vec::new(), previous: None }.into(),
+        ConfigureLog {
+            name: name(),
+            options,
+            properties: Vec::new(),
+            previous: None,
+            master: None,
+        }
+        .into(),
         DescribeProperties { name: name() }.into(),
         CreateSpace::new(&name(), NO_MEMORY).into(),
         AlterSpace { name: name(), config: NO_MEMORY }.into(),

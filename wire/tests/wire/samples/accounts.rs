@@ -191,5 +191,6 @@ fn properties() -> LogProperties {
 
 fn configure() -> ConfigureLog {
     let (options, properties) = (pyralog_wire::LogOptions::default(), properties().properties);
-    ConfigureLog { name: super::orders(), options, properties, previous: Some(Vec::new()) }
+    let previous = Some(Vec::new());
+    ConfigureLog { name: super::orders(), options, properties, previous, master: None }
 }

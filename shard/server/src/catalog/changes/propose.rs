@@ -199,7 +199,7 @@ fn check_replication_property(shard: &Shard, property: &LogProperty) -> Result<(
 }
 
 async fn configure_command(shard: &Shard, request: &ConfigureLog) -> Result<Command, ErrorReply> {
-    let ConfigureLog { name, options, properties, previous } = request;
+    let ConfigureLog { name, options, properties, previous, master } = request;
     require_level(shard, PROPERTIES_FEATURE_LEVEL, "this setting", ErrorCode::InvalidConfig)?;
     let is_new = |it: &&LogProperty| previous.as_ref().is_none_or(|before| !before.contains(it));
     for property in properties.iter().filter(is_new) {
@@ -207,7 +207,8 @@ async fn configure_command(shard: &Shard, request: &ConfigureLog) -> Result<Comm
     }
     let Some(previous) = previous else {
         let config = options.over(shard.config.log_defaults);
-        return Ok(create_command(shard, name, config, None).await?.with_properties(properties));
+        let create = create_command(shard, name, config, master.as_ref()).await?;
+        return Ok(create.with_properties(properties));
     };
     let LogEntry { id, config, .. } = entry_of(shard, name)?;
     if shard.catalog.borrow().properties(id) != previous {
