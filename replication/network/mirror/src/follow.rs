@@ -1,7 +1,8 @@
 //! `mirror follow`: the service that keeps mirrors up to date.
 //!
 //! One task lists the logs of the source, one copies the consumer groups, one supervises each log, and one copies each
-//! partition. A task reports its failures and retries forever, so a problem in one log does not delay the others.
+//! partition. Another one checks the deletions of each compacted log. A task reports its failures and retries forever, so
+//! a problem in one log does not delay the others.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,6 +18,7 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use crate::copier::Copier;
+use crate::deletions;
 use crate::groups::GroupCopier;
 use crate::metrics::Metrics;
 use crate::progress::{Progress, SharedProgress};
@@ -177,6 +179,28 @@ async fn copy_partition(copier: Arc<Copier>, partition: PartitionId, backoff: Du
     }
 }
 
+async fn check_deletions(service: Arc<Service>, log: String, progress: SharedProgress) {
+    let Service { link, interval, .. } = &*service;
+    loop {
+        let checked = Box::pin(async {
+            let read_us = link.local.client.now().get();
+            let source = link.source.snapshot(&log).await?;
+            let is_behind =
+                |local: Snapshot| source.partitions().any(|it| local.high(it) < source.high(it));
+            while is_behind(link.local.snapshot(&log).await?) {
+                sleep(*interval).await;
+            }
+            deletions::check(link, &source, read_us, &progress).await?;
+            Ok::<_, Failure>(deletions::check_interval(source.description.config))
+        });
+        let checked = checked.await;
+        let problem = deletions::problem(&log, progress.borrow().deleted_keys);
+        let failure = problem.as_ref().or(checked.as_ref().err());
+        progress.send_modify(|it| it.report(&log, "compaction", failure));
+        sleep(checked.unwrap_or_default().max(*interval)).await;
+    }
+}
+
 impl LogFollower {
     fn new(service: &Arc<Service>, log: &str) -> Self {
         Self {
@@ -249,6 +273,10 @@ impl LogFollower {
                     partition,
                     self.service.interval,
                 ));
+            }
+            if pair.source.description.config.compaction.is_on {
+                let (service, progress) = (Arc::clone(&self.service), Arc::clone(&self.progress));
+                self.copiers.spawn(check_deletions(service, self.log.clone(), progress));
             }
             tracing::info!(log = self.log, "following");
         }

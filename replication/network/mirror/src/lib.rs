@@ -8,6 +8,7 @@
 
 mod comparison;
 mod copier;
+mod deletions;
 mod follow;
 mod groups;
 mod metrics;

@@ -9,7 +9,6 @@ use std::sync::Arc;
 use pyralog_client::{ClientError, LogConfig};
 use pyralog_formats::batch::Record;
 use pyralog_network_program::Failure;
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
@@ -32,6 +31,10 @@ pub(crate) struct Progress {
     pub(crate) is_indirect: bool,
     /// The number of offsets that the source deleted before they were copied.
     pub(crate) missed: u64,
+    /// The number of keys whose tombstones the source removed before they were copied.
+    pub(crate) deleted_keys: u64,
+    /// The last time at which the mirror is known to have had all tombstones, in microseconds since 1970.
+    pub(crate) complete_us: Option<i64>,
     /// The last accepted checkpoint of each partition of the source, in hexadecimal.
     pub(crate) checkpoints: BTreeMap<u32, String>,
     /// The current problems, keyed by the activity that fails.
@@ -41,20 +44,26 @@ pub(crate) struct Progress {
 /// The progress that the tasks of one mirror update.
 pub(crate) type SharedProgress = Arc<watch::Sender<Progress>>;
 
-/// The intent to create a mirror. Creating a log and making it a mirror are two requests. This record shows that a
-/// log is the result of the first one, and not a log that a user has created.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Creation {
-    pub(crate) master_key: Option<String>,
-}
-
 impl Progress {
     pub(crate) async fn load(local: &Site, log: &Snapshot) -> Result<Self, Failure> {
-        Ok(get(local, &progress_key(log)).await?.unwrap_or_default())
+        let key = key_of(log);
+        let latest = match local.client.latest(PROGRESS_LOG, key.as_bytes()).await {
+            Err(ClientError::UnknownLog { .. }) => None,
+            latest => latest.at(local)?,
+        };
+        let value = latest.as_ref().and_then(|latest| latest.record().value);
+        let invalid = |error| Failure::failed(format!("{PROGRESS_LOG}: {key} is invalid: {error}"));
+        value.map_or_else(|| Ok(Self::default()), serde_json::from_slice).map_err(invalid)
     }
 
     pub(crate) async fn save(&self, local: &Site, log: &Snapshot) -> Result<(), Failure> {
-        set(local, &progress_key(log), Some(self)).await
+        if let Err(ClientError::UnknownLog { .. }) = local.client.metadata(PROGRESS_LOG).await {
+            local.client.create_or_open_log(PROGRESS_LOG, LogConfig::internal()).await.at(local)?;
+        }
+        let key = key_of(log);
+        let value = serde_json::to_vec(self).expect("the keys are strings or numbers");
+        let (key, value, create_time) = (Some(key.as_bytes()), Some(&*value), local.client.now());
+        local.put(PROGRESS_LOG, &[Record { key, value, create_time, headers: &[] }]).await
     }
 
     /// Records the outcome of an activity, and logs it if it has changed.
@@ -83,35 +92,6 @@ impl Progress {
     }
 }
 
-impl Creation {
-    pub(crate) async fn load(local: &Site, log: &str) -> Result<Option<Self>, Failure> {
-        get(local, &format!("creation/{log}")).await
-    }
-
-    pub(crate) async fn save(local: &Site, log: &str, it: Option<&Self>) -> Result<(), Failure> {
-        set(local, &format!("creation/{log}"), it).await
-    }
-}
-
-fn progress_key(log: &Snapshot) -> String {
+fn key_of(log: &Snapshot) -> String {
     format!("progress/{}/{}", log.name(), log.description.id)
-}
-
-async fn get<T: DeserializeOwned>(local: &Site, key: &str) -> Result<Option<T>, Failure> {
-    let latest = match local.client.latest(PROGRESS_LOG, key.as_bytes()).await {
-        Err(ClientError::UnknownLog { .. }) => None,
-        latest => latest.at(local)?,
-    };
-    let value = latest.as_ref().and_then(|latest| latest.record().value);
-    let invalid = |error| Failure::failed(format!("{PROGRESS_LOG}: {key} is invalid: {error}"));
-    value.map(serde_json::from_slice).transpose().map_err(invalid)
-}
-
-async fn set(local: &Site, key: &str, value: Option<&impl Serialize>) -> Result<(), Failure> {
-    if let Err(ClientError::UnknownLog { .. }) = local.client.metadata(PROGRESS_LOG).await {
-        local.client.create_or_open_log(PROGRESS_LOG, LogConfig::internal()).await.at(local)?;
-    }
-    let value = value.map(|it| serde_json::to_vec(it).expect("the keys are strings or numbers"));
-    let (key, value, create_time) = (Some(key.as_bytes()), value.as_deref(), local.client.now());
-    local.put(PROGRESS_LOG, &[Record { key, value, create_time, headers: &[] }]).await
 }

@@ -15,6 +15,7 @@ use pyralog_network_program::{Failure, Status, print, random};
 use tokio::sync::watch;
 
 use crate::copier::Copier;
+use crate::deletions;
 use crate::groups::{ClampedOffset, GroupCopier, clamp};
 use crate::nodes::Nodes;
 use crate::progress::Progress;
@@ -149,19 +150,22 @@ async fn open(link: &Link, log: &str) -> Result<(), Failure> {
 
 /// Copies the records that the source has now. Returns the logs after the copy.
 async fn catch_up(link: &Link, log: &str) -> Result<LogPair, Failure> {
+    let read_us = link.local.client.now().get();
     let (pair, _) = check_handover(link, log).await?;
     let progress = Arc::new(watch::Sender::new(Progress::load(&link.local, &pair.local).await?));
-    let (missed, copier) =
-        (progress.borrow().missed, Copier::new(link, &pair, Arc::clone(&progress)));
+    let (before, copier) =
+        (progress.borrow().clone(), Copier::new(link, &pair, Arc::clone(&progress)));
     let tasks = pair.source.partitions().map(|partition| {
         let task = Box::pin(copier.copy(partition, Offset::ZERO, pair.source.high(partition)));
         async move { task.await.map_err(|it| it.with_context(&format!("partition {partition}"))) }
     });
     stream::iter(tasks).buffer_unordered(CONCURRENCY).try_collect::<()>().await?;
+    deletions::check(link, &pair.source, read_us, &progress).await?;
     let progress = progress.borrow().clone();
-    if progress.missed > missed {
+    if progress != before {
         progress.save(&link.local, &pair.local).await?;
     }
+    deletions::problem(log, progress.deleted_keys).map_or(Ok(()), Err)?;
     Ok(check_handover(link, log).await?.0)
 }
 
@@ -269,6 +273,9 @@ fn report_losses(local: &Site, mirror: &Snapshot, progress: &Progress) -> Result
             "{log}: the old home deleted {} earlier offsets before they were copied",
             progress.missed
         ))?;
+    }
+    if let Some(problem) = deletions::problem(log, progress.deleted_keys) {
+        print(format!("{log}: {}", problem.message()))?;
     }
     if progress.is_indirect {
         return print(format!(

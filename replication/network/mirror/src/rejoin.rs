@@ -14,10 +14,11 @@ use pyralog_wire::limits::NAME_BYTES_MAX;
 
 use crate::comparison::first_difference;
 use crate::copier::{Copier, Endpoint};
+use crate::deletions;
 use crate::metrics::CopyCounters;
-use crate::progress::{Creation, SharedProgress};
+use crate::progress::SharedProgress;
 use crate::selection::{Pattern, Selection};
-use crate::setup::{Link, LogPair, SettingsArgs, create_log, explain, is_compatible};
+use crate::setup::{Link, LogPair, SettingsArgs, explain, is_compatible, unless_existing};
 use crate::site::{At as _, Site, Snapshot};
 use crate::source::{CREDENTIALS_HELP, SourceArgs};
 use crate::state::{Obstacle, Plan, Role, plan};
@@ -123,7 +124,7 @@ async fn repair(link: &Link, pair: &LogPair) -> Result<(), Failure> {
         diverged.push((partition, fork.max(low)..local.high(partition)));
         expired.push((partition, low..source.low(partition).min(fork)));
     }
-    if !needs_rebuild {
+    if !needs_rebuild && deletions::count(link, source).await? == 0 {
         return Ok(());
     }
     let wrapped = link.local.client.wrapped_key(log, local.description.id).await.at(&link.local)?;
@@ -134,7 +135,6 @@ async fn repair(link: &Link, pair: &LogPair) -> Result<(), Failure> {
     let retention =
         Retention { local_age_ms: 0, local_bytes: 0, ..local.description.config.retention };
     aside.keep("expired", retention, expired).await?;
-    let creation = Creation { master_key: link.settings.encrypt.clone().or(master_key) };
     let now = link.local.snapshot(log).await?.facts;
     if (now.identity, &now.ends) != (local.facts.identity, &local.facts.ends)
         || now.state.role == Role::Home
@@ -143,9 +143,8 @@ async fn repair(link: &Link, pair: &LogPair) -> Result<(), Failure> {
             Failure::failed("another process has changed the log").hint("repeat this command")
         );
     }
-    Creation::save(&link.local, log, Some(&creation)).await?;
     link.local.client.delete_log(log).await.at(&link.local)?;
-    link.create(source, creation.master_key).await
+    link.create(source, link.settings.encrypt.clone().or(master_key)).await
 }
 
 /// Returns the offset from which the local records are not part of the source's log.
@@ -178,7 +177,11 @@ impl AsideCopy<'_> {
         let original = log.description.config;
         let LogConfig { partitions, key_index, .. } = original;
         let config = LogConfig { partitions, key_index, retention, ..LogConfig::default() };
-        create_log(site, &name, config.into(), master_key).await?;
+        let created = site
+            .client
+            .create_log_with_properties(&name, config.into(), Vec::new(), master_key)
+            .await;
+        unless_existing(created, site, master_key)?;
         let endpoint = |log: &Snapshot, config| Endpoint {
             site: site.clone(),
             log: log.name().to_owned(),

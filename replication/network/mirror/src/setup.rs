@@ -1,15 +1,13 @@
 //! Executes the plan for a log: creates the mirror, fences it, attaches it to its source, and copies the settings.
 
 use pyralog_client::{
-    ErrorCode, Integrity, LogChanges, LogConfig, LogOptions, LogProperty, PublicKey, StateLog,
+    ClientError, ErrorCode, Integrity, LogChanges, LogConfig, LogDescription, LogOptions,
+    LogProperty, PublicKey,
 };
 use pyralog_network_program::{Failure, Status, random};
-use pyralog_state::Transport as _;
-use pyralog_wire::message::ConfigureLog;
 
-use crate::progress::{Creation, PROGRESS_LOG};
 use crate::site::{At as _, Site, Snapshot, with_state};
-use crate::state::{MirrorRole, Obstacle, Plan, Role, plan};
+use crate::state::{LogState, MirrorRole, Obstacle, Plan, Role, plan};
 
 /// The maximum number of steps until a log can be copied: create, fence, await the fence, attach, copy the settings, and
 /// as many again for conflicts with another process.
@@ -74,12 +72,7 @@ impl Link {
                     }
                 }
                 (Plan::Attach | Plan::Copy, _) => unreachable!("only a mirror copies"),
-                (Plan::Reject(obstacle), _) => {
-                    if !self.is_being_created(&pair.local).await? {
-                        return Err(explain(obstacle, log));
-                    }
-                    self.finish_creation(&pair.source).await?;
-                }
+                (Plan::Reject(obstacle), _) => return Err(explain(obstacle, log)),
             }
         }
         let failure = Failure::failed("another process keeps changing the state of the log");
@@ -92,7 +85,7 @@ impl Link {
         unless_preempted(self.local.set_state(local, &state, &self.source.address()).await)
     }
 
-    /// Creates an empty mirror that rejects producers. An interrupted creation determines the master key, so that the log stays encrypted.
+    /// Creates an empty mirror, which rejects producers from the start.
     pub(crate) async fn create(
         &self,
         source: &Snapshot,
@@ -100,58 +93,15 @@ impl Link {
     ) -> Result<(), Failure> {
         self.check_integrity(source)?;
         let (log, description) = (source.name(), &source.description);
-        let interrupted = Creation::load(&self.local, log).await?.and_then(|it| it.master_key);
         let wrapped = self.source.client.wrapped_key(log, description.id).await.at(&self.source)?;
-        let creation = Creation { master_key: master_key.or(interrupted) };
-        Creation::save(&self.local, log, Some(&creation)).await?;
-        let master_key = creation.master_key.or(wrapped.map(|it| it.master));
+        let master_key = master_key.or(wrapped.map(|it| it.master));
         let changeable = portable_settings(description.config);
         let options = LogOptions { changeable, ..description.config.into() };
-        if master_key.is_some() {
-            // The request that creates an encrypted log cannot also set properties.
-            create_log(&self.local, log, options, master_key.as_deref()).await?;
-        } else {
-            let fence =
-                LogProperty { name: LogProperty::MIRROR.into(), value: self.source.address() };
-            let request = ConfigureLog {
-                name: log.to_owned(),
-                options,
-                properties: vec![fence],
-                previous: None,
-            };
-            let transport =
-                StateLog::open(&self.local.client, PROGRESS_LOG).await.at(&self.local)?;
-            match Box::pin(transport.call(request.into(), Vec::new())).await {
-                Err(error) if error.code() == Some(ErrorCode::LogExists) => {}
-                created => created.map(drop).at(&self.local)?,
-            }
-        }
-        self.finish_creation(source).await
-    }
-
-    /// Returns whether the snapshot shows a mirror between the two requests that create it.
-    async fn is_being_created(&self, local: &Snapshot) -> Result<bool, Failure> {
-        if local.has_state() {
-            return Ok(false);
-        }
-        // Another process may have finished the creation since the snapshot.
-        Ok(Creation::load(&self.local, local.name()).await?.is_some()
-            || self.local.snapshot(local.name()).await?.has_state())
-    }
-
-    async fn finish_creation(&self, source: &Snapshot) -> Result<(), Failure> {
-        let local = self.local.snapshot(source.name()).await?;
-        if !local.has_state() {
-            let role = Role::mirror(u64::from_le_bytes(random()));
-            let state = local.facts.state.with_role(role);
-            let properties = merge(&local.properties, &source.properties);
-            let properties = with_state(properties, &state, &self.source.address());
-            unless_preempted(
-                self.local.configure(&local, LogChanges::default(), properties).await,
-            )?;
-            tracing::info!(log = source.name(), "created the mirror");
-        }
-        Creation::save(&self.local, source.name(), None).await
+        let state = LogState::empty_mirror(u64::from_le_bytes(random()));
+        let properties = with_state(merge(&[], &source.properties), &state, &self.source.address());
+        let (client, master_key) = (&self.local.client, master_key.as_deref());
+        let created = client.create_log_with_properties(log, options, properties, master_key).await;
+        unless_existing(created, &self.local, master_key)
     }
 
     fn check_integrity(&self, source: &Snapshot) -> Result<(), Failure> {
@@ -202,17 +152,12 @@ fn unless_preempted(result: Result<(), Failure>) -> Result<(), Failure> {
     )
 }
 
-/// Creates a log, unless another process has just created it.
-pub(crate) async fn create_log(
+/// Ignores that another process has just created the same log.
+pub(crate) fn unless_existing(
+    created: Result<LogDescription, ClientError>,
     site: &Site,
-    log: &str,
-    options: LogOptions,
     master_key: Option<&str>,
 ) -> Result<(), Failure> {
-    let created = match master_key {
-        Some(key) => site.client.create_encrypted_log(log, options, key).await,
-        None => site.client.create_log_with(log, options).await,
-    };
     match created {
         Err(error) if error.code() == Some(ErrorCode::LogExists) => Ok(()),
         Err(error) if master_key.is_some() && !error.is_unavailable() => {
@@ -230,7 +175,7 @@ pub(crate) fn is_compatible(ours: LogConfig, theirs: LogConfig) -> bool {
 
 pub(crate) fn rejoin_hint(log: &str) -> String {
     format!(
-        "to keep the differing records aside and follow the source, run `pyralog network mirror rejoin {log}` with the same --server and --source"
+        "to rebuild the mirror and keep any diverged records aside, run `pyralog network mirror rejoin {log}` with the same --server and --source"
     )
 }
 

@@ -4,7 +4,7 @@ use std::fs;
 
 use pyralog_client::{Record, TransactionConfig};
 
-use crate::{FAST_CHECKPOINTS, Sites, connect};
+use crate::{FAST_CHECKPOINTS, MASTER_KEYS, Sites, connect};
 
 #[test]
 fn records_settings_partitions_and_groups_are_copied() {
@@ -75,11 +75,7 @@ fn kafka_batches_and_kafka_groups_are_copied() {
 
 #[test]
 fn compacted_truncated_large_and_encrypted_logs_are_copied() {
-    let keys = format!(
-        "encryption.command={}",
-        concat!(env!("CARGO_MANIFEST_DIR"), "/tests/mirror/master-key")
-    );
-    let sites = Sites::start(&["--set", &keys, "--set", "housekeeping.interval=50ms"]);
+    let sites = Sites::start(&[MASTER_KEYS, ["--set", "housekeeping.interval=50ms"]].concat());
     sites.run("east log create users --compact on --compaction-lag none --segment-age 1s
         for round in 1 2 3; do seq $round 9 | sed \"s/.*/& $round/\" | east produce users --key-separator ' '; done
         east log create cut; seq 10 | east produce cut; east log truncate cut -b 4 -y
@@ -93,6 +89,33 @@ fn compacted_truncated_large_and_encrypted_logs_are_copied() {
     sites.await_status("west", r#""ends":[10],"generation":1,"lag":0,"log":"empty""#);
     sites.run("echo 11 | east produce empty; ! grep -rq confidential $WEST_DATA/logs");
     assert_eq!(sites.await_equal("empty"), 1);
+}
+
+#[test]
+fn a_mirror_that_has_missed_tombstones_is_reported_and_rebuilt() {
+    let flags =
+        ["housekeeping.interval=50ms", "compaction.dirty_percent=0"].map(|it| ["--set", it]);
+    let mut sites = Sites::start(&[&flags.concat()[..], &["--kafka", "127.0.0.1:0"]].concat());
+    sites.shell.set("KAFKA", sites.east[0].ready["kafka"].as_str().unwrap());
+    // Compaction keeps the last batches of an idempotent producer, and kcat is not one.
+    let put = |lines: &str| {
+        sites.run(&format!("printf '{lines}' | kcat -P -Z -K ' ' -b $KAFKA -t users"))
+    };
+    sites.run("east log create users --compact on --compaction-lag none --segment-age 1s --tombstone-retention 1s");
+    put(r"kept 1\nchanged 1\ndeleted 1\nrecreated 1\n");
+    let follower = sites.follow("users");
+    sites.await_equal("users");
+    drop(follower);
+    put(r"changed 2\ndeleted \nrecreated \nrecreated 2\n");
+    sites.until("test $(east consume users --format json | wc -l) = 3");
+
+    let problem = "missed the deletion of 1 keys";
+    sites.fails("mirror promote users --source $EAST", 1, problem);
+    let _follower = sites.follow("users");
+    sites.await_status("west", problem);
+    sites.run("mirror rejoin users --source $EAST");
+    assert_eq!(sites.await_equal("users"), 3);
+    sites.run("mirror promote users --source $EAST");
 }
 
 #[test]

@@ -16,6 +16,11 @@ const PROGRAM: &str = env!("CARGO_BIN_EXE_pyralog-network");
 
 const FAST_CHECKPOINTS: [&str; 2] = ["--set", "integrity.checkpoint_interval=20ms"];
 
+const MASTER_KEYS: [&str; 2] = [
+    "--set",
+    concat!("encryption.command=", env!("CARGO_MANIFEST_DIR"), "/tests/mirror/master-key"),
+];
+
 /// Defines `east` and `west`, which run `pyralog` against a cluster, and `mirror`, which changes `west`.
 const FUNCTIONS: &str = r#"east() { pyralog "$@" --server "$EAST"; }
 west() { pyralog "$@" --server "$WEST"; }

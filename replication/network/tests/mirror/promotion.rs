@@ -5,7 +5,7 @@ use pyralog_formats::batch::nothing_in;
 use pyralog_network_testing::shell::code_blocks;
 use pyralog_network_testing::{Server, eventually};
 
-use crate::{Sites, cluster, connect};
+use crate::{MASTER_KEYS, Sites, cluster, connect};
 
 /// Repeats a command with a growing time limit until it survives, so that it is killed at many of its steps. Calls
 /// `between` after each kill, and returns the number of kills.
@@ -246,9 +246,25 @@ fn mistaken_commands_change_nothing() {
 }
 
 #[test]
+fn a_chain_of_mirrors_reports_unknown_losses_and_two_homes() {
+    let (mut sites, home) = (Sites::start(&[]), Server::start(&[]));
+    sites.shell.set("NORTH", home.address());
+    sites.run("pyralog log create orders -p 1 -s $NORTH; seq 3 | pyralog produce orders -s $NORTH");
+    let _first = sites
+        .shell
+        .start("pyralog network mirror follow orders --interval 100ms -s $EAST --source $NORTH");
+    let _second = sites.follow("orders");
+    sites.await_status("west", r#""ends":[3],"generation":1,"lag":0"#);
+    sites.fails("mirror promote orders --source $EAST", 1, "the source is not the home");
+    assert!(sites.run("mirror promote orders --force").contains("the source was itself a mirror"));
+    sites.run("east network mirror promote orders --force");
+    sites.await_status("west", "both clusters accept writes");
+}
+
+#[test]
 fn a_new_mirror_is_never_writable() {
-    let sites = Sites::start(&[]);
-    sites.run("for n in $(seq 8); do east log create orders$n -p 1; done");
+    let sites = Sites::start(&MASTER_KEYS);
+    sites.run("for n in 1 2 3 4; do east log create orders$n; east log create orders$((n + 4)) --encrypt main; done");
     let _follower = sites.follow("'orders*'");
     let all = "for n in $(seq 8); do if echo x | west produce orders$n > /dev/null; then echo accepted; fi; done";
     eventually("all mirrors", || {
