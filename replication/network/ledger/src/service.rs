@@ -34,15 +34,20 @@ const RECOVERY_DELAY: Duration = Duration::from_secs(1);
 /// The shortest interval between checkpoints. A server signs one each second by default.
 const CHECKPOINT_INTERVAL_MIN: Duration = Duration::from_millis(100);
 
+const NO_QUORUM: &str = "too few voting members are reachable to decide a block; \
+    check that they run, and that they can connect to the address of --listen";
+
 /// The name, the description and the source of a metric.
 type Metric = (&'static str, &'static str, fn(&Member, MemberKey) -> u64);
 
-const METRICS: [Metric; 7] = [
+const METRICS: [Metric; 9] = [
     ("blocks", "Decided blocks", |it, _| it.state().height - 1),
     ("records", "Records in the ledger", |it, _| it.state().records),
     ("events", "Events in the ledger", |it, _| it.state().events),
     ("round", "Failed attempts to decide the next block", |it, _| it.round().into()),
     ("reachable_peers", "Peers that sent a message recently", |it, _| it.reachable_peers() as u64),
+    ("quorum", "1 if the reachable members can decide a block", |it, _| it.has_quorum().into()),
+    ("abstained_blocks", "Blocks until this member votes again", |it, _| it.abstained_blocks()),
     ("stake", "Stake of this member", |it, key| it.state().member(key).map_or(0, |it| it.stake)),
     ("total_stake", "Stake of all members", |it, _| it.state().stake_of(|_| true)),
 ];
@@ -166,9 +171,15 @@ impl Service {
     }
 
     async fn serve(&self, mut incarnation: Incarnation) -> Result<Infallible, Failure> {
+        let mut had_quorum = true;
         loop {
             self.execute(&mut incarnation).await?;
             let Incarnation { member, transport, lanes, .. } = &mut incarnation;
+            match (std::mem::replace(&mut had_quorum, member.has_quorum()), had_quorum) {
+                (true, false) => tracing::warn!("{NO_QUORUM}"),
+                (false, true) => tracing::info!("enough members are reachable again"),
+                _ => {}
+            }
             let receive = |member: &mut Member, mut inbound: Inbound| {
                 member.receive(self.now(), inbound.from, std::mem::take(&mut inbound.frame));
             };
@@ -273,7 +284,7 @@ impl Service {
         let until = self.arguments.abstain_until;
         if state.height <= until {
             tracing::warn!(
-                "this member counts as absent until the others have decided block {until}, and an idle ledger decides none"
+                "this member counts as absent until the others have decided block {until}"
             );
         }
         let who = match state.member(self.key()) {

@@ -29,6 +29,10 @@ const FETCH_TIMEOUT: Duration = Duration::from_secs(1);
 /// The wait before a peer that has not responded is asked again. The largest response takes this long at 13 Mbit/s.
 const FETCH_RETRY: Duration = Duration::from_secs(5);
 
+/// The number of blocks before the end of an abstention from which a member offers empty bundles. The limit prevents a
+/// mistyped height from filling the ledger.
+const ABSTENTION_BLOCKS_MAX: u64 = 16;
+
 /// The durable data from which a member starts.
 #[derive(Debug)]
 pub struct Recovery {
@@ -136,6 +140,24 @@ impl Member {
     #[must_use]
     pub fn reachable_peers(&self) -> usize {
         self.peers.values().filter(|it| it.is_reachable(self.now)).count()
+    }
+
+    /// Returns the number of blocks that must be decided before this member votes again.
+    #[must_use]
+    pub fn abstained_blocks(&self) -> u64 {
+        self.abstain_until.saturating_sub(self.state.height - 1)
+    }
+
+    /// Returns whether this member and the peers that it has heard recently have enough stake to decide a block. It is
+    /// assumed that they do until the peers have had time to connect.
+    #[must_use]
+    pub fn has_quorum(&self) -> bool {
+        let own = (self.abstained_blocks() == 0).then(|| self.signer.key());
+        let is_reachable = |key| self.peers.get(&key).is_some_and(|it| it.is_reachable(self.now));
+        self.now < self.started + UNREACHABLE_AFTER
+            || self
+                .state
+                .is_quorum(|it| Some(it.profile.key) == own || is_reachable(it.profile.key))
     }
 
     /// Returns whether the caller should read more of a log.
@@ -296,8 +318,10 @@ impl Member {
     fn offer_bundle(&mut self) {
         let key = self.signer.key();
         let time_ms = u64::try_from(self.now.as_millis()).unwrap_or(u64::MAX);
+        // An idle ledger makes no blocks, so an abstention would never end.
+        let needs_block = (1..=ABSTENTION_BLOCKS_MAX).contains(&self.abstained_blocks());
         if !self.pool.contains_key(&key)
-            && let Some(bundle) = self.submitter.bundle(&self.state, time_ms)
+            && let Some(bundle) = self.submitter.bundle(&self.state, time_ms, needs_block)
         {
             let signed = Arc::new(bundle.sign(&self.signer));
             self.pool.insert(key, Arc::clone(&signed));

@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use pyralog_batuta::{Cancellation, Interpreter, Limits, Map, Meter, NoHost, Source, Value};
+use pyralog_batuta::{
+    Cancellation, ErrorKind, Interpreter, Limits, Map, Meter, NoHost, Source, Value,
+};
 
 use crate::block::{Submission, Verdict};
 use crate::limits::RULE_BYTES_MAX;
@@ -72,6 +74,13 @@ fn compile(source: &str) -> Result<Program, String> {
     interpreter.eval(Source::new("rule", source), &mut NoHost).map_err(|it| it.to_string())?;
     let function = interpreter.get(FUNCTION);
     let function = function.ok_or_else(|| format!("the rule does not define `{FUNCTION}`"))?;
+    // An error without a location comes from the call itself, so it would reject every record.
+    let called = interpreter.task().call(&function, [Value::Map(Map::default())], &mut NoHost);
+    if called.is_err_and(|it| {
+        it.location().is_none() && matches!(it.kind(), ErrorKind::Type | ErrorKind::Argument)
+    }) {
+        return Err(format!("`{FUNCTION}` must be a function with one parameter"));
+    }
     Ok(Program::Loaded(Box::new(interpreter), function))
 }
 

@@ -57,11 +57,17 @@ impl Submitter {
         }
     }
 
-    /// Returns the member's next bundle, or `None` if it has no stake or nothing to offer.
-    pub(crate) fn bundle(&mut self, state: &LedgerState, time_ms: u64) -> Option<Bundle> {
+    /// Returns the member's next bundle, or `None` if it has no stake or no reason to offer one.
+    pub(crate) fn bundle(
+        &mut self,
+        state: &LedgerState,
+        time_ms: u64,
+        needs_block: bool,
+    ) -> Option<Bundle> {
         self.prune(state);
         let (member, after) = (self.member, state.active(self.member)?.included_at);
-        let has_work = self.queues.iter().any(|it| !it.submissions.is_empty())
+        let has_work = needs_block
+            || self.queues.iter().any(|it| !it.submissions.is_empty())
             || !self.evidence.is_empty()
             || state.needs_clock(member, time_ms);
         has_work.then(|| {

@@ -106,6 +106,17 @@ fn a_member_that_has_lost_its_disk_must_abstain_to_avoid_a_double_vote() {
 }
 
 #[test]
+fn an_abstention_ends_on_an_idle_ledger_unless_its_height_is_mistyped() {
+    for (abstain_until, blocks) in [(3, 3), (3000, 0)] {
+        let mut network = Network::new(0, &[1; 4], None);
+        network.nodes[1].abstain_until = abstain_until;
+        network.start(1, Duration::ZERO);
+        network.advance(Duration::from_secs(30));
+        assert_eq!(network.state(1).height - 1, blocks);
+    }
+}
+
+#[test]
 fn a_rule_accepts_only_with_true_and_within_its_limits() {
     let verdict = |body: &str, value: &[u8]| {
         let rule = Rule::load(Some(&format!("(defn accept? [record] {body})")));
@@ -131,5 +142,12 @@ fn a_rule_accepts_only_with_true_and_within_its_limits() {
         verdict("(every? pos? (json/parse (:value record)))", large.as_bytes()),
         Verdict::Accepted
     );
-    assert!(Rule::load(Some("(def other 1)")).error().unwrap().contains("accept?"));
+    for invalid in [
+        "(def other 1)",
+        "(def accept? true)",
+        "(defn accept? [] true)",
+        "(defn accept? [a b] true)",
+    ] {
+        assert!(Rule::load(Some(invalid)).error().unwrap().contains("accept?"), "{invalid}");
+    }
 }
