@@ -165,6 +165,14 @@ fn a_reader_rejects_two_histories_in_one_cosigned_tree() {
 }
 
 #[test]
+fn an_audit_replaces_only_a_trust_file() {
+    let setup = Setup::new();
+    setup.fails(&format!("{AUDIT} --trust publisher.key"), 2, "is not a trust file");
+    setup.shell.run(&format!("{AUDIT} --trust trust; {AUDIT} --trust trust")).succeeded();
+    setup.publish();
+}
+
+#[test]
 fn a_recreated_log_must_be_selected_in_the_policy() {
     let setup = Setup::new();
     setup

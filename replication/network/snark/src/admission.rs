@@ -38,7 +38,8 @@ pub(crate) enum Rejection {
     },
 }
 
-/// The used nullifiers of the periods from `oldest` on, with the offset and the hash of their records.
+/// The used nullifiers, with the offset and the hash of their records. The periods before `oldest` are closed. The last
+/// closed period is kept, so that a sender who got no response can still learn that the record is stored.
 #[derive(Default)]
 pub(crate) struct Nullifiers {
     oldest: u64,
@@ -46,10 +47,10 @@ pub(crate) struct Nullifiers {
 }
 
 impl Nullifiers {
-    /// Forgets the periods before `period`. They stay closed even if the clock goes back.
+    /// Closes the periods before `period`. They stay closed even if the clock goes back.
     pub(crate) fn close_before(&mut self, period: u64) {
         self.oldest = self.oldest.max(period);
-        self.periods = self.periods.split_off(&self.oldest);
+        self.periods = self.periods.split_off(&self.oldest.saturating_sub(1));
     }
 
     pub(crate) fn insert(&mut self, envelope: &Envelope, value: &[u8], offset: u64) {
@@ -62,10 +63,10 @@ impl Nullifiers {
     pub(crate) fn check(&self, envelope: &Envelope, value: &[u8]) -> Result<(), Rejection> {
         let nullifier = parse_element(&envelope.nullifier).ok_or(Rejection::Malformed)?;
         match self.periods.get(&envelope.period).and_then(|used| used.get(&nullifier)) {
-            _ if envelope.period < self.oldest => Err(Rejection::WrongPeriod),
             Some(&(offset, hash)) => {
                 Err(Rejection::Used { offset, is_retry: hash == sha256(value) })
             }
+            None if envelope.period < self.oldest => Err(Rejection::WrongPeriod),
             None => Ok(()),
         }
     }

@@ -43,6 +43,9 @@ const REQUESTS_MAX: usize = 256;
 /// The time for an upload. It allows for the largest request over a slow Tor circuit.
 const UPLOAD_MAX: Duration = Duration::from_mins(1);
 
+/// The time for a request to get its turn and finish. It covers an election, and is below the usual timeout of a proxy.
+const RESPONSE_MAX: Duration = Duration::from_secs(20);
+
 #[derive(Debug, clap::Args)]
 pub struct GatewayArgs {
     #[command(flatten)]
@@ -97,7 +100,7 @@ pub(crate) async fn run(arguments: GatewayArgs) -> Result<(), Failure> {
 
 async fn get_group(State(service): State<Arc<Service>>) -> Response {
     let Ok(_permit) = service.requests.try_acquire() else { return unavailable(None) };
-    match service.gateway.lock().await.group_file().await {
+    match in_time(async { service.gateway.lock().await.group_file().await }).await {
         Ok(file) => respond(StatusCode::OK, file),
         Err(failure) => unavailable(Some(&failure)),
     }
@@ -107,7 +110,9 @@ async fn post_record(State(service): State<Arc<Service>>, body: Body) -> Respons
     let outcome = match service.requests.try_acquire() {
         Ok(_permit) => match receive(body).await {
             Some((submission, value)) => {
-                service.gateway.lock().await.submit(&submission, &value).await.map_err(Some)
+                let submit =
+                    async { service.gateway.lock().await.submit(&submission, &value).await };
+                in_time(submit).await.map_err(Some)
             }
             None => Ok(Err(Rejection::Malformed)),
         },
@@ -132,6 +137,11 @@ async fn post_record(State(service): State<Arc<Service>>, body: Body) -> Respons
     };
     service.submissions.get_or_create(&[("result", result)]).inc();
     response
+}
+
+async fn in_time<T>(request: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
+    let late = |_| Err(Failure::failed("the cluster has not responded in time"));
+    tokio::time::timeout(RESPONSE_MAX, Box::pin(request)).await.unwrap_or_else(late)
 }
 
 async fn receive(body: Body) -> Option<(Submission, Vec<u8>)> {
@@ -174,7 +184,7 @@ impl Gateway {
                 .hint("retain records for a period and 10 minutes, without a size limit"));
         }
         let now = client.now();
-        let from = StartFrom::Time(Timestamp::new(now.get() - window_us));
+        let from = StartFrom::Time(Timestamp::new(now.get() - window_us - rules.period_us()));
         let start = client.find_offset(log, 0, from).await.map_err(explain)?.offset;
         let records = LogCursor::open(&client, log, start.get()).await?;
         let mut nullifiers = Nullifiers::default();

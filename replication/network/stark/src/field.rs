@@ -42,7 +42,7 @@ impl Field {
                 found.and_then(|it| parser.end().map(|()| it)).or(Err(NoValue::NotAnObject))??;
         }
         // Many programs write money as a string, to keep it exact.
-        self.parse(text.strip_prefix('"').and_then(|it| it.strip_suffix('"')).unwrap_or(text))
+        self.parse(serde_json::from_str::<String>(text).as_deref().unwrap_or(text))
     }
 
     /// Parses a number such as `-12.50` or `1e3`.
@@ -129,6 +129,7 @@ mod tests {
             ("12", Ok(1200)),
             ("-0.07", Ok(-7)),
             (r#""19.90""#, Ok(1990)),
+            (r#""\u0031\u002e5""#, Ok(150)),
             ("1.2300000", Ok(123)),
             ("1E+3", Ok(100_000)),
             ("1500e-5", Err(TooPrecise)),

@@ -65,6 +65,7 @@ pub(crate) async fn run(settings: Settings, metrics: MetricsArgs) -> Result<(), 
     registry.register("rejected", "Incoming exchanges that failed", tunnel.rejected.clone());
     metrics.serve(registry).await?;
 
+    print(format!("{interface} is waiting for keys"))?;
     let mut tasks = JoinSet::new();
     for &id in tunnel.links.keys() {
         let (tunnel, device) = (Arc::clone(&tunnel), device.clone());
@@ -78,7 +79,6 @@ pub(crate) async fn run(settings: Settings, metrics: MetricsArgs) -> Result<(), 
             }
         });
     }
-    print(format!("{interface} is waiting for keys"))?;
     // No task ends unless it fails. The process then exits, which removes the interface.
     tokio::select! {
         () = exchange_net::accept(tunnel, listener) => Ok(()),

@@ -70,6 +70,10 @@ fn a_nullifier_is_used_once_and_a_closed_period_stays_closed() {
     assert_eq!(used.check(&capitals, b"no"), Err(Rejection::Used { offset: 7, is_retry: false }));
     assert_eq!(used.check(&envelope, b"yes"), Err(Rejection::Used { offset: 7, is_retry: true }));
     used.close_before(6);
+    assert_eq!(used.check(&envelope, b"yes"), Err(Rejection::Used { offset: 7, is_retry: true }));
+    let unused = Envelope { nullifier: identity(2), ..envelope.clone() };
+    assert_eq!(used.check(&unused, b"yes"), Err(Rejection::WrongPeriod));
+    used.close_before(7);
     used.close_before(0);
     assert_eq!(used.check(&envelope, b"no"), Err(Rejection::WrongPeriod));
 }
