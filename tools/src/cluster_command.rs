@@ -146,6 +146,8 @@ fn join(session: &Session, args: &ClusterJoinArgs) -> Result<(), Failure> {
     let (server, data) = (session.settings()?.server, data_dir(session, args.data_dir.as_ref())?);
     let failed = |error: pyralog_shard::DataDirError| Failure::failed(error.to_string());
     let role = args.role.as_ref().and_then(|role| role.parse().ok()).unwrap_or(server.role);
+    let token = args.token.clone().or_else(|| std::env::var("PYRALOG_JOIN_TOKEN").ok());
+    let token = token.ok_or_else(|| Failure::usage("pass --token, or set PYRALOG_JOIN_TOKEN"))?;
     let joining = JoiningNode::begin(&data).map_err(failed)?;
     let node = ClusterNode {
         node: joining.node(),
@@ -158,9 +160,9 @@ fn join(session: &Session, args: &ClusterJoinArgs) -> Result<(), Failure> {
     };
     let client = connect(session, &args.client)?.client;
     let joined = if role.stores_records() {
-        client.join_cluster(&args.token, node)
+        client.join_cluster(token.trim(), node)
     } else {
-        client.join_obelisk(&args.token, node)
+        client.join_obelisk(token.trim(), node)
     };
     let joined = joined.map_err(|error| explain(&error))?;
     let (node, count) = (joining.node(), joined.members.len());

@@ -56,9 +56,9 @@ Examples:
   pyralog cluster join --server 10.0.0.1:7400 --token 5f0c9a --data-dir /var/lib/pyralog --set cluster.listen=10.0.0.2:7500
   pyralog cluster join --server 10.0.0.1:7400 --token 5f0c9a --data-dir /var/lib/pyralog --role obelisk")]
 pub(crate) struct ClusterJoinArgs {
-    /// The join token that `pyralog cluster init` printed
+    /// The join token that `pyralog cluster init` printed; to hide it from other users of this host, set `PYRALOG_JOIN_TOKEN` instead
     #[arg(long, value_name = "TOKEN")]
-    pub(crate) token: String,
+    pub(crate) token: Option<String>,
     /// The new node's data directory; it must be empty or not exist [setting server.data_dir]
     #[arg(long, value_name = "DIR")]
     pub(crate) data_dir: Option<PathBuf>,
