@@ -76,13 +76,6 @@ pub(crate) const INSPECT_READ_BYTES: usize = 1 << 20;
 /// a segment's key index, with 16 bytes for each of 64 million keys.
 pub(crate) const SMALL_FILE_BYTES_MAX: usize = 1 << 30;
 
-/// Maximum size of a receipt file, in bytes. The proof of a notary record takes about 4 KiB, or twice that in hex. The
-/// rest allows for batches with many records.
-pub(crate) const RECEIPT_BYTES_MAX: u64 = 1 << 20;
-
-/// Maximum length of a file name or note in a receipt, in bytes. It fits a path or a few sentences.
-pub(crate) const RECEIPT_TEXT_BYTES_MAX: usize = 4096;
-
 /// Size in bytes at which a backup starts a new file. A large partition then needs few files, and an interrupted backup
 /// rereads little data when it resumes.
 pub(crate) const BACKUP_FILE_BYTES: u64 = 256 << 20;

@@ -1,40 +1,11 @@
-//! The receipt file format: JSON with hex-encoded fields, parsed strictly and with a size limit.
+//! Reads a receipt file.
 
 use std::io::Read;
 use std::path::Path;
 
-use pyralog_formats::hex::{from_hex, to_hex};
-use pyralog_log::merkle::{ConsistencyProof, Hash};
-use pyralog_log::proof::{Committed, Receipt, RecordProof, SignedCheckpoint};
+use pyralog_client::receipts::{RECEIPT_BYTES_MAX, parse};
+use pyralog_log::proof::Receipt;
 use pyralog_text::exit::Failure;
-use serde::{Deserialize, Serialize};
-
-use crate::limits::{RECEIPT_BYTES_MAX, RECEIPT_TEXT_BYTES_MAX};
-
-/// The value of the `format` field.
-const FORMAT: &str = "pyralog receipt 1";
-
-#[derive(Debug, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct ReceiptFile {
-    format: String,
-    name: String,
-    note: String,
-    length: u64,
-    blake3: String,
-    salt: String,
-    record_proof: String,
-    checkpoint: String,
-    #[serde(default)]
-    before: Option<BeforeFile>,
-}
-
-#[derive(Debug, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct BeforeFile {
-    checkpoint: String,
-    consistency: String,
-}
 
 /// Reads the receipt at `path`. Only the checkpoint signatures are verified.
 ///
@@ -44,94 +15,20 @@ pub(super) fn read(path: &Path) -> Result<Receipt, Failure> {
     let shown = path.display();
     let mut text = String::new();
     let file = std::fs::OpenOptions::new().read(true).open(path);
-    let read = file.and_then(|file| file.take(RECEIPT_BYTES_MAX + 1).read_to_string(&mut text));
+    let limit = RECEIPT_BYTES_MAX as u64 + 1;
+    let read = file.and_then(|file| file.take(limit).read_to_string(&mut text));
     read.map_err(|error| Failure::failed(format!("cannot read {shown}: {error}")))?;
-    if text.len() as u64 > RECEIPT_BYTES_MAX {
-        return Err(Failure::failed(format!("{shown} is too long to be a receipt")));
-    }
     parse(&text).map_err(|problem| Failure::failed(format!("{shown} is not a receipt: {problem}")))
-}
-
-/// Parses a receipt from JSON text.
-fn parse(text: &str) -> Result<Receipt, String> {
-    let file: ReceiptFile = serde_json::from_str(text).map_err(|error| error.to_string())?;
-    if file.format != FORMAT {
-        return Err(format!("its format is `{}`, this program reads `{FORMAT}`", file.format));
-    }
-    if file.name.len() > RECEIPT_TEXT_BYTES_MAX || file.note.len() > RECEIPT_TEXT_BYTES_MAX {
-        return Err("its file name or note is too long".to_owned());
-    }
-    let committed = Committed {
-        salt: hash("salt", &file.salt)?,
-        hash: hash("blake3", &file.blake3)?,
-        length: file.length,
-        name: file.name,
-        note: file.note,
-    };
-    let proof = RecordProof::decode(&bytes("record_proof", &file.record_proof)?);
-    let before = match &file.before {
-        None => None,
-        Some(before) => {
-            let proof = ConsistencyProof::decode(&bytes("consistency", &before.consistency)?);
-            let proof = proof.map_err(|error| format!("consistency: {error}"))?;
-            Some((checkpoint(&before.checkpoint)?, proof))
-        }
-    };
-    Ok(Receipt {
-        committed,
-        proof: proof.map_err(|error| format!("record_proof: {error}"))?,
-        checkpoint: checkpoint(&file.checkpoint)?,
-        before,
-    })
-}
-
-/// Serializes a receipt to JSON text.
-pub(super) fn render(receipt: &Receipt) -> String {
-    let before = receipt.before.as_ref().map(|(before, proof)| BeforeFile {
-        checkpoint: to_hex(&before.encode()),
-        consistency: to_hex(&proof.encode()),
-    });
-    let file = ReceiptFile {
-        format: FORMAT.to_owned(),
-        name: receipt.committed.name.clone(),
-        note: receipt.committed.note.clone(),
-        length: receipt.committed.length,
-        blake3: to_hex(&receipt.committed.hash),
-        salt: to_hex(&receipt.committed.salt),
-        record_proof: to_hex(&receipt.proof.encode()),
-        checkpoint: to_hex(&receipt.checkpoint.encode()),
-        before,
-    };
-    let mut text =
-        serde_json::to_string_pretty(&file).expect("strings and numbers always serialize to JSON");
-    text.push('\n');
-    text
-}
-
-/// Decodes a signed checkpoint from hex digits.
-fn checkpoint(digits: &str) -> Result<SignedCheckpoint, String> {
-    SignedCheckpoint::decode(&bytes("checkpoint", digits)?).map_err(|error| error.to_string())
-}
-
-/// Decodes 64 hex digits into 32 bytes.
-fn hash(field: &str, digits: &str) -> Result<[u8; 32], String> {
-    let hash =
-        Hash::from_hex(digits).ok_or_else(|| format!("{field} is not 64 hexadecimal digits"))?;
-    Ok(*hash.as_bytes())
-}
-
-/// Decodes hex digits into bytes.
-fn bytes(field: &str, digits: &str) -> Result<Vec<u8>, String> {
-    from_hex(digits).ok_or_else(|| format!("{field} is not pairs of hexadecimal digits"))
 }
 
 #[cfg(test)]
 pub(super) mod tests {
     use super::*;
+    use pyralog_client::receipts::render;
     use pyralog_log::batch::{BuilderConfig, Owner, Record, RowsBuilder, seal};
     use pyralog_log::ids::{Epoch, LogId, Offset, PartitionId, Timestamp};
-    use pyralog_log::merkle::{Frontier, InclusionProof, Step, batch_hash, leaf};
-    use pyralog_log::proof::{Checkpoint, NodeKey, ReceiptError};
+    use pyralog_log::merkle::{ConsistencyProof, Frontier, InclusionProof, Step, batch_hash, leaf};
+    use pyralog_log::proof::{Checkpoint, Committed, NodeKey, ReceiptError, RecordProof};
 
     /// Returns a receipt for `content` from a synthetic log of two batches.
     pub(in crate::notary) fn receipt_for(content: &[u8]) -> Receipt {
@@ -220,12 +117,12 @@ pub(super) mod tests {
     fn what_is_no_receipt_is_named() {
         let text = render(&receipt_for(b"content"));
         for (from, to, expected) in [
-            (FORMAT, "pyralog receipt 9", "its format is `pyralog receipt 9`"),
+            ("pyralog receipt 1", "pyralog receipt 9", "its format is `pyralog receipt 9`"),
             ("\"salt\"", "\"pepper\"", "unknown field `pepper`"),
             ("\"salt\": \"07", "\"salt\": \"x7", "salt is not 64"),
             ("\"record_proof\": \"50", "\"record_proof\": \"5", "record_proof is not pairs"),
         ] {
-            let found = parse(&text.replacen(from, to, 1)).unwrap_err();
+            let found = parse(&text.replacen(from, to, 1)).unwrap_err().to_string();
             assert!(found.contains(expected), "{found}");
         }
     }
