@@ -102,8 +102,26 @@ pub(crate) const WEBSOCKET_READ_BYTES: usize = 8 << 10;
 /// thousands of subscriptions should receive a change.
 pub(crate) const GRAPHQL_LINGER: Duration = Duration::from_millis(10);
 
-/// Bytes of records after which `consume` reads no further batch.
+/// Bytes of records after which `consume` reads no further batch, and a subscription or a poll ends its message.
 pub const CONSUME_BYTES: usize = 1 << 20;
+
+/// Bytes of a `producer.send` message. It fits a record of 3 MiB in Base64, and its records always fit one batch.
+pub(crate) const SEND_BYTES_MAX: usize = 4 << 20;
+
+/// Records of a `producer.send` request. Their locations take up to 3 MiB of the response.
+pub(crate) const SEND_RECORDS_MAX: usize = 1 << 16;
+
+/// Bytes of an Arrow stream in one WebSocket message, so that the default credit lets 4 MiB be in flight.
+pub(crate) const ARROW_MESSAGE_BYTES: usize = 256 << 10;
+
+/// Group members per WebSocket connection, and transactions: one for each request that can be in progress.
+pub(crate) const HANDLES_MAX: usize = REQUESTS_MAX;
+
+/// The default time for which `group.poll` waits for records: the interval of the commits that it makes.
+pub(crate) const POLL_WAIT_DEFAULT: Duration = Duration::from_secs(1);
+
+/// Ids per `ids.next` request: the default block of an id source, and about 200 KiB of JSON.
+pub(crate) const IDS_MAX: u32 = 10_000;
 
 /// Producers per connection, one for each log that it writes to. Each producer holds a batch for every partition.
 pub const PRODUCERS_MAX: usize = 64;

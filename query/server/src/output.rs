@@ -2,6 +2,7 @@
 
 mod csv;
 mod document;
+mod portable;
 pub(crate) mod postgres;
 mod table;
 mod text;
@@ -41,13 +42,15 @@ pub enum Format {
     Parquet,
     /// An Arrow stream.
     Arrow,
+    /// An Arrow stream without view types, which some Arrow libraries cannot read.
+    PortableArrow,
 }
 
 impl Format {
     /// Returns whether the format is binary, and therefore unsuitable for a terminal.
     #[must_use]
     pub fn is_binary(self) -> bool {
-        matches!(self, Self::Parquet | Self::Arrow)
+        matches!(self, Self::Parquet | Self::Arrow | Self::PortableArrow)
     }
 }
 
@@ -163,6 +166,10 @@ impl<W: Write> Sink for Printer<W> {
                 Encoder::Parquet(Box::new(writer))
             }
             Format::Arrow => Encoder::Arrow(Box::new(StreamWriter::try_new(buffer, &*typed()?)?)),
+            Format::PortableArrow => {
+                let schema = portable::batch(&RecordBatch::new_empty(Arc::clone(schema)))?.schema();
+                Encoder::Arrow(Box::new(StreamWriter::try_new(buffer, &schema)?))
+            }
         });
         Ok(())
     }
@@ -182,6 +189,9 @@ impl<W: Write> Sink for Printer<W> {
             Some(Encoder::Document(document)) => document.write(rows)?,
             Some(Encoder::Postgres(messages)) => messages.write(rows)?,
             Some(Encoder::Parquet(writer)) => writer.write(&for_parquet(rows)?)?,
+            Some(Encoder::Arrow(writer)) if self.format == Format::PortableArrow => {
+                writer.write(&portable::batch(rows)?)?;
+            }
             Some(Encoder::Arrow(writer)) => writer.write(&Form::Arrow.batch(rows)?)?,
             None => {}
         }

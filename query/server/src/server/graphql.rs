@@ -41,8 +41,8 @@ pub(super) struct State {
 
 /// A query or a mutation, and its database.
 pub(super) struct Call {
-    request: Request,
-    database: Option<String>,
+    pub(super) request: Request,
+    pub(super) database: Option<String>,
 }
 
 impl Call {
@@ -153,7 +153,7 @@ fn connection(shared: &Shared, database: Option<String>) -> Connection {
 }
 
 /// Runs a query or a mutation through the queue, and returns its response.
-async fn run(user: &User, call: Call) -> Result<String, Failure> {
+pub(super) async fn run(user: &User, call: Call) -> Result<String, Failure> {
     let query = Query {
         sql: call.request.parameters.query.clone(),
         statement: None,

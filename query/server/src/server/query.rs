@@ -111,14 +111,25 @@ impl Query {
         arguments: &[Box<RawValue>],
         session: Option<&ConnectionSession>,
     ) -> Result<Self, Failure> {
+        Self::parse(sql, !arguments.is_empty(), session, |it| prepare_json(it, arguments)).await
+    }
+
+    /// Works like [`Query::with_json`]. `bind` prepares the statement for its arguments, and returns their values.
+    ///
+    /// # Errors
+    /// Fails if the statement is invalid or not allowed, or if `bind` fails.
+    pub(super) async fn parse(
+        sql: String,
+        has_arguments: bool,
+        session: Option<&ConnectionSession>,
+        bind: impl FnOnce(&mut Statement) -> Result<Vec<ScalarValue>, Failure>,
+    ) -> Result<Self, Failure> {
         let (mut statement, mut parameters) = (None, Vec::new());
         let own = database_statement(&sql).filter(|it| {
             session.is_some() || matches!(it, TableStatement::Command(_)) && !it.is_write()
         });
         let is_done = match (session, parse_command(&sql).filter(|_| own.is_none())) {
-            (Some(session), Some(command)) if arguments.is_empty() => {
-                session.execute(&command).await?
-            }
+            (Some(session), Some(command)) if !has_arguments => session.execute(&command).await?,
             _ => false,
         };
         let mut command = None;
@@ -130,7 +141,7 @@ impl Query {
                 check_read_only(statement)?;
             }
             check_view(statement)?;
-            parameters = prepare_json(statement, arguments)?;
+            parameters = bind(statement)?;
         }
         // The queries of a WebSocket connection run concurrently.
         let session = session.map(ConnectionSession::with_own_warnings).unwrap_or_default();

@@ -3,7 +3,19 @@
 //! One actor reads the requests, and writes the messages that its children send to its mailbox. A stream has a credit, which is the
 //! number of messages that may be sent before the client acknowledges them. Closing the connection cancels all children.
 
+mod encoding;
+mod fault;
+mod groups;
+mod handles;
+mod logs;
+mod methods;
+mod queries;
+mod receipts;
 mod records;
+mod sequencers;
+mod statement;
+mod stream;
+mod transactions;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::ready;
@@ -14,30 +26,28 @@ use axum::extract::ws::{Message, WebSocket, WebSocketUpgrade};
 use axum::http::StatusCode;
 use axum::response::Response;
 use futures_util::future::BoxFuture;
-use futures_util::stream::FuturesUnordered;
-use futures_util::{FutureExt as _, StreamExt as _, stream};
-use pyralog_actors::{Actor, ActorRef, Exit, Mailbox, mailbox};
+use futures_util::stream::{FuturesUnordered, iter};
+use futures_util::{FutureExt as _, StreamExt as _};
+use pyralog_actors::{Actor, ActorRef, Mailbox, mailbox};
 use pyralog_http::ApiError;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::value::RawValue;
-use serde_json::{Value, json};
 use tokio::select;
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::time::{sleep, timeout};
 
-use super::overview;
-use super::query::{Output, Query};
 use super::session::ConnectionSession;
 use super::user::User;
 use crate::limits::{
-    ANSWER_BYTES_MAX, PARTS_DEFAULT, REQUESTS_MAX, SILENCE_MAX, SQL_BYTES_MAX, STREAMS_MAX,
-    WEBSOCKET_BYTES_MAX, WEBSOCKET_READ_BYTES,
+    REQUESTS_MAX, SILENCE_MAX, STREAMS_MAX, WEBSOCKET_BYTES_MAX, WEBSOCKET_READ_BYTES,
 };
-use crate::output::Format;
-use pyralog_engine::failure::{Failure, Status};
-use pyralog_engine::prql;
+use fault::{Fault, FaultKind};
+use groups::Member;
+use handles::Handles;
+use pyralog_engine::failure::Failure;
 use records::Producers;
+use stream::{StreamSender, add_credit, stream_end};
 
 /// The result of a request as JSON text, or its error.
 type Outcome = Result<String, Fault>;
@@ -54,135 +64,14 @@ struct Connection {
     user: User,
     producers: Arc<Producers>,
     session: ConnectionSession,
+    members: Arc<Handles<Member>>,
+    transactions: Arc<Handles<ConnectionSession>>,
 }
 
 impl Connection {
     /// Returns the connection with the user's current rights. Each request starts with this check.
     async fn again(&self) -> Result<Self, Failure> {
         Ok(Self { user: self.user.again().await?, ..self.clone() })
-    }
-}
-
-/// The sending side of a query stream or a subscription.
-struct StreamSender {
-    outgoing: ActorRef<Message>,
-    /// Passes the outcome of the request that has opened the stream to the task that responds to it.
-    outcome: mpsc::Sender<Outcome>,
-    /// Closes once the response has been sent. No message of the stream may precede it.
-    responded: watch::Receiver<()>,
-    number: u64,
-    credit: Arc<Semaphore>,
-}
-
-impl StreamSender {
-    async fn run(self, connection: Connection, Request { method, params }: Request) {
-        let result = async {
-            let connection = &connection.again().await?;
-            match &*method {
-                "query.stream" => stream_rows(connection, &self, &params).await,
-                "subscribe.events" => {
-                    records::subscribe(&connection.user, &self, parameters(&params)?).await
-                }
-                _ => {
-                    records::subscribe_metrics(&connection.user, &self, parameters(&params)?).await
-                }
-            }
-        };
-        if let Err(fault) = result.await {
-            self.outcome.send(Err(fault)).await.ok(); // It fails only if the connection has closed.
-        }
-    }
-
-    /// Responds to the request, and grants the initial credit.
-    async fn begin(&self, credit: Option<usize>, result: Value) {
-        add_credit(&self.credit, credit.unwrap_or(PARTS_DEFAULT));
-        self.outcome.send(Ok(result.to_string())).await.ok(); // It fails only if the connection has closed.
-        self.responded.clone().changed().await.ok(); // The error is the signal.
-    }
-
-    /// Sends a notification once there is credit for it.
-    async fn send(&self, method: &str, params: &str) {
-        self.credit.acquire().await.expect("it is never closed").forget();
-        let text = format!("{{\"jsonrpc\":\"2.0\",\"method\":\"{method}\",\"params\":{params}}}");
-        send(&self.outgoing, text).await;
-    }
-
-    /// Sends `stream.end`, with the error if the stream has failed.
-    async fn end(&self, fault: Option<Fault>) -> Result<(), Fault> {
-        self.end_with(fault, BTreeSet::new()).await
-    }
-
-    async fn end_with(
-        &self,
-        fault: Option<Fault>,
-        warnings: BTreeSet<String>,
-    ) -> Result<(), Fault> {
-        send(&self.outgoing, stream_end(self.number, fault, &warnings)).await;
-        Ok(())
-    }
-}
-
-/// Returns the notification `stream.end`.
-fn stream_end(number: u64, fault: Option<Fault>, warnings: &BTreeSet<String>) -> String {
-    let mut params = json!({ "streamId": number });
-    if let Some(fault) = fault {
-        params["error"] = fault.json();
-    }
-    if !warnings.is_empty() {
-        params["warnings"] = json!(warnings);
-    }
-    json!({ "jsonrpc": "2.0", "method": "stream.end", "params": params }).to_string()
-}
-
-/// A JSON-RPC error object.
-struct Fault {
-    code: i32,
-    message: String,
-    data: Value,
-}
-
-impl Fault {
-    fn new(code: i32, message: impl Into<String>) -> Self {
-        Self { code, message: message.into(), data: Value::Null }
-    }
-
-    /// Returns the error of a request whose actor has failed.
-    fn of_exit(exit: &Exit) -> Self {
-        match exit {
-            Exit::Killed => Self::new(-32000, "the request was killed"),
-            _ => Self::new(-32603, "the request failed with an internal error"),
-        }
-    }
-
-    fn json(&self) -> Value {
-        let mut error = json!({ "code": self.code, "message": self.message });
-        if !self.data.is_null() {
-            error["data"] = self.data.clone();
-        }
-        error
-    }
-}
-
-impl From<Failure> for Fault {
-    fn from(failure: Failure) -> Self {
-        let is_unavailable = failure.status() == Status::Unavailable;
-        let mut data = json!({ "retriable": is_unavailable });
-        if let Some(code) = failure.sqlstate() {
-            data["sqlstate"] = code.into();
-        }
-        if let Some(hint) = failure.advice() {
-            data["hint"] = hint.into();
-        }
-        if let Some(place) = failure.place() {
-            data["place"] = place.json();
-        }
-        let code = match failure.status() {
-            _ if failure.needs_login() => -32001,
-            _ if failure.is_refusal() => -32002,
-            Status::Unavailable => -32019,
-            _ => -32000,
-        };
-        Self { code, message: failure.message().to_owned(), data }
     }
 }
 
@@ -210,6 +99,8 @@ pub(super) async fn connect(
                     user,
                     producers: Arc::default(),
                     session: ConnectionSession::default(),
+                    members: Arc::default(),
+                    transactions: Arc::default(),
                 },
                 outgoing,
                 requests: FuturesUnordered::new(),
@@ -290,8 +181,9 @@ impl Dispatcher {
         for object in objects {
             let (id, request) = parse_request(object);
             let started = request.and_then(|request| {
-                if text.len() > SQL_BYTES_MAX {
-                    let text = format!("a message can have at most {} MiB", SQL_BYTES_MAX >> 20);
+                let bytes_max = methods::message_bytes_max(&request.method);
+                if text.len() > bytes_max {
+                    let text = format!("a message can have at most {} MiB", bytes_max >> 20);
                     return Err(Fault::new(-32600, text));
                 }
                 self.start(request, id.is_some(), &stream_gate)
@@ -315,7 +207,7 @@ impl Dispatcher {
         }
         let (outgoing, mut known) = (self.outgoing.clone(), responses.clone());
         let actor = Actor::current().spawn("request", async move {
-            let finished = stream::iter(pending).buffered(REQUESTS_MAX).filter_map(ready);
+            let finished = iter(pending).buffered(REQUESTS_MAX).filter_map(ready);
             responses.extend(finished.collect::<Vec<_>>().await);
             if let Some(text) = join(responses) {
                 send(&outgoing, text).await;
@@ -351,26 +243,33 @@ impl Dispatcher {
             "stream.ack" | "stream.cancel" | "unsubscribe.events" => {
                 self.control(&request).map(|()| None)
             }
-            _ if has_id && self.requests.len() >= REQUESTS_MAX => {
+            method
+                if has_id
+                    && self.requests.len() >= REQUESTS_MAX
+                    && !methods::is_release(method) =>
+            {
                 let text = format!("{REQUESTS_MAX} requests are in progress: wait for a response");
                 Err(Fault::new(-32019, text))
             }
-            "query.stream" | "subscribe.events" | "subscribe.metrics" => {
+            method if let Some(name) = methods::stream_actor(method) => {
                 if self.streams.len() >= STREAMS_MAX {
                     let text =
                         format!("a connection can have {STREAMS_MAX} streams and subscriptions");
                     return Err(Fault::new(-32019, text));
                 }
-                Ok(Some(self.open_stream(request, responded)))
+                Ok(Some(self.open_stream(name, request, responded)))
             }
             // The inner box delays the allocation of the large future until a request of a batch runs.
-            _ => Ok(Some(async move { Box::pin(execute(&connection, request)).await }.boxed())),
+            _ => Ok(Some(
+                async move { Box::pin(methods::execute(&connection, request)).await }.boxed(),
+            )),
         }
     }
 
     /// Starts the actor of a stream, and returns the future outcome of its request.
     fn open_stream(
         &mut self,
+        name: &'static str,
         request: Request,
         responded: &watch::Receiver<()>,
     ) -> BoxFuture<'static, Outcome> {
@@ -385,20 +284,32 @@ impl Dispatcher {
             number,
             credit: Arc::clone(&credit),
         };
-        let name = if request.method == "query.stream" { "stream" } else { "subscription" };
-        let actor = Actor::current().spawn(name, sender.run(self.connection.clone(), request));
+        let connection = self.connection.clone();
+        let actor = Actor::current().spawn(name, async move {
+            if let Err(fault) = Box::pin(methods::stream(&connection, &sender, request)).await {
+                sender.outcome.send(Err(fault)).await.ok(); // It fails only if the connection has closed.
+            }
+        });
         let exit = actor.monitor();
         self.streams.insert(number, (credit, actor));
         self.stream_exits.push(Box::pin(async move {
             let exit = exit.await;
             if exit.is_failure() {
                 responded.changed().await.ok(); // The error is the signal.
-                let end = stream_end(number, Some(Fault::of_exit(&exit)), &BTreeSet::new());
+                let kind =
+                    if name == "stream" { FaultKind::UnknownOutcome } else { FaultKind::Failed };
+                let end = stream_end(
+                    number,
+                    Some(Fault::of_exit(&exit).with_kind(kind)),
+                    &BTreeSet::new(),
+                );
                 send(&outgoing, end).await;
             }
             number
         }));
-        let cancelled = || Err(Fault::new(-32000, "the stream was cancelled"));
+        let cancelled = || {
+            Err(Fault::new(-32000, "the stream was cancelled").with_kind(FaultKind::UnknownOutcome))
+        };
         async move { receiver.recv().await.unwrap_or_else(cancelled) }.boxed()
     }
 
@@ -424,12 +335,6 @@ impl Dispatcher {
         }
         Ok(())
     }
-}
-
-/// Adds credit to a stream. The cap leaves room for a grant that another task makes at the same time.
-fn add_credit(available: &Semaphore, credit: usize) {
-    let room = (Semaphore::MAX_PERMITS / 2).saturating_sub(available.available_permits());
-    available.add_permits(credit.min(room));
 }
 
 /// Validates a request object. Also returns the id of the response as JSON text, or `None` for a notification.
@@ -480,101 +385,4 @@ fn rejection(code: i32, message: &str) -> String {
 /// Sends a text message, unless the connection has closed.
 async fn send(outgoing: &ActorRef<Message>, text: String) {
     outgoing.send(Message::Text(text.into())).await.ok();
-}
-
-/// Executes a request that has a single response.
-async fn execute(connection: &Connection, Request { method, params }: Request) -> Outcome {
-    let (connection, params) = (&connection.again().await?, &*params);
-    let user = &connection.user;
-    match &*method {
-        "query.execute" | "query" => {
-            let QueryParams { sql, args, .. } = parameters(params)?;
-            whole_result(connection, sql, &args).await
-        }
-        "prql.execute" => {
-            #[derive(Deserialize)]
-            #[serde(deny_unknown_fields)]
-            struct Pipeline {
-                query: String,
-                #[serde(default)]
-                args: Vec<Box<RawValue>>,
-            }
-            let Pipeline { query, args } = parameters(params)?;
-            whole_result(connection, prql::compile(&query)?, &args).await
-        }
-        "produce" => Ok(records::produce(connection, params).await?.to_string()),
-        "produce.batch" => Ok(records::produce_batch(connection, params).await?.to_string()),
-        "consume" => records::consume(user, params).await,
-        "log.create" => Ok(records::create(user, params).await?.to_string()),
-        "log.list" => Ok(overview::logs_json(user).await?.to_string()),
-        "status" => Ok(overview::status_json(user).await?.to_string()),
-        method => {
-            let text = format!(
-                "unknown method {method:?}; the methods are query.execute, query.stream, stream.ack, stream.cancel, prql.execute, \
-                 produce, produce.batch, consume, subscribe.events, subscribe.metrics, unsubscribe.events, log.create, log.list and status"
-            );
-            Err(Fault::new(-32601, text))
-        }
-    }
-}
-
-/// The parameters of `query.execute` and `query.stream`.
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct QueryParams {
-    sql: String,
-    #[serde(default)]
-    args: Vec<Box<RawValue>>,
-    credit: Option<usize>,
-}
-
-/// Runs a query and returns its result as one document.
-async fn whole_result(connection: &Connection, sql: String, args: &[Box<RawValue>]) -> Outcome {
-    let query = Query::with_json(sql, args, Some(&connection.session)).await?;
-    let session = query.session.clone();
-    let mut running = query.start(&connection.user, Output::Result(Format::Document)).await?;
-    let mut text = Vec::new();
-    while let Some(part) = running.next().await {
-        text.extend_from_slice(&part?);
-        if text.len() > ANSWER_BYTES_MAX {
-            let megabytes = ANSWER_BYTES_MAX >> 20;
-            let text = format!("the result is larger than {megabytes} MiB: use query.stream");
-            return Err(Fault::new(-32012, text));
-        }
-    }
-    let mut document = String::from_utf8(text).expect("a document is UTF-8");
-    let warnings = session.take_warnings();
-    if let Some(end) = document.rfind('}').filter(|_| !warnings.is_empty()) {
-        document.insert_str(end, &format!(",\"warnings\":{}", json!(warnings)));
-    }
-    Ok(document)
-}
-
-/// Runs a query and sends its rows as objects in `stream.data` notifications.
-async fn stream_rows(
-    connection: &Connection,
-    stream: &StreamSender,
-    params: &RawValue,
-) -> Result<(), Fault> {
-    let QueryParams { sql, args, credit } = parameters(params)?;
-    let query = Query::with_json(sql, &args, Some(&connection.session)).await?;
-    let session = query.session.clone();
-    let mut running = query.start(&connection.user, Output::Result(Format::Json)).await?;
-    stream.begin(credit, json!({ "streamId": stream.number })).await;
-    let (mut rest, mut fault) = (Vec::new(), None);
-    while let Some(part) = running.next().await {
-        match part {
-            Ok(part) => rest.extend_from_slice(&part),
-            Err(failure) => fault = Some(failure.into()),
-        }
-        let whole = rest.iter().rposition(|byte| *byte == b'\n').map_or(0, |last| last + 1);
-        let rows = String::from_utf8_lossy(&rest[..whole]).trim_end().replace('\n', ",");
-        rest.drain(..whole);
-        if !rows.is_empty() {
-            let params = format!("{{\"streamId\":{},\"rows\":[{rows}]}}", stream.number);
-            stream.send("stream.data", &params).await;
-        }
-    }
-    drop(running);
-    stream.end_with(fault, session.take_warnings()).await
 }

@@ -75,7 +75,8 @@ fn a_websocket_outlives_its_subscriptions_requests_and_queries() {
         rpc.ask("subscribe.events", &json!({ "topics": ["access"] }));
     }
     kill(&program, "http/websocket/subscription");
-    let error = json!({ "code": -32000, "message": "the request was killed" });
+    let data = json!({ "kind": "failed" });
+    let error = json!({ "code": -32000, "message": "the request was killed", "data": data });
     assert_eq!(rpc.next()["params"], json!({ "streamId": 1, "error": error }));
     let endless =
         json!({ "jsonrpc": "2.0", "id": 7, "method": "query", "params": { "sql": ENDLESS } });

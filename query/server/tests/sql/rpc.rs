@@ -1,5 +1,7 @@
 //! Tests of JSON-RPC over a WebSocket.
 
+mod sdk;
+
 use serde_json::{Value, json};
 use tungstenite::client::IntoClientRequest as _;
 use tungstenite::{Message, WebSocket, client};

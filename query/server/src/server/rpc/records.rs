@@ -1,12 +1,12 @@
-//! The JSON-RPC methods that produce, consume and subscribe to records.
+//! The JSON-RPC methods that produce, consume and subscribe to records with plain JSON values.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::stream::{self, StreamExt as _};
 use pyralog_client::{
-    Client, ClientError, Consumer, ConsumerConfig, Delivery, ErrorCode, FetchedBatch, LogConfig,
-    PartitionId, Permission, Producer, ProducerConfig, Record, Scope, StartFrom, Stop, Timestamp,
+    Client, ClientError, Consumer, ConsumerConfig, Delivery, FetchedBatch, LogConfig, PartitionId,
+    Permission, Producer, ProducerConfig, Record, Scope, StartFrom, Stop, Timestamp,
 };
 use pyralog_http::json_record::{JsonValue, OutRecord, write_record};
 use pyralog_http::start::Start;
@@ -16,23 +16,12 @@ use serde_json::{Value, json};
 use tokio::sync::Mutex;
 use tokio::time::{sleep, timeout};
 
-use super::{Connection, Fault, StreamSender, parameters};
+use super::fault::Fault;
+use super::stream::StreamSender;
+use super::{Connection, parameters};
 use crate::limits::{CONSUME_BYTES, METRICS_PAUSE_MIN, PRODUCERS_MAX, SILENCE_MAX};
 use crate::server::overview::status_json;
 use crate::server::user::User;
-use pyralog_engine::failure::refused;
-
-impl From<ClientError> for Fault {
-    fn from(error: ClientError) -> Self {
-        let code = match (&error, error.code()) {
-            (ClientError::UnknownLog { .. }, _) => Some(-32010),
-            (_, Some(ErrorCode::LogExists)) => Some(-32011),
-            _ => None,
-        };
-        let fault = Self::from(refused(error));
-        Self { code: code.unwrap_or(fault.code), ..fault }
-    }
-}
 
 /// A record as a client writes it.
 #[derive(Debug, Deserialize)]
