@@ -79,6 +79,26 @@ class Client:
         """Delete a log and its records."""
         self._native.delete_log(log)
 
+    def ids(self, count: int = 1) -> list[int]:
+        """Return ids that are unique in the cluster. Each call is one request."""
+        return self._native.ids(count)
+
+    def create_counter(self, counter: str) -> None:
+        """Create a counter whose first number is 1, unless it exists."""
+        self._native.create_counter(counter)
+
+    def take_numbers(self, counter: str, count: int = 1) -> range:
+        """Allocate consecutive numbers of a counter. After `OutcomeUnknownError`, a retry may skip numbers."""
+        first = self._native.take_numbers(counter, count)
+        return range(first, first + count)
+
+    def notarize(self, content: bytes, *, name: str = "", note: str = "", log: str = "notary") -> str:
+        """Append a commitment to `content` to a signed log, and return the receipt for `verify_receipt`.
+
+        The content is not sent. The log is created if necessary, and the call waits for its next checkpoint.
+        """
+        return self._native.notarize(log, content, (name, note))
+
     def producer(
         self,
         log: str,

@@ -49,11 +49,7 @@ class QueryClient:
         self._host, self._path = parts.netloc, parts.path.rstrip("/") + "/sql"
         self._tls = ssl.create_default_context(cafile=ca_file) if parts.scheme == "https" else None
         self._database, self._timeout = database, timeout
-        self._headers = {"Content-Type": "application/json"}
-        if login := check_login(user, password, token):
-            self._headers["Authorization"] = "Basic " + b64encode(":".join(login).encode()).decode()
-        elif token is not None:
-            self._headers["Authorization"] = f"Bearer {token}"
+        self._headers = {"Content-Type": "application/json", **authorization(user, password, token)}
 
     def query(self, sql: str, *parameters: Parameter) -> "pyarrow.Table":
         """Run a query and return its whole result. The parameters are the values of $1, $2 and so on."""
@@ -131,6 +127,13 @@ class _ResultBody:
         self._connection.close()
 
     __del__ = close
+
+
+def authorization(user: str | None, password: str | None, token: str | None) -> dict[str, str]:
+    """Return the HTTP header for a login, if there is one."""
+    if login := check_login(user, password, token):
+        return {"Authorization": "Basic " + b64encode(":".join(login).encode()).decode()}
+    return {} if token is None else {"Authorization": f"Bearer {token}"}
 
 
 def _check(parameter: object) -> None:

@@ -3,9 +3,10 @@
 use std::path::PathBuf;
 
 use pyo3::prelude::*;
+use pyralog_client::receipts::Document;
 use pyralog_client::{
-    self as native, Acks, ClientConfig, ClientError, Codec, Durability, Integrity, LogConfig,
-    ProducerConfig, ReadLevel, Security, Tls, TransactionConfig,
+    self as native, Acks, ClientConfig, ClientError, Codec, CounterConfig, Durability, ErrorCode,
+    Integrity, LogConfig, ProducerConfig, ReadLevel, ScarabId, Security, Tls, TransactionConfig,
 };
 
 use crate::consumer::{Consumer, ConsumerOptions, Reader};
@@ -94,6 +95,38 @@ impl Client {
 
     fn delete_log(&self, py: Python<'_>, log: String) -> PyResult<()> {
         self.call(py, |client| async move { client.delete_log(&log).await.map(drop) })
+    }
+
+    fn ids(&self, py: Python<'_>, count: u32) -> PyResult<Vec<u64>> {
+        let ids = self.call(py, move |client| async move { client.take_ids(count).await })?;
+        Ok(ids.into_iter().map(ScarabId::get).collect())
+    }
+
+    fn create_counter(&self, py: Python<'_>, counter: String) -> PyResult<()> {
+        self.call(py, |client| async move {
+            match client.create_counter(&counter, CounterConfig::default()).await {
+                Err(error) if error.code() != Some(ErrorCode::CounterExists) => Err(error),
+                _ => Ok(()),
+            }
+        })
+    }
+
+    fn take_numbers(&self, py: Python<'_>, counter: String, count: u32) -> PyResult<u64> {
+        let take =
+            move |client: native::Client| async move { client.counter_take(&counter, count).await };
+        Ok(self.call(py, take)?.start)
+    }
+
+    fn notarize(
+        &self,
+        py: Python<'_>,
+        log: String,
+        content: &[u8],
+        texts: (String, String),
+    ) -> PyResult<String> {
+        let (name, note) = texts;
+        let document = Document { name, note, ..py.detach(|| Document::read(content))? };
+        self.call(py, |client| async move { client.notarize(&log, document).await })
     }
 
     fn producer(

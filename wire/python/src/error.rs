@@ -21,6 +21,11 @@ pub(crate) fn usage(py: Python<'_>, text: &str) -> PyErr {
     create(py, "UsageError", text, None)
 }
 
+/// Returns a `VerificationError`.
+pub(crate) fn unverified(py: Python<'_>, text: &str) -> PyErr {
+    create(py, "VerificationError", text, None)
+}
+
 /// Returns the option with the given name, or a `UsageError` that lists the valid names.
 pub(crate) fn choose<T: Copy>(py: Python<'_>, name: &str, options: &[(&str, T)]) -> PyResult<T> {
     options.iter().find(|option| option.0 == name).map(|option| option.1).ok_or_else(|| {

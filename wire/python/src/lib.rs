@@ -8,6 +8,7 @@ mod client;
 mod consumer;
 mod error;
 mod producer;
+mod receipts;
 mod shared;
 
 #[pyo3::pymodule]
@@ -18,6 +19,8 @@ mod _native {
     use crate::consumer::{Consumer, Record};
     #[pymodule_export]
     use crate::producer::{Delivery, Producer, TransactionalProducer};
+    #[pymodule_export]
+    use crate::receipts::verify_receipt;
     #[pymodule_export]
     use crate::shared::{cache_process_id, forget_process_id};
 }

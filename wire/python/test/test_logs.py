@@ -212,10 +212,11 @@ def test_tls_and_accounts(tmp_path: Path) -> None:
         server.environment["PYRALOG__SERVER__DATA_DIR"] = server.data[1]
         with server.query_server() as (url, _):
             url = url.replace("http:", "https:")
-            for login in logins:
-                assert pyralog.QueryClient(url, ca_file=authority, **login).query("SELECT 1").num_rows == 1
-            for login in denied:
-                with pytest.raises(pyralog.AccessError):
-                    pyralog.QueryClient(url, ca_file=authority, **login).query("SELECT 1")
-            with pytest.raises(pyralog.Error, match="certificate"):
-                pyralog.QueryClient(url, token=token).query("SELECT 1")
+            for kind in (pyralog.QueryClient, pyralog.Database):
+                for login in logins:
+                    assert kind(url, ca_file=authority, **login).query("SELECT 1").num_rows == 1
+                for login in denied:
+                    with pytest.raises(pyralog.AccessError):
+                        kind(url, ca_file=authority, **login).query("SELECT 1")
+                with pytest.raises(pyralog.Error, match="certificate"):
+                    kind(url, token=token).query("SELECT 1")
