@@ -199,10 +199,13 @@ func (o Observation) requireQuorum() *Step {
 	return &Step{Action: Waiting, Message: o.Cluster.Unavailable}
 }
 
+// recordVolume skips a claim that was created by hand without the chart's labels, so that claim is never deleted.
 func (o Observation) recordVolume() *Step {
 	for ordinal := range o.Workload.Replicas {
-		members, volume := o.membersAt(ordinal), o.Workload.Volumes[ordinal]
-		if len(members) == 1 && members[0].alive() && o.Workload.Pods[ordinal].Ready && volume.Node != members[0].Node {
+		members := o.membersAt(ordinal)
+		volume, hasVolume := o.Workload.Volumes[ordinal]
+		isRunning := len(members) == 1 && members[0].alive() && o.Workload.Pods[ordinal].Ready
+		if isRunning && hasVolume && volume.Node != members[0].Node {
 			return new(o.stepOn(RecordVolume, ordinal, members[0].Node, "recording the node id on the volume of %s"))
 		}
 	}

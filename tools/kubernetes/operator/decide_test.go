@@ -88,6 +88,7 @@ var decisions = map[string]struct {
 	"a member has lost its pod":     {[]change{spec(3), shrunk, lastPodGone, dead(3)}, scale(4)},
 	"a new volume":                  {[]change{volume(3, Volume{})}, on(RecordVolume, 3)},
 	"a new volume of a stopped pod": {[]change{volume(3, Volume{}), pod(3, starting)}, wait},
+	"a claim without labels":        {[]change{func(o *Observation) { delete(o.Workload.Volumes, 3) }}, converged},
 	"a new member":                  {[]change{unbalanced}, Step{Action: Rebalance}},
 	"a new member and a lag":        {[]change{unbalanced, lagging}, wait},
 
@@ -97,6 +98,7 @@ var decisions = map[string]struct {
 	"never removes an unreachable node": {[]change{spec(3), drained(3), dead(3)}, wait},
 	"then removes the pod":              {[]change{spec(3), lastRemoved}, scale(3)},
 	"keeps the pod without a quorum":    {[]change{spec(3), lastRemoved, noQuorum}, wait},
+	"keeps the pod of a stopped member": {[]change{spec(3), pod(3, Pod{}), dead(3)}, wait},
 	"keeps a ready pod":                 {[]change{spec(3), lastRemoved, pod(3, updated)}, wait},
 	"keeps the volume of a pod":         {[]change{spec(3), lastRemoved, shrunk}, converged},
 	"then deletes the volume":           {[]change{spec(3), lastRemoved, shrunk, lastPodGone}, on(DeleteVolume, 3)},
@@ -116,6 +118,7 @@ var decisions = map[string]struct {
 
 	"a stale volume before a scale-up": {[]change{lastRemoved, shrunk, lastPodGone}, on(DeleteVolume, 3)},
 	"a pod on a stale volume":          {[]change{lastRemoved}, on(DeleteVolume, 3)},
+	"a ready pod is not stale":         {[]change{lastRemoved, pod(3, updated)}, wait},
 	"a replaced node":                  {[]change{dead(1), named("logs-1", "alive")}, on(RemoveNode, 1)},
 	"the replacement is not up":        {[]change{dead(1), named("logs-1", "unknown")}, wait},
 	"a recorded id is outdated":        {[]change{volume(1, Volume{Cluster: 7, Node: 9}), pod(1, starting)}, wait},

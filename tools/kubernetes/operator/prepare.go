@@ -154,7 +154,9 @@ func (p preparation) publishToken(ctx context.Context) error {
 }
 
 func join(ctx context.Context, directory, token string) error {
-	if err := pyralog(ctx, nil, "cluster", "join", "--data-dir", directory, "--token", token); err != nil {
+	cmd := command(ctx, "cluster", "join", "--data-dir", directory)
+	cmd.Env = append(os.Environ(), "PYRALOG_JOIN_TOKEN="+token)
+	if err := decodeOutput(cmd, nil); err != nil {
 		return fmt.Errorf("a join token is published, so this node must join the existing cluster: %w", err)
 	}
 	return nil

@@ -54,7 +54,7 @@ func pyralog(ctx context.Context, result any, args ...string) error {
 	return nil
 }
 
-// decodeOutput runs cmd. An error names only the subcommand, because further arguments can be secret.
+// decodeOutput runs a command from the function command, and turns its JSON error into a short message.
 func decodeOutput(cmd *exec.Cmd, result any) error {
 	var stderr bytes.Buffer
 	cmd.Stderr = &stderr

@@ -18,8 +18,8 @@ from network import GATEWAY, SERVICE_RANGE
 
 PORT = 6443
 ETCD = "http://127.0.0.1:2379"
-# The slowest step takes about a third of this on two busy cores.
-DEADLINE = 180.0
+# Helm's own limit for --wait. The slowest step takes over two minutes on a host that is busy with other work.
+DEADLINE = 300.0
 CONTROLLERS = (
     "statefulset,deployment,replicaset,daemonset,disruption,endpointslice,garbagecollector,serviceaccount,"
     "persistentvolume-binder,pvc-protection,pv-protection,root-ca-cert-publisher"

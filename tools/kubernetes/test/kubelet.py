@@ -7,6 +7,7 @@ import base64
 import json
 import os
 import re
+import signal
 import socket
 import subprocess
 import time
@@ -27,8 +28,8 @@ CONTAINER_FIELDS = """name image imagePullPolicy command args env resources port
 POD_FIELDS = """containers initContainers volumes securityContext hostname subdomain nodeName restartPolicy dnsPolicy
     terminationGracePeriodSeconds serviceAccount serviceAccountName automountServiceAccountToken enableServiceLinks
     affinity tolerations topologySpreadConstraints schedulerName priority preemptionPolicy"""
-# A real kubelet starts at 10 s.
-RESTART_DELAY = 0.5
+# The backoff of a container that keeps failing. A real kubelet waits between 10 s and 5 min.
+RESTART_DELAY, RESTART_DELAY_MAX = 0.25, 4.0
 TICK = 0.1
 
 
@@ -71,6 +72,9 @@ class PodWorker:
         metadata = self.kubelet.pods.get(self.name, {}).get("metadata", {})
         return metadata.get("uid") != self.metadata["uid"] or "deletionTimestamp" in metadata
 
+    def is_ready(self) -> bool:
+        return bool(self.reported and self.reported["containerStatuses"][0]["ready"])
+
     def run(self) -> None:
         initial = self.spec.get("initContainers", [])
         unknown = self.spec.keys() - set(POD_FIELDS.split())
@@ -81,11 +85,15 @@ class PodWorker:
         for spec in initial:
             while not self.is_deleted() and self.run_container(spec) != 0:
                 time.sleep(RESTART_DELAY)
+        delay = RESTART_DELAY
         while not self.is_deleted():
-            self.run_container(self.main)
+            was_killed = self.run_container(self.main) == -signal.SIGKILL
             self.restarts += 1
             self.report("Running")
-            time.sleep(RESTART_DELAY)
+            delay = RESTART_DELAY if was_killed else min(2 * delay, RESTART_DELAY_MAX)
+            due = time.monotonic() + delay
+            while time.monotonic() < due and not self.is_deleted():
+                time.sleep(TICK)
         self.provider.network.detach(self.network)
         options = {"gracePeriodSeconds": 0, "preconditions": {"uid": self.metadata["uid"]}}
         self.kubelet.api.call("DELETE", f"{CORE}/pods/{self.name}", options, allow=(404, 409))

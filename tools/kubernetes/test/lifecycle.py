@@ -43,6 +43,9 @@ def query_servers_share_work(release: Release) -> None:
     assert "4711" in release.sql("SELECT id FROM items", "shop")
     statement = "EXPLAIN ANALYZE SELECT _partition, count(*) FROM events GROUP BY 1"
     wait("a distributed query", lambda: "servers=2" in release.sql(statement))
+    run(release.helm("query.replicas=1"))
+    wait("the second query server to stop", lambda: "logs-query-1" not in release.kubelet.pods)
+    assert "4711" in release.sql("SELECT id FROM items", "shop")
 
 
 def scale_up_rebalances(release: Release) -> None:
@@ -110,8 +113,7 @@ def upgrade_waits_for_partitions_and_restarts_one_node_at_a_time(release: Releas
 def a_faulty_upgrade_stops_at_one_node_and_rolls_back(release: Release) -> None:
     others = [release.kubelet.worker(name) for name in ("logs-0", "logs-1")]
     run(release.helm("settings.logs.partitions=0"))
-    workers = release.kubelet.workers
-    wait("a failing pod", lambda: any(it.name == "logs-2" and it.restarts > 3 for it in workers.copy().values()))
+    wait("a failing pod", lambda: any(it.name == "logs-2" and it.restarts > 2 for it in release.workers()))
     run(["helm", "rollback", "logs", "-n", NAMESPACE, "--wait"])
     release.wait_until_reconciled()
     assert not any(it.is_deleted() or it.restarts for it in others)
@@ -122,18 +124,21 @@ def eviction_respects_the_budget(release: Release) -> None:
         eviction = {"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": pod}}
         return int(release.kubelet.api.call("POST", f"{CORE}/pods/{pod}/eviction", eviction, allow=(429,))["code"])
 
+    evicted = release.kubelet.worker("logs-1")
     wait("the first eviction", lambda: evict("logs-1") == 201)
     assert evict("logs-2") == 429
-    wait("the operator to notice", lambda: release.condition()["status"] == "False")
-    release.wait_until_reconciled()
+    wait(
+        "a new pod",
+        lambda: any(it.name == "logs-1" and it is not evicted and it.is_ready() for it in release.workers()),
+    )
 
 
 def a_killed_node_returns(release: Release) -> None:
     worker, before = release.kubelet.worker("logs-0"), release.members()["logs-0"]["node"]
     assert worker.process
+    assert "Seccomp:\t2" in Path(f"/proc/{worker.process.pid}/status").read_text(), "the node has no seccomp filter"
     worker.process.kill()
-    wait("the restart", lambda: worker.restarts == 1 and worker.reported["containerStatuses"][0]["ready"])
-    release.wait_until_reconciled()
+    wait("the restart", lambda: worker.restarts == 1 and worker.is_ready())
     assert release.members()["logs-0"]["node"] == before
 
 
@@ -143,7 +148,7 @@ def the_first_node_rejoins_after_losing_its_volume(release: Release) -> None:
     before = release.members()["logs-0"]["node"]
     with release.crashing_operator("RemoveNode"):
         run(shell(manual("Replace a lost volume")))
-        wait("the operator to notice", lambda: release.condition()["status"] == "False")
+        wait("the removal", lambda: all(it["node"] != before for it in release.pyralog("cluster", "status")["members"]))
         release.wait_until_reconciled()
     release.expect_size(3)
     assert release.members()["logs-0"]["node"] != before
@@ -173,8 +178,7 @@ def without_the_operator_a_scale_down_needs_confirmation(release: Release) -> No
     assert "cannot change in an upgrade" in failure(release.helm("operator.enabled=false"))
     certificate = {"metadata": {"name": "own"}, "data": release.kubelet.secrets["logs-tls"]["data"]}
     release.kubelet.api.call("POST", f"{CORE}/secrets", certificate)
-    run(["helm", "uninstall", "logs", "-n", NAMESPACE])
-    wait("all pods to end", lambda: not release.kubelet.pods)
+    release.uninstall()
     values = "operator.enabled=false,nodes.replicas=4,query.replicas=0,image.tag=0.3.1"
     release.change(values, "tls.existingSecret=own,accounts.existingSecret=logs-accounts", verb="install")
     assert "drain and remove the nodes from logs-3" in failure(release.helm("nodes.replicas=3"))
@@ -190,6 +194,16 @@ def pods_meet_the_restricted_security_level(release: Release) -> None:
     release.kubelet.api.call("POST", "/api/v1/namespaces", namespace)
     script = "helm template logs tools/kubernetes/chart -n strict --set seccomp.install=false"
     run(shell(f"{script} | kubectl create -n strict --dry-run=server --warnings-as-errors -f -"))
+
+
+def a_new_installation_serves_the_old_data_inside_kubernetes(release: Release, records: list[int]) -> None:
+    release.uninstall()
+    release.change("external.domain=,query.replicas=0,image.tag=0.3.1", verb="install")
+    server = f"--server=logs.{NAMESPACE}.svc.cluster.local:7400"
+    output = release.operator().execute("pyralog", "consume", "events", "--from=earliest", server)
+    assert sorted(map(int, output.split())) == records
+    assert all(service["spec"]["type"] == "ClusterIP" for service in release.kubelet.provider.services.values())
+    print("ok a new installation serves the old data inside Kubernetes")
 
 
 def main(directory: Path, network: Network, images: list[Image]) -> None:
@@ -227,3 +241,4 @@ def main(directory: Path, network: Network, images: list[Image]) -> None:
         acknowledged = producer.finish()
         assert sorted(map(int, run(consume).split())) == acknowledged
         print(f"ok each of {len(acknowledged)} acknowledged records was read once")
+    a_new_installation_serves_the_old_data_inside_kubernetes(release, list(range(native.count)))

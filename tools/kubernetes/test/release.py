@@ -1,7 +1,6 @@
 """Operates one Helm release as its administrator would, from a host outside the Kubernetes cluster."""
 
 import json
-import os
 import re
 import shlex
 import subprocess
@@ -21,7 +20,7 @@ ROOT = TEST.parents[2]
 DOMAIN = "logs.example.org"
 KAFKA_CLIENT = [sys.executable, str(TEST / "kafka_client.py")]
 # The pause between two records of a producer. Every step of the operator takes much longer.
-RECORD_INTERVAL = 0.1
+RECORD_INTERVAL = 0.25
 
 
 def manual(heading: str, language: str = "sh") -> str:
@@ -97,8 +96,16 @@ class Release:
     def wait_until_reconciled(self) -> None:
         wait("the condition Ready", lambda: self.condition()["status"] == "True")
 
+    def uninstall(self) -> None:
+        run(["helm", "uninstall", "logs", "-n", NAMESPACE])
+        wait("all pods to end", lambda: not self.kubelet.pods)
+
+    def workers(self) -> list[PodWorker]:
+        """Returns the workers of all pods that have existed, oldest first."""
+        return list(self.kubelet.workers.copy().values())
+
     def operator(self) -> PodWorker:
-        return [it for it in self.kubelet.workers.copy().values() if it.name.startswith("logs-operator")][-1]
+        return [it for it in self.workers() if it.name.startswith("logs-operator")][-1]
 
     @contextmanager
     def crashing_operator(self, *actions: str) -> Iterator[None]:

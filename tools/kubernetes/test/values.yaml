@@ -3,6 +3,7 @@ nodes:
   cores: 1
 settings:
   server: {spin: 0s}
+  cluster: {beat: 500ms, silence: 5s}
   memory: {io_bytes: 32MiB, tail_bytes: 8MiB}
   query: {distribute_records: 1}
   tier: {url: "file:///tmp"}
