@@ -93,8 +93,8 @@ export class Client {
 
   /** Runs a statement, and yields a result of any size. The result is complete only if the loop ends without an error. */
   async *batches(text: string, options: QueryOptions = {}): AsyncGenerator<RecordBatch, void> {
-    const start = async () => startQuery(await this.transport.connect(options.signal), text, options);
-    yield* readBatches(await this.transport.retry(start, options.signal), options);
+    const stream = await this.transport.withConnection((open) => startQuery(open, text, options), options.signal);
+    yield* readBatches(stream, options);
   }
 
   /** Runs a GraphQL query or mutation. */
@@ -113,8 +113,7 @@ export class Client {
 
   /** Begins a transaction, which the caller must commit or roll back. */
   begin(database: string, { signal }: CallOptions = {}): Promise<Transaction> {
-    return this.transport.retry(async () => {
-      const connection = await this.transport.connect(signal);
+    return this.transport.withConnection(async (connection) => {
       const request = { method: "transaction.begin", params: { database }, signal };
       return new Transaction(connection, (await connection.call<{ transactionId: string }>(request)).transactionId);
     }, signal);

@@ -19,8 +19,7 @@ export class Consumer {
 
   /** @internal */
   async join(signal?: AbortSignal): Promise<void> {
-    this.#member = await this.transport.retry(async () => {
-      const connection = await this.transport.connect(signal);
+    this.#member = await this.transport.withConnection(async (connection) => {
       const request = { method: "group.join", params: this.params, signal };
       return { connection, memberId: (await connection.call<{ memberId: string }>(request)).memberId };
     }, signal);
@@ -46,6 +45,11 @@ export class Consumer {
   /** Commits the offsets after all polled records. */
   async commit(): Promise<void> {
     await this.#call("group.commit", {});
+  }
+
+  /** Moves to an offset of an assigned partition, to repeat records or to continue after `outOfRange`. */
+  async seek(partition: number, offset: bigint): Promise<void> {
+    await this.#call("group.seek", { partition, offset: String(offset) });
   }
 
   /** Leaves the group without a commit. */

@@ -80,8 +80,7 @@ export class Producer {
     let attempts = 0;
     let isRejected = false as boolean;
     try {
-      return await this.transport.retry(async () => {
-        const connection = await this.transport.connect();
+      return await this.transport.withConnection(async (connection) => {
         attempts++;
         return connection.call<SendResult>({ method: "producer.send", params }).catch((error: unknown) => {
           isRejected = attempts === 1 && error instanceof PyralogError && error.kind !== "unavailable";

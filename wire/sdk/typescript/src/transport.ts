@@ -59,7 +59,24 @@ export class Transport {
 
   /** Sends a request to any query server, and retries while that is safe. */
   call<T>(request: Request): Promise<T> {
-    return this.retry(async () => (await this.connect(request.signal)).call<T>(request), request.signal);
+    return this.withConnection((connection) => connection.call<T>(request), request.signal);
+  }
+
+  /** Runs `attempt` with any query server, and retries while that is safe. */
+  withConnection<T>(attempt: (connection: Connection) => Promise<T>, signal?: AbortSignal): Promise<T> {
+    let used: { connection: Connection; since: number } | undefined;
+    return this.retry(async () => {
+      const connection = await this.connect(signal);
+      if (used?.connection !== connection) used = { connection, since: performance.now() };
+      try {
+        return await attempt(connection);
+      } catch (error) {
+        // A query server that is cut off from the cluster still responds to pings.
+        const isStuck = hasKind(error, "unavailable") && performance.now() - used.since > this.settings.timeoutMs / 2;
+        if (isStuck && this.urls.length > 1) connection.close("the server stays unavailable");
+        throw error;
+      }
+    }, signal);
   }
 
   /** Repeats `attempt` with a backoff while it fails with `kind`, until the timeout has passed since the first failure. */

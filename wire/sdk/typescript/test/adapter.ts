@@ -88,6 +88,7 @@ const operations: Record<string, (request: Request, client: Client) => unknown> 
     records: await consumers[name].poll({ waitMs: 200 }),
     partitions: consumers[name].partitions,
   }),
+  seek: ({ name }) => consumers[name].seek(0, 0n),
   commit: ({ name }) => consumers[name].commit(),
   leave: ({ name }) => consumers[name].commit().then(() => consumers[name].close()),
   ids: (it, client) => client.ids(it.count),

@@ -1,0 +1,33 @@
+// This file defines records, whose JSON form is that of JSON-RPC.
+
+package pyralog
+
+// NewRecord is a record to produce. A nil slice is absent, which differs from an empty one.
+type NewRecord struct {
+	Key       []byte   `json:"key"`   // Records with the same key go to the same partition.
+	Value     []byte   `json:"value"` // Nil is a tombstone.
+	Headers   []Header `json:"headers,omitempty"`
+	Partition *int     `json:"partition,omitempty"` // Overrides the choice of the partition.
+}
+
+// Header is a named value of a record. Names can repeat.
+type Header struct {
+	Name  string `json:"name"`
+	Value []byte `json:"value"`
+}
+
+// Location is the place of a record in its log.
+type Location struct {
+	Partition int    `json:"partition"`
+	Offset    uint64 `json:"offset,string"`
+}
+
+// StoredRecord is a record that was read from a log.
+type StoredRecord struct {
+	Location
+	ID      uint64   `json:"id,string"`     // The unique id, or 0 if the log assigns no ids.
+	TimeUs  int64    `json:"timeUs,string"` // Microseconds since 1970.
+	Key     []byte   `json:"key"`
+	Value   []byte   `json:"value"`
+	Headers []Header `json:"headers"`
+}

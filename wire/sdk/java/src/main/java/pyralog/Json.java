@@ -1,0 +1,47 @@
+// Builds and parses the JSON of requests and responses.
+
+package pyralog;
+
+import com.fasterxml.jackson.core.JsonFactory;
+import com.fasterxml.jackson.core.StreamReadConstraints;
+import com.fasterxml.jackson.databind.DeserializationFeature;
+import com.fasterxml.jackson.databind.JsonNode;
+import com.fasterxml.jackson.databind.ObjectMapper;
+import com.fasterxml.jackson.databind.node.ObjectNode;
+import java.util.ArrayList;
+import java.util.Base64;
+import java.util.Collections;
+import java.util.List;
+import java.util.function.Function;
+
+final class Json {
+  static final ObjectMapper MAPPER =
+      new ObjectMapper(
+              JsonFactory.builder()
+                  .streamReadConstraints(
+                      StreamReadConstraints.builder()
+                          .maxStringLength(Connection.RESPONSE_BYTES_MAX)
+                          .build())
+                  .build())
+          .enable(DeserializationFeature.FAIL_ON_TRAILING_TOKENS);
+
+  private Json() {}
+
+  static ObjectNode object() {
+    return MAPPER.createObjectNode();
+  }
+
+  static <T> List<T> list(JsonNode array, Function<JsonNode, T> decode) {
+    var items = new ArrayList<T>();
+    array.forEach(item -> items.add(decode.apply(item)));
+    return Collections.unmodifiableList(items);
+  }
+
+  static long unsigned(JsonNode text) {
+    return Long.parseUnsignedLong(text.asText());
+  }
+
+  static byte[] bytes(JsonNode base64) {
+    return base64.isTextual() ? Base64.getDecoder().decode(base64.textValue()) : null;
+  }
+}
