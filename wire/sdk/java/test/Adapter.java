@@ -118,6 +118,7 @@ final class Adapter {
           case "verify" ->
               encode(Receipts.verify(text("receipt"), content, text("key")).location());
           case "query" -> query(client);
+          case "abandon" -> abandon(client);
           case "graphql" -> graphql(client);
           default -> throw new IllegalArgumentException(text("op"));
         };
@@ -148,6 +149,9 @@ final class Adapter {
   private Start start() {
     if (request.get("from").isArray()) {
       return Start.resume(null, items(request.get("from")).map(JsonNode::asLong).toList());
+    }
+    if (request.get("from").isNumber()) {
+      return Start.since(Instant.ofEpochMilli(request.get("from").asLong()));
     }
     return text("from").equals("earliest") ? Start.EARLIEST : Start.LATEST;
   }
@@ -215,6 +219,12 @@ final class Adapter {
           rows,
           "count",
           count);
+    }
+  }
+
+  private boolean abandon(Client client) {
+    try (QueryResult result = client.query(Statement.sql(text("text")))) {
+      return result.next();
     }
   }
 

@@ -33,7 +33,7 @@ interface Request extends Record<Texts, string>, ClientOptions {
   urls: string[];
   partitions: number;
   count: number;
-  from: "earliest" | "latest" | string[];
+  from: "earliest" | "latest" | number | string[];
   records: {
     key: string | null;
     value: string | null;
@@ -72,7 +72,8 @@ const operations: Record<string, (request: Request, client: Client) => unknown> 
     return Promise.all(sent);
   },
   subscribe: async ({ name, log, from }, client) => {
-    subscriptions[name] = await client.subscribe(log, { from: typeof from === "string" ? from : from.map(BigInt) });
+    const start = typeof from === "number" ? new Date(from) : typeof from === "string" ? from : from.map(BigInt);
+    subscriptions[name] = await client.subscribe(log, { from: start });
   },
   read: async ({ name, count }) => {
     const records: StoredRecord[] = [];
@@ -97,6 +98,9 @@ const operations: Record<string, (request: Request, client: Client) => unknown> 
   notarize: (it, client) => client.notarize(bytes(it.content), { name: it.file, note: it.note, log: it.log }),
   verify: (it) => verifyReceipt(it.receipt, bytes(it.content), it.key),
   query,
+  abandon: async (it, client) => {
+    for await (const batch of client.batches(it.text)) return batch.numRows > 0;
+  },
   graphql: (it, client) => client.graphql(it.query, it),
   begin: async (it, client) => void (transactions[it.name] = await client.begin(it.database)),
   commitTransaction: ({ name }) => transactions[name].commit(),

@@ -109,6 +109,8 @@ func execute(r request, client *pyralog.Client) (result any, err error) {
 		return pyralog.VerifyReceipt(r.Receipt, bytes.NewReader(r.Content), r.Key)
 	case "query":
 		return query(r, client)
+	case "abandon":
+		return abandon(client, r.Text), nil
 	case "graphql":
 		return client.GraphQL(ctx, pyralog.GraphQLRequest{Query: r.Query, Variables: r.Variables, Database: r.Database, ReadOnly: r.ReadOnly})
 	case "begin":
@@ -140,6 +142,9 @@ func start(from any) pyralog.Start {
 		return pyralog.Earliest()
 	case "latest":
 		return pyralog.Latest()
+	}
+	if ms, ok := from.(float64); ok {
+		return pyralog.Since(time.UnixMilli(int64(ms)))
 	}
 	var positions []uint64
 	for _, text := range from.([]any) {
@@ -200,6 +205,13 @@ func query(r request, client *pyralog.Client) (any, error) {
 		}
 	}
 	return object{"columns": columns, "rows": rows, "count": count}, nil
+}
+
+func abandon(client *pyralog.Client, text string) bool {
+	for batch, err := range must(client.Query(ctx, pyralog.Statement{Text: text})).Batches() {
+		return must(batch, err).NumRows() > 0
+	}
+	return false
 }
 
 func decode(value any) any {
