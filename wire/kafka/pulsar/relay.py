@@ -30,8 +30,12 @@ def copy_batch(
             timestamp=message.event_timestamp() or message.publish_timestamp(),
             on_delivery=lambda error, _: errors.append(error),
         )
-    while producer.flush(1):  # Ctrl-C takes effect between the calls.
-        pass
+    try:
+        while producer.flush(1):  # Ctrl-C takes effect between the calls.
+            pass
+    except (confluent_kafka.KafkaException, SystemError) as fatal:
+        # The library wraps a fatal error in SystemError if it runs a delivery callback afterwards.
+        sys.exit(f"cannot append to {log}: {fatal.__cause__ or fatal}")
     for error in filter(None, errors):
         sys.exit(f"cannot append to {log}: {error.str()}")
 
