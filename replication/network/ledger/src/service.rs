@@ -141,9 +141,7 @@ pub(crate) async fn run(mut arguments: RunArgs) -> Result<(), Failure> {
 impl Service {
     async fn recover_and_serve(&self) -> Result<Infallible, Failure> {
         let Self { arguments, genesis, secret, logs, .. } = self;
-        if arguments.abstain_until == 0 {
-            storage::check_journal(logs).await?;
-        }
+        storage::check_journal(logs, arguments.abstain_until).await?;
         let (storage, mut recovery) = Box::pin(Storage::recover(logs, &genesis.state)).await?;
         recovery.abstain_until = arguments.abstain_until;
         let (own, ids) = (recovery.state.member(self.key()).cloned(), recovery.logs);
@@ -244,7 +242,11 @@ impl Service {
         batch: Result<Option<FetchedBatch>, ClientError>,
     ) -> Result<(), Failure> {
         let batch = batch.map_err(|error| match error {
-            ClientError::OutOfRange { .. } => storage::unusable(&self.logs, lane, error),
+            ClientError::OutOfRange { .. } => {
+                let reason =
+                    format!("retention, a truncation or a restore has removed records: {error}");
+                storage::unusable(&self.logs, lane, reason)
+            }
             error => explain(error),
         })?;
         let batch =

@@ -167,13 +167,14 @@ impl Storage {
     }
 }
 
-/// Fails if the member has run in this cluster before, but its journal is gone.
-pub(crate) async fn check_journal(logs: &LedgerLogs) -> Result<(), Failure> {
-    let exists = async |log| match logs.end(log).await {
-        Err(ClientError::UnknownLog { .. }) => Ok(false),
-        end => end.map(|it| it > 0).map_err(explain),
+/// Fails if the member has run in this cluster before and its journal is gone, unless it abstains from the next block.
+pub(crate) async fn check_journal(logs: &LedgerLogs, abstain_until: u64) -> Result<(), Failure> {
+    let end = async |log| match logs.end(log).await {
+        Err(ClientError::UnknownLog { .. }) => Ok(0),
+        end => end.map_err(explain),
     };
-    if exists(Log::State).await? && !exists(Log::Journal).await? {
+    let is_lost = end(Log::State).await? > 0 && end(Log::Journal).await? == 0;
+    if is_lost && abstain_until <= end(Log::Blocks).await? {
         let text = format!(
             "{} is lost, so this member could contradict its votes",
             logs.name(Log::Journal)

@@ -1,7 +1,7 @@
 //! `mirror follow`: the service that keeps mirrors up to date.
 //!
 //! One task lists the logs of the source, one copies the consumer groups, one supervises each log, and one copies each
-//! partition. Another one checks the deletions of each compacted log. A task reports its failures and retries forever, so
+//! partition. Another one checks the deletions of each log. A task reports its failures and retries forever, so
 //! a problem in one log does not delay the others.
 
 use std::collections::BTreeMap;
@@ -191,7 +191,7 @@ async fn check_deletions(service: Arc<Service>, log: String, progress: SharedPro
                 sleep(*interval).await;
             }
             deletions::check(link, &source, read_us, &progress).await?;
-            Ok::<_, Failure>(deletions::check_interval(source.description.config))
+            Ok::<_, Failure>(deletions::check_interval(&source))
         });
         let checked = checked.await;
         let problem = deletions::problem(&log, progress.borrow().deleted_keys);
@@ -274,10 +274,8 @@ impl LogFollower {
                     self.service.interval,
                 ));
             }
-            if pair.source.description.config.compaction.is_on {
-                let (service, progress) = (Arc::clone(&self.service), Arc::clone(&self.progress));
-                self.copiers.spawn(check_deletions(service, self.log.clone(), progress));
-            }
+            let (service, progress) = (Arc::clone(&self.service), Arc::clone(&self.progress));
+            self.copiers.spawn(check_deletions(service, self.log.clone(), progress));
             tracing::info!(log = self.log, "following");
         }
         let (local, entry) = (pair.local.clone(), (Arc::new(pair), Arc::clone(&self.progress)));

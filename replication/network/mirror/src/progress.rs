@@ -33,8 +33,8 @@ pub(crate) struct Progress {
     pub(crate) missed: u64,
     /// The number of keys whose tombstones the source removed before they were copied.
     pub(crate) deleted_keys: u64,
-    /// The last time at which the mirror is known to have had all tombstones, in microseconds since 1970.
-    pub(crate) complete_us: Option<i64>,
+    /// The last time at which the mirror had all tombstones, and the time until which the source keeps the later ones.
+    pub(crate) safe_period_us: Option<(i64, i64)>,
     /// The last accepted checkpoint of each partition of the source, in hexadecimal.
     pub(crate) checkpoints: BTreeMap<u32, String>,
     /// The current problems, keyed by the activity that fails.

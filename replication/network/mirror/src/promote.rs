@@ -87,7 +87,11 @@ pub(crate) async fn run(arguments: PromoteArgs) -> Result<(), Failure> {
     let source =
         source.map_err(|it| if it.status() == Status::Unavailable { it.hint(hint) } else { it })?;
     let selection = Selection::of(&source, &arguments.patterns).await?;
-    if let Some(log) = selection.logs.iter().find(|log| selected.iter().all(|it| it.0 != **log)) {
+    for log in selection.logs.iter().filter(|log| selected.iter().all(|it| it.0 != **log)) {
+        // The source may mirror a log of this cluster, such as one that `rejoin` has created.
+        if source.snapshot(log).await?.facts.state.role != Role::Home {
+            continue;
+        }
         let text = format!("the source has the log {log}, which has no mirror here");
         return Err(
             Failure::failed(text).hint("run `mirror follow` first, or name the logs to promote")

@@ -7,7 +7,7 @@ use pyralog_client::{
 use pyralog_network_program::{Failure, Status, random};
 
 use crate::site::{At as _, Site, Snapshot, with_state};
-use crate::state::{LogState, MirrorRole, Obstacle, Plan, Role, plan};
+use crate::state::{MirrorRole, Obstacle, Plan, Role, plan};
 
 /// The maximum number of steps until a log can be copied: create, fence, await the fence, attach, copy the settings, and
 /// as many again for conflicts with another process.
@@ -97,7 +97,10 @@ impl Link {
         let master_key = master_key.or(wrapped.map(|it| it.master));
         let changeable = portable_settings(description.config);
         let options = LogOptions { changeable, ..description.config.into() };
-        let state = LogState::empty_mirror(u64::from_le_bytes(random()));
+        // Another process may already follow the new log, so it has its source's history from the start.
+        let (ticket, prefix_of) = (u64::from_le_bytes(random()), Some(source.facts.identity));
+        let role = Role::Mirror(MirrorRole { ticket, prefix_of, successor: None });
+        let state = source.facts.state.with_role(role);
         let properties = with_state(merge(&[], &source.properties), &state, &self.source.address());
         let (client, master_key) = (&self.local.client, master_key.as_deref());
         let created = client.create_log_with_properties(log, options, properties, master_key).await;

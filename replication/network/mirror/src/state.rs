@@ -107,11 +107,6 @@ impl LogState {
         Self { role: Role::Home, history: vec![Generation { number: 1, id, starts: Vec::new() }] }
     }
 
-    /// Returns the state of a new mirror. It is unrelated to every other log until it is attached to its source.
-    pub(crate) fn empty_mirror(ticket: u64) -> Self {
-        Self::initial(LogIdentity { cluster: ticket, log: 0 }).with_role(Role::mirror(ticket))
-    }
-
     pub(crate) fn decode(text: &str) -> Option<Self> {
         serde_json::from_str(text).ok().filter(|state: &Self| !state.history.is_empty())
     }

@@ -109,6 +109,13 @@ fn a_restored_outbox_is_reported_instead_of_losing_its_new_records() {
     all[0].start(&abstain);
     all[0].submit("in a new outbox");
     assert_eq!(all[0].records(2)[1]["value"], "in a new outbox");
+
+    // A flag that was left over from this recovery does not excuse the next lost journal.
+    all[0].service = None;
+    all[0].server.run(&["log", "delete", "shipments.journal", "--yes"], "").succeeded();
+    let mut stale = all[0].run_command("127.0.0.1:0");
+    let error = Finished::of(stale.args(["--abstain-until", "1"]), "").failed(1);
+    assert!(error.contains("shipments.journal is lost"), "{error}");
 }
 
 #[test]

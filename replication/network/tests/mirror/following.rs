@@ -110,6 +110,7 @@ fn a_mirror_that_has_missed_tombstones_is_reported_and_rebuilt() {
     sites.until("test $(east consume users --format json | wc -l) = 3");
 
     let problem = "missed the deletion of 1 keys";
+    sites.run("east log alter users --tombstone-retention 1d");
     sites.fails("mirror promote users --source $EAST", 1, problem);
     let _follower = sites.follow("users");
     sites.await_status("west", problem);

@@ -68,6 +68,11 @@ fn the_manual_works() {
         "4 lost"
     );
     assert_eq!(sites.status("west", "orders")["generation"], 2);
+
+    // The prefix now also selects the diverged log, whose home is already `west`.
+    let _follower = sites.shell.start(&follow_back);
+    sites.await_equal(aside.trim());
+    assert!(sites.run(&promote).contains("now the home, in generation 2"));
 }
 
 #[tokio::test]
@@ -259,6 +264,16 @@ fn a_chain_of_mirrors_reports_unknown_losses_and_two_homes() {
     assert!(sites.run("mirror promote orders --force").contains("the source was itself a mirror"));
     sites.run("east network mirror promote orders --force");
     sites.await_status("west", "both clusters accept writes");
+}
+
+#[test]
+fn a_mirror_whose_creation_is_killed_is_related_to_its_source() {
+    let sites = Sites::start(&[]);
+    sites.run("east log create orders; echo 1 | east produce orders");
+    kill_at_each_step(&sites, "rejoin orders --source $EAST", || {
+        let back = "pyralog network mirror rejoin orders -s $EAST --source $WEST";
+        sites.run(&format!("if west log describe orders; then {back} | grep 'is the home'; fi"));
+    });
 }
 
 #[test]

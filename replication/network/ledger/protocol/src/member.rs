@@ -153,11 +153,10 @@ impl Member {
     #[must_use]
     pub fn has_quorum(&self) -> bool {
         let own = (self.abstained_blocks() == 0).then(|| self.signer.key());
-        let is_reachable = |key| self.peers.get(&key).is_some_and(|it| it.is_reachable(self.now));
+        let votes =
+            |key| self.peers.get(&key).is_some_and(|it| it.is_reachable(self.now) && !it.abstains);
         self.now < self.started + UNREACHABLE_AFTER
-            || self
-                .state
-                .is_quorum(|it| Some(it.profile.key) == own || is_reachable(it.profile.key))
+            || self.state.is_quorum(|it| Some(it.profile.key) == own || votes(it.profile.key))
     }
 
     /// Returns whether the caller should read more of a log.
@@ -209,8 +208,8 @@ impl Member {
         let (height, is_active) = (message.height(), self.state.active(from).is_some());
         let peer = self.peers.entry(from).or_default();
         match message {
-            Message::Status { height, has_bundle } => {
-                (peer.height, peer.needs_bundle) = (height, !has_bundle);
+            Message::Status { height, has_bundle, abstains } => {
+                (peer.height, peer.needs_bundle, peer.abstains) = (height, !has_bundle, abstains);
             }
             Message::Fetch(first) => {
                 let end =
@@ -353,7 +352,7 @@ impl Member {
     /// the block of the removal, which either one may have decided first.
     fn send_heartbeats(&mut self) {
         let own = self.signer.key();
-        let is_active = self.state.active(own).is_some();
+        let (is_active, abstains) = (self.state.active(own).is_some(), self.abstained_blocks() > 0);
         for member in self.state.members.iter().filter(|it| it.profile.key != own) {
             let key = member.profile.key;
             let (height, has_bundle) = (self.height_visible_to(key), self.pool.contains_key(&key));
@@ -361,7 +360,7 @@ impl Member {
             if (is_active && member.stake > 0) || self.peers.get(&key).is_some_and(is_behind) {
                 self.output
                     .frames
-                    .push((key, encode(&Message::Status { height, has_bundle }).into()));
+                    .push((key, encode(&Message::Status { height, has_bundle, abstains }).into()));
             }
         }
     }

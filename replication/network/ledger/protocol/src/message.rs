@@ -38,6 +38,8 @@ pub enum Message {
         height: u64,
         /// Whether the sender holds a bundle of the recipient for that height.
         has_bundle: bool,
+        /// Whether the sender casts no votes at its height.
+        abstains: bool,
     },
     /// A request for the decided blocks from this height on.
     Fetch(u64),

@@ -22,6 +22,8 @@ pub(crate) struct Peer {
     pub(crate) height: u64,
     /// Whether its last heartbeat has reported that it lacks this member's bundle.
     pub(crate) needs_bundle: bool,
+    /// Whether its last heartbeat has reported that it casts no votes.
+    pub(crate) abstains: bool,
     /// The time of the last request for blocks.
     pub(crate) asked: Duration,
     /// Whether that request has had no response.

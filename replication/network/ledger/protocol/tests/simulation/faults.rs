@@ -76,8 +76,8 @@ impl Fault {
                     block,
                 )
             }
-            (Self::Garbling, Message::Status { has_bundle, .. }) => {
-                Message::Status { height: rng.u64(..), has_bundle }
+            (Self::Garbling, Message::Status { has_bundle, abstains, .. }) => {
+                Message::Status { height: rng.u64(..), has_bundle, abstains }
             }
             (Self::Garbling, _) => {
                 let mut bytes = frame.to_vec();

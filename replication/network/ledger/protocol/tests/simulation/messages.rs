@@ -60,7 +60,9 @@ fn only_an_intact_block_with_a_quorum_of_precommits_is_copied_from_a_peer() {
     assert!(!target.is_affected_by(valid.clone()), "it has not asked");
     let mut respond = |frame| {
         target.now += Duration::from_secs(10);
-        let asked = target.send(encode(&Message::Status { height: 2, has_bundle: false })).frames;
+        let asked = target
+            .send(encode(&Message::Status { height: 2, has_bundle: false, abstains: false }))
+            .frames;
         assert!(asked.iter().any(|it| *it.1 == encode(&Message::Fetch(1))));
         target.is_affected_by(frame)
     };

@@ -117,6 +117,17 @@ fn an_abstention_ends_on_an_idle_ledger_unless_its_height_is_mistyped() {
 }
 
 #[test]
+fn abstaining_peers_do_not_count_toward_a_quorum() {
+    let mut network = Network::new(0, &[1; 4], None);
+    for (index, has_quorum) in [(1, true), (2, false)] {
+        network.nodes[index].abstain_until = 3000;
+        network.start(index, Duration::ZERO);
+        network.advance(Duration::from_secs(5));
+        assert_eq!(network.nodes[0].member.as_ref().unwrap().has_quorum(), has_quorum);
+    }
+}
+
+#[test]
 fn a_rule_accepts_only_with_true_and_within_its_limits() {
     let verdict = |body: &str, value: &[u8]| {
         let rule = Rule::load(Some(&format!("(defn accept? [record] {body})")));
