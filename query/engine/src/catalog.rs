@@ -4,20 +4,21 @@
 //! |---|---|
 //! | the name of a view or table, in lower case | the statement that defines it |
 //! | `schema/1/` and the identity of a log | its [`LogSchema`], as JSON |
-//! | `indexes/1/` and the identity of a log | its [`IndexDefinition`]s, as JSON |
+//! | `indexes/1/` and the id of a log, which a restore keeps | its [`IndexDefinition`]s, as JSON |
 //! | `iceberg/1/` and the name of an Iceberg table | its [`IcebergDefinition`], as JSON |
 //!
 //! The `1` is the version of the value's format. Every reader ignores the entries that it cannot decode.
 
 use std::collections::BTreeMap;
 
-use pyralog_client::{Client, ClientError, ErrorCode, LogConfig, StateLog, VIEWS_LOG};
+use pyralog_client::{Client, ClientError, ErrorCode, LogConfig, LogId, StateLog, VIEWS_LOG};
 use pyralog_state::{Follower, State, StateRecord};
 use serde::de::DeserializeOwned;
 
 use crate::iceberg::IcebergDefinition;
 use crate::inference::LogSchema;
 use crate::limits::CATALOG_ATTEMPTS_MAX;
+use crate::log::identity;
 use crate::materialized::definitions::Definition;
 use crate::search::log_index::IndexDefinition;
 
@@ -47,7 +48,7 @@ impl Change<'_> {
             }
             Self::Indexes(log, all) => {
                 let encode = || serde_json::to_vec(&all).expect("a definition has no map keys");
-                (format!("{INDEXES_PREFIX}{log}"), (!all.is_empty()).then(encode))
+                (indexes_key(&log), (!all.is_empty()).then(encode))
             }
             Self::Iceberg(name, table) => {
                 let encode = |it| serde_json::to_vec(&it).expect("a definition has no map keys");
@@ -60,14 +61,17 @@ impl Change<'_> {
 
 /// The entries of the catalog. They are decoded on access, because a statement needs few of them.
 #[derive(Debug, Default)]
-pub(crate) struct Catalog(BTreeMap<String, Vec<u8>>);
+pub(crate) struct Catalog {
+    entries: BTreeMap<String, Vec<u8>>,
+    cluster: u64,
+}
 
 impl State for Catalog {
     fn apply(&mut self, key: &[u8], value: Option<&[u8]>) {
         let key = String::from_utf8_lossy(key).into_owned();
         match value {
-            Some(value) => self.0.insert(key, value.to_vec()),
-            None => self.0.remove(&key),
+            Some(value) => self.entries.insert(key, value.to_vec()),
+            None => self.entries.remove(&key),
         };
     }
 }
@@ -83,7 +87,7 @@ impl Catalog {
             Err(ClientError::UnknownLog { .. }) => {}
             log => drop(follower.catch_up(&log?).await?),
         }
-        Ok(follower.state)
+        Ok(Self { cluster: client.server().cluster, ..follower.state })
     }
 
     /// Atomically applies the changes that `decide` returns. If the catalog changes in the meantime, `decide` is called
@@ -101,6 +105,7 @@ impl Catalog {
         let mut follower = Follower::<Self>::default();
         for _ in 0..CATALOG_ATTEMPTS_MAX {
             let position = follower.catch_up(&log).await?;
+            follower.state.cluster = client.server().cluster;
             let records: Vec<_> =
                 decide(&follower.state).into_iter().map(Change::into_record).collect();
             if records.is_empty() || position.append(&log, &records).await? {
@@ -113,7 +118,7 @@ impl Catalog {
     /// Returns the views and tables by their names in lower case.
     pub(crate) fn definitions(&self) -> BTreeMap<String, Definition> {
         // The key and the name in the statement become directory names, and users may write any record here.
-        let entries = self.0.iter().filter(|(key, _)| !key.contains('/'));
+        let entries = self.entries.iter().filter(|(key, _)| !key.contains('/'));
         let decoded = entries.filter_map(|(key, sql)| {
             let definition = Definition::of(&String::from_utf8_lossy(sql))?;
             (!definition.name.contains('/')).then(|| (key.clone(), definition))
@@ -122,7 +127,7 @@ impl Catalog {
     }
 
     pub(crate) fn schema(&self, log: &str) -> LogSchema {
-        decode(self.0.get(&format!("{SCHEMA_PREFIX}{log}")).map(Vec::as_slice))
+        decode(self.entries.get(&format!("{SCHEMA_PREFIX}{log}")).map(Vec::as_slice))
     }
 
     /// Reads the schema of one log through the key index, without the rest of the catalog.
@@ -134,9 +139,10 @@ impl Catalog {
     }
 
     /// Returns the indexes by the identities of their logs.
-    pub(crate) fn indexes(&self) -> BTreeMap<&str, Vec<IndexDefinition>> {
-        let entries = self.0.iter().filter_map(|(key, json)| {
-            Some((key.strip_prefix(INDEXES_PREFIX)?, decode(Some(json))))
+    pub(crate) fn indexes(&self) -> BTreeMap<String, Vec<IndexDefinition>> {
+        let entries = self.entries.iter().filter_map(|(key, json)| {
+            let id = LogId::new(key.strip_prefix(INDEXES_PREFIX)?.parse().ok()?);
+            Some((identity(self.cluster, id), decode(Some(json))))
         });
         entries.collect()
     }
@@ -149,12 +155,12 @@ impl Catalog {
         client: &Client,
         log: &str,
     ) -> Result<Vec<IndexDefinition>, ClientError> {
-        read_entry(client, &format!("{INDEXES_PREFIX}{log}")).await
+        read_entry(client, &indexes_key(log)).await
     }
 
     /// Returns the Iceberg tables by name.
     pub(crate) fn iceberg_tables(&self) -> BTreeMap<String, IcebergDefinition> {
-        let entries = self.0.iter().filter_map(|(key, json)| {
+        let entries = self.entries.iter().filter_map(|(key, json)| {
             Some((key.strip_prefix(ICEBERG_PREFIX)?.to_owned(), serde_json::from_slice(json).ok()?))
         });
         entries.collect()
@@ -162,8 +168,13 @@ impl Catalog {
 
     /// Returns the identities of the logs that have a schema.
     pub(crate) fn logs(&self) -> impl Iterator<Item = &str> {
-        self.0.keys().filter_map(|key| key.strip_prefix(SCHEMA_PREFIX))
+        self.entries.keys().filter_map(|key| key.strip_prefix(SCHEMA_PREFIX))
     }
+}
+
+/// Returns the key of the indexes of the log with this identity.
+fn indexes_key(log: &str) -> String {
+    format!("{INDEXES_PREFIX}{}", log.rsplit_once('-').map_or(log, |it| it.1))
 }
 
 async fn read_entry<T: Default + DeserializeOwned>(
@@ -178,4 +189,18 @@ async fn read_entry<T: Default + DeserializeOwned>(
 
 fn decode<T: Default + DeserializeOwned>(json: Option<&[u8]>) -> T {
     json.and_then(|json| serde_json::from_slice(json).ok()).unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn indexes_follow_their_log_into_a_restored_cluster() {
+        let [before, after] = [0xa, 0xb].map(|cluster| identity(cluster, LogId::new(7)));
+        let mut restored = Catalog { cluster: 0xb, ..Catalog::default() };
+        restored.apply(indexes_key(&before).as_bytes(), Some(b"[]"));
+        assert_eq!(indexes_key(&before), indexes_key(&after));
+        assert_eq!(restored.indexes(), [(after, Vec::new())].into());
+    }
 }

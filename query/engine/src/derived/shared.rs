@@ -220,7 +220,7 @@ impl Session {
         let mut names: Vec<_> =
             catalog.definitions().keys().map(|it| prefix(&client) + it).collect();
         for (log, indexes) in catalog.indexes() {
-            names.extend(indexes.iter().map(|it| it.folder(log)));
+            names.extend(indexes.iter().map(|it| it.folder(&log)));
         }
         Ok(Some(names.into_iter().map(|it| PathPart::from(it).as_ref().to_owned()).collect()))
     }

@@ -112,9 +112,9 @@ impl Session {
         };
         let remove = |catalog: &Catalog| {
             let changed = catalog.indexes().into_iter().filter(|it| it.1.iter().any(is_dropped));
-            let without = |(log, mut all): (&str, Vec<_>)| {
+            let without = |(log, mut all): (String, Vec<_>)| {
                 all.retain(|it| !is_dropped(it));
-                Change::Indexes(log.to_owned(), all)
+                Change::Indexes(log, all)
             };
             changed.map(without).collect()
         };
@@ -272,7 +272,7 @@ impl Session {
             && let Some((client, _)) = self.catalog_client(Permission::Write).await?
         {
             let remove = |_: &Catalog| {
-                deleted.iter().map(|it| Change::Indexes(it.0.to_owned(), Vec::new())).collect()
+                deleted.iter().map(|it| Change::Indexes(it.0.clone(), Vec::new())).collect()
             };
             Catalog::change(&client, remove).await.map_err(refused)?;
         }
@@ -289,7 +289,7 @@ impl Session {
         let all = catalog
             .indexes()
             .into_iter()
-            .flat_map(|(log, all)| all.into_iter().map(move |it| (log.to_owned(), it)));
+            .flat_map(|(log, all)| all.into_iter().map(move |it| (log.clone(), it)));
         Ok(all.filter(|it| rights.show(Scope::Log, &it.1.log)).collect())
     }
 
