@@ -105,7 +105,7 @@ fn backup(session: &Session, args: &BackupArgs, dir: &Path) -> Result<(), Failur
     if source.rights.are_unlimited() && !args.no_accounts {
         manifest.accounts = source.accounts()?;
         if manifest.accounts.is_none() && !source.rights.account.is_empty() {
-            output.note("warning: the accounts are not copied, because the server is too old to export them");
+            output.note("warning: the accounts are not copied, because a node runs a release that cannot export them");
         }
     }
     // Check the grants again. If a grant was revoked during the backup, some data may have been hidden.

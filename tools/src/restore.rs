@@ -13,7 +13,7 @@ use serde_json::json;
 
 use crate::args::RestoreArgs;
 use crate::backup::files::{backup_partition_dir, name};
-use crate::backup::manifest::{CounterBackup, LogBackup, Manifest};
+use crate::backup::manifest::{CounterBackup, LogBackup, Manifest, Replication};
 use crate::backup::{tree, verified};
 use crate::output::{Output, TextStyle};
 use crate::progress::interrupt::exit_with_hint_on_interrupt;
@@ -93,9 +93,7 @@ pub(crate) fn run(session: &Session, args: &RestoreArgs) -> Result<(), Failure> 
 
 /// Reports how the accounts and the replica counts were restored.
 fn report_catalog(output: Output, manifest: &Manifest) {
-    let replicated =
-        manifest.logs.iter().filter_map(|log| log.replication.filter(|_| !is_internal(&log.name)));
-    let most = replicated.map(|it| it.replicas).max();
+    let most = manifest.logs.iter().filter_map(restored_replication).map(|it| it.replicas).max();
     match manifest.accounts.as_ref().map(Vec::len) {
         None => output.note(&format!(
             "warning: the backup has no accounts{}: any client that reaches the restored server may read and change everything until `pyralog user add` creates the first user",
@@ -111,6 +109,22 @@ fn report_catalog(output: Output, manifest: &Manifest) {
              their replica counts (up to {most})"
         ));
     }
+    for log in manifest.logs.iter().filter(|it| is_memory_space(it) && it.replication.is_some()) {
+        output.note(&format!(
+            "warning: the in-memory space {} keeps one replica: once the nodes have joined, delete it, and run `pyralog kv create --replicas`",
+            log.name
+        ));
+    }
+}
+
+/// Returns the replicas that a log regains. Those of an internal log depend on the size of the cluster, and an in-memory
+/// space gets replicas only when it is created.
+fn restored_replication(log: &LogBackup) -> Option<Replication> {
+    log.replication.filter(|_| !is_internal(&log.name) && !is_memory_space(log))
+}
+
+fn is_memory_space(log: &LogBackup) -> bool {
+    log.space().is_some() && log.partitions.is_empty()
 }
 
 fn build_restore_order(dir: &std::path::Path, manifest: &Manifest) -> Result<RestorePlan, Failure> {
@@ -146,9 +160,7 @@ fn log(dir: &std::path::Path, log: &LogBackup) -> Result<RestoreLog, String> {
         })
     });
     let partitions = partitions.collect::<Result<_, String>>()?;
-    // The replica count of an internal log depends on the cluster size, so it is not restored.
-    let replicas =
-        log.replication.filter(|_| !is_internal(&log.name)).map(|it| (it.replicas, it.quorum));
+    let replicas = restored_replication(log).map(|it| (it.replicas, it.quorum));
     Ok(RestoreLog {
         entry,
         key,
