@@ -8,6 +8,7 @@ use pyralog_query::output::Format;
 use pyralog_shard::DataConfig;
 
 use crate::cases::answer;
+use crate::program::text;
 use crate::server::Served;
 
 /// Returns the manual with the actual results. The `<<'END'` here-documents of shell examples fill the logs. Each `sql`
@@ -121,6 +122,28 @@ fn the_examples_of_features_work() {
 #[test]
 fn every_example_of_graphql_works() {
     check("clients/graphql.md");
+}
+
+#[test]
+fn every_query_in_the_readme_works() {
+    let folder = tempfile::tempdir().unwrap();
+    let served = Served::start_with(DataConfig::Dir(folder.path().join("data")));
+    let readme = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../README.md");
+    let readme = std::fs::read_to_string(readme).unwrap();
+    let cells = readme.split("| `").filter_map(|it| it.split_once("` |"));
+    let queries = cells.filter(|it| !it.0.contains("--serve")).filter_map(|(command, _)| {
+        let batuta = || command.strip_prefix("pyralog batuta").map(|it| format!("--batuta {it}"));
+        command.strip_prefix("pyralog sql").map(|it| it.replace("\\|", "|")).or_else(batuta)
+    });
+    let queries: Vec<_> = queries.collect();
+    assert_eq!(queries.len(), 9);
+    for arguments in ["--example shop"].into_iter().chain(queries.iter().map(String::as_str)) {
+        let script = format!("\"$0\" {arguments} --server {}", served.address());
+        let mut shell = Command::new("sh");
+        shell.args(["-c", &script, env!("CARGO_BIN_EXE_pyralog-query")]);
+        let output = text(shell.env("XDG_CACHE_HOME", folder.path()).output().unwrap());
+        assert!(!output.is_empty(), "{arguments}");
+    }
 }
 
 fn check(page: &str) {
