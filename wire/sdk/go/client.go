@@ -136,7 +136,11 @@ func (c *Client) failOver() (*connection, error) {
 		if KindOf(err) != Unavailable {
 			return connection, err
 		}
-		failures = append(failures, err.(*Error).Message)
+		failure := err.(*Error).Message
+		if !strings.Contains(address, "/rpc") {
+			failure += " (the address lacks the path /rpc)"
+		}
+		failures = append(failures, failure)
 	}
 	return nil, errorf(Unavailable, "cannot connect to a query server: %s", strings.Join(failures, "; "))
 }

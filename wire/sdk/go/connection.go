@@ -9,6 +9,7 @@ import (
 	"encoding/json"
 	"errors"
 	"net/http"
+	"reflect"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -98,6 +99,8 @@ func (c *connection) call(ctx context.Context, r request) (*stream, error) {
 	switch {
 	case err != nil:
 		return nil, errorf(Invalid, "%w", err)
+	case contains(reflect.ValueOf(r.params), isInvalidText, nestingMax):
+		return nil, errorf(Invalid, "a string is not valid UTF-8")
 	case len(text) > limit:
 		return nil, errorf(Invalid, "the request has more than %d bytes", limit)
 	case ctx.Err() != nil:

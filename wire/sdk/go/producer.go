@@ -39,11 +39,12 @@ type logDescription struct {
 
 // batch has consecutive records of one call that fit in one request.
 type batch struct {
-	records   []json.RawMessage
-	bytes     int
-	done      chan struct{}
-	locations []Location
-	err       error
+	records      []json.RawMessage
+	bytes        int
+	partitionMax int // The highest explicit partition.
+	done         chan struct{}
+	locations    []Location
+	err          error
 }
 
 // CreateLog creates a log, or fails with [Exists]. Zero partitions selects the server's default.
@@ -66,6 +67,9 @@ func (c *Client) Producer(ctx context.Context, log string) (*Producer, error) {
 func (p *Producer) Send(ctx context.Context, records ...NewRecord) ([]Location, error) {
 	var batches []*batch
 	for _, record := range records {
+		if err := record.check(); err != nil {
+			return nil, err
+		}
 		encoded, _ := json.Marshal(record) // It has only bytes, strings and integers.
 		bytes := len(encoded) + 1
 		if bytes > batchBytesMax {
@@ -74,7 +78,11 @@ func (p *Producer) Send(ctx context.Context, records ...NewRecord) ([]Location, 
 		if len(batches) == 0 || !batches[len(batches)-1].fits(1, bytes) {
 			batches = append(batches, &batch{done: make(chan struct{})})
 		}
-		batches[len(batches)-1].add(bytes, encoded)
+		last := batches[len(batches)-1]
+		last.add(bytes, encoded)
+		if record.Partition != nil {
+			last.partitionMax = max(last.partitionMax, *record.Partition)
+		}
 	}
 	var locations []Location
 	for _, b := range batches {
@@ -125,11 +133,16 @@ func (p *Producer) drain() {
 		var parts []*batch
 		p.mutex.Lock()
 		for _, b := range p.queue {
-			if !merged.fits(len(b.records), b.bytes) {
+			// The log may have gained this partition. If not, the server rejects the request, so the batch travels alone.
+			isAlone := b.partitionMax >= p.target.Partitions
+			if !merged.fits(len(b.records), b.bytes) || isAlone && len(parts) > 0 {
 				break
 			}
 			merged.add(b.bytes, b.records...)
 			parts = append(parts, b)
+			if isAlone {
+				break
+			}
 		}
 		p.queue = slices.Delete(p.queue, 0, len(parts))
 		p.isDraining = len(parts) > 0
@@ -158,7 +171,7 @@ func (p *Producer) request(records []json.RawMessage) ([]Location, error) {
 	}}
 	p.sequence++
 	isInDoubt := false
-	err := p.client.withConnection(p.client.ctx, func(connection *connection) error {
+	err := p.client.withConnection(context.Background(), func(connection *connection) error {
 		_, err := connection.call(context.Background(), r)
 		isInDoubt = isInDoubt || KindOf(err) == Unavailable
 		return err

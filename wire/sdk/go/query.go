@@ -4,13 +4,8 @@ package pyralog
 
 import (
 	"context"
-	"encoding/json"
 	"io"
 	"iter"
-	"math"
-	"reflect"
-	"strconv"
-	"time"
 
 	"github.com/apache/arrow-go/v18/arrow"
 	"github.com/apache/arrow-go/v18/arrow/array"
@@ -34,7 +29,8 @@ const (
 type Decimal string
 
 // Statement is a query or a change. A parameter is nil, a bool, a string, an integer, a float, a [Decimal], a []byte,
-// a [time.Time], or a pointer to one of them. For Cypher, it can also be a slice or a map.
+// a [time.Time], a [database/sql/driver.Valuer], or a pointer to one of them. For Cypher, it can also be a slice or a
+// map without structs.
 type Statement struct {
 	Text     string
 	Language Language       // The default is SQL.
@@ -118,23 +114,27 @@ func (r *Result) Close() {
 }
 
 // startQuery waits for the schema of the result, so that an early error can be retried.
-func startQuery(ctx context.Context, connection *connection, s Statement, transactionID string) (*Result, error) {
+func startQuery(ctx context.Context, connection *connection, s Statement, transactionID string) (_ *Result, err error) {
 	params := withoutZeros(object{
 		"language": string(s.Language), "graph": s.Graph, "database": s.Database,
 		"readOnly": s.ReadOnly, "transactionId": transactionID, "credit": credit,
 	})
 	params["text"] = s.Text
 	if len(s.Args) > 0 {
-		args := make([]parameter, len(s.Args))
+		args := make([]any, len(s.Args))
 		for index, value := range s.Args {
-			args[index] = parameter{value}
+			if args[index], err = encodeParameter(value, s.Language); err != nil {
+				return nil, errorf(Invalid, "parameter $%d: %w", index+1, err)
+			}
 		}
 		params["args"] = args
 	}
 	if len(s.Params) > 0 {
 		named := object{}
 		for name, value := range s.Params {
-			named[name] = parameter{value}
+			if named[name], err = encodeParameter(value, s.Language); err != nil {
+				return nil, errorf(Invalid, "parameter $%s: %w", name, err)
+			}
 		}
 		params["params"] = named
 	}
@@ -196,35 +196,4 @@ func (r *chunkReader) explain(err error) error {
 		return r.err
 	}
 	return errorf(Failed, "invalid Arrow result: %w", err)
-}
-
-// parameter encodes a value of a statement without losing its type or its digits.
-type parameter struct{ value any }
-
-func (p parameter) MarshalJSON() ([]byte, error) {
-	encoded := p.value
-	switch value := reflect.ValueOf(p.value); {
-	case !value.IsValid():
-	case value.Kind() == reflect.Pointer && !value.IsNil():
-		encoded = parameter{value.Elem().Interface()}
-	case value.Kind() == reflect.Pointer, value.Kind() == reflect.Slice && value.IsNil():
-		encoded = nil
-	case value.Type() == reflect.TypeFor[Decimal]():
-		encoded = object{"decimal": p.value}
-	case value.Type() == reflect.TypeFor[time.Time]():
-		encoded = object{"timestamp": strconv.FormatInt(p.value.(time.Time).UnixMicro(), 10)}
-	case value.CanInt():
-		encoded = object{"int": strconv.FormatInt(value.Int(), 10)}
-	case value.CanUint() && value.Uint() <= math.MaxInt64:
-		encoded = object{"int": strconv.FormatUint(value.Uint(), 10)}
-	case value.CanUint():
-		encoded = object{"decimal": strconv.FormatUint(value.Uint(), 10)}
-	case value.CanFloat():
-		encoded = object{"float": strconv.FormatFloat(value.Float(), 'g', -1, 64)}
-	case value.Kind() == reflect.Slice && value.Type().Elem().Kind() == reflect.Uint8:
-		encoded = object{"bytes": value.Bytes()}
-	case value.Kind() != reflect.Bool && value.Kind() != reflect.String:
-		encoded = object{"json": p.value}
-	}
-	return json.Marshal(encoded)
 }

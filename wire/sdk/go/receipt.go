@@ -12,8 +12,8 @@ import (
 	"errors"
 	"io"
 	"slices"
-	"strings"
 	"time"
+	"unicode/utf8"
 
 	"github.com/zeebo/blake3"
 )
@@ -37,12 +37,13 @@ type VerifiedReceipt struct {
 }
 
 type receiptFile struct {
-	Format, Name, Note       string
-	Length                   uint64
-	Blake3, Salt, Checkpoint hexBytes
-	RecordProof              hexBytes `json:"record_proof"`
-	Before                   *struct{ Checkpoint, Consistency hexBytes }
+	Format, Name, Note                    string
+	Length                                uint64
+	Blake3, Salt, RecordProof, Checkpoint hexBytes
+	Before                                *earlierProof
 }
+
+type earlierProof struct{ Checkpoint, Consistency hexBytes }
 
 type hexBytes []byte
 
@@ -77,9 +78,11 @@ func VerifyReceipt(receipt string, content io.Reader, key string) (*VerifiedRece
 		return nil, errorf(Unverified, "the key is not 64 hexadecimal digits")
 	}
 	var file receiptFile
-	decoder := json.NewDecoder(strings.NewReader(receipt))
-	decoder.DisallowUnknownFields()
-	if len(receipt) > receiptBytesMax || !json.Valid([]byte(receipt)) || decoder.Decode(&file) != nil ||
+	fields := object{
+		"format": &file.Format, "name": &file.Name, "note": &file.Note, "length": &file.Length, "blake3": &file.Blake3,
+		"salt": &file.Salt, "record_proof": &file.RecordProof, "checkpoint": &file.Checkpoint, "before": &file.Before,
+	}
+	if len(receipt) > receiptBytesMax || decodeFields([]byte(receipt), fields) != nil ||
 		file.Format != "pyralog receipt 1" || len(file.Salt) != 32 {
 		return nil, errorf(Unverified, "invalid receipt: unknown format")
 	}
@@ -174,6 +177,34 @@ func verifyRecord(proof, value []byte, signed tree) (uint64, error) {
 		return 0, errors.New("the record is not in the signed tree")
 	}
 	return offset, nil
+}
+
+// decodeFields decodes each field of an object once, and removes it from targets. Only "before" can be null or missing.
+// [json.Unmarshal] would accept repeated, missing and null fields, and names in another case.
+func decodeFields(data []byte, targets object) error {
+	malformed := errors.New("malformed object")
+	decoder := json.NewDecoder(bytes.NewReader(data))
+	if start, _ := decoder.Token(); start != json.Delim('{') || !json.Valid(data) || !utf8.Valid(data) {
+		return malformed
+	}
+	for decoder.More() {
+		token, _ := decoder.Token() // The JSON is valid, so this is a name.
+		name := token.(string)
+		var value json.RawMessage
+		if targets[name] == nil || decoder.Decode(&value) != nil || string(value) == "null" && name != "before" ||
+			json.Unmarshal(value, targets[name]) != nil {
+			return malformed
+		}
+		delete(targets, name)
+	}
+	if delete(targets, "before"); len(targets) > 0 {
+		return malformed
+	}
+	return nil
+}
+
+func (e *earlierProof) UnmarshalJSON(data []byte) error {
+	return decodeFields(data, object{"checkpoint": &e.Checkpoint, "consistency": &e.Consistency})
 }
 
 func (h *hexBytes) UnmarshalText(text []byte) (err error) {

@@ -2,6 +2,15 @@
 
 package pyralog
 
+import "unicode/utf8"
+
+// The server's limits for one record. The server would reject the whole request, including other callers' records.
+const (
+	keyBytesMax    = 64 << 10
+	headersMax     = 64
+	headerBytesMax = 256 << 10
+)
+
 // NewRecord is a record to produce. A nil slice is absent, which differs from an empty one.
 type NewRecord struct {
 	Key       []byte   `json:"key"`   // Records with the same key go to the same partition.
@@ -30,4 +39,23 @@ type StoredRecord struct {
 	Key     []byte   `json:"key"`
 	Value   []byte   `json:"value"`
 	Headers []Header `json:"headers"`
+}
+
+func (r NewRecord) check() error {
+	headerBytes := 0
+	for _, header := range r.Headers {
+		if !utf8.ValidString(header.Name) {
+			return errorf(Invalid, "a header name is not valid UTF-8")
+		}
+		headerBytes += len(header.Name) + len(header.Value)
+	}
+	switch {
+	case len(r.Key) > keyBytesMax:
+		return errorf(Invalid, "a key exceeds 64 KiB")
+	case len(r.Headers) > headersMax || headerBytes > headerBytesMax:
+		return errorf(Invalid, "a record has more than 64 headers, or they exceed 256 KiB")
+	case r.Partition != nil && *r.Partition < 0:
+		return errorf(Invalid, "a partition is negative")
+	}
+	return nil
 }
