@@ -58,6 +58,11 @@ public final class Client implements AutoCloseable {
    * record.
    */
   public GroupConsumer consumer(String group, String log, Start start) {
+    if (start != Start.EARLIEST && start != Start.LATEST) {
+      throw new PyralogException(
+          Kind.INVALID,
+          "a group starts at Start.EARLIEST or Start.LATEST: use seek for another offset");
+    }
     return new GroupConsumer(
         transport, Json.object().put("group", group).put("log", log).set("from", start.from));
   }
@@ -143,7 +148,10 @@ public final class Client implements AutoCloseable {
     return transport.call("notarize", params, Kind.UNAVAILABLE).path("receipt").asText();
   }
 
-  /** Fails the calls in progress, rolls back transactions, and leaves groups without a commit. */
+  /**
+   * Fails the calls in progress and the queued records, rolls back transactions, and leaves groups
+   * without a commit.
+   */
   @Override
   public void close() {
     transport.close();

@@ -2,7 +2,6 @@
 
 package pyralog;
 
-import static java.nio.charset.StandardCharsets.UTF_8;
 import static java.util.concurrent.TimeUnit.MILLISECONDS;
 
 import com.fasterxml.jackson.databind.JsonNode;
@@ -75,7 +74,7 @@ final class Connection implements WebSocket.Listener {
     long id = lastId.incrementAndGet();
     String text = message(method, params).put("id", id).toString();
     int limit = method.equals("producer.send") ? SEND_BYTES_MAX : REQUEST_BYTES_MAX;
-    if (text.getBytes(UTF_8).length > limit) {
+    if (Json.utf8(text).length > limit) {
       throw new PyralogException(Kind.INVALID, "the request has more than " + limit + " bytes");
     }
     var response = new CompletableFuture<Response>();

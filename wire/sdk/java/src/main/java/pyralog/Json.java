@@ -2,6 +2,8 @@
 
 package pyralog;
 
+import static java.nio.charset.StandardCharsets.UTF_8;
+
 import com.fasterxml.jackson.core.JsonFactory;
 import com.fasterxml.jackson.core.StreamReadConstraints;
 import com.fasterxml.jackson.databind.DeserializationFeature;
@@ -13,6 +15,7 @@ import java.util.Base64;
 import java.util.Collections;
 import java.util.List;
 import java.util.function.Function;
+import pyralog.PyralogException.Kind;
 
 final class Json {
   static final ObjectMapper MAPPER =
@@ -35,6 +38,17 @@ final class Json {
     var items = new ArrayList<T>();
     array.forEach(item -> items.add(decode.apply(item)));
     return Collections.unmodifiableList(items);
+  }
+
+  /**
+   * Encodes a text as UTF-8. {@link String#getBytes} alone would silently replace half of a
+   * surrogate pair.
+   */
+  static byte[] utf8(String text) {
+    if (!UTF_8.newEncoder().canEncode(text)) {
+      throw new PyralogException(Kind.INVALID, "a string contains half of a surrogate pair");
+    }
+    return text.getBytes(UTF_8);
   }
 
   static long unsigned(JsonNode text) {

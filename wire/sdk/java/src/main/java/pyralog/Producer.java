@@ -34,7 +34,8 @@ public final class Producer implements AutoCloseable {
   /** The encoded records that await a response: eight full requests. */
   private static final int BUFFER_BYTES_MAX = 32 << 20;
 
-  private record PendingRecord(String json, int bytes, CompletableFuture<Location> location) {}
+  private record PendingRecord(
+      String json, int bytes, Integer partition, CompletableFuture<Location> location) {}
 
   private final Transport transport;
   private final Semaphore freeBytes = new Semaphore(BUFFER_BYTES_MAX, true);
@@ -66,7 +67,8 @@ public final class Producer implements AutoCloseable {
   public CompletableFuture<Location> send(NewRecord record) {
     String json = record.encode();
     var pending =
-        new PendingRecord(json, json.getBytes(UTF_8).length + 1, new CompletableFuture<>());
+        new PendingRecord(
+            json, json.getBytes(UTF_8).length + 1, record.partition(), new CompletableFuture<>());
     if (pending.bytes > BATCH_BYTES_MAX) {
       throw new PyralogException(Kind.INVALID, "the record exceeds 4 MiB in Base64");
     }
@@ -133,8 +135,17 @@ public final class Producer implements AutoCloseable {
       while (!queue.isEmpty()
           && batch.size() < BATCH_RECORDS_MAX
           && bytes + queue.peek().bytes <= BATCH_BYTES_MAX) {
-        bytes += queue.peek().bytes;
-        batch.add(queue.poll());
+        // The log may have gained this partition. If not, the server rejects the request, so the
+        // record travels alone.
+        Integer partition = queue.peek().partition;
+        boolean isAlone = partition != null && partition >= params.path("partitions").asInt();
+        if (batch.isEmpty() || !isAlone) {
+          bytes += queue.peek().bytes;
+          batch.add(queue.poll());
+        }
+        if (isAlone) {
+          break;
+        }
       }
     }
     return batch;

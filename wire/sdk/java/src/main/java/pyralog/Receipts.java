@@ -4,6 +4,7 @@ package pyralog;
 
 import static java.nio.charset.StandardCharsets.UTF_8;
 
+import com.fasterxml.jackson.core.StreamReadFeature;
 import com.fasterxml.jackson.databind.JsonNode;
 import java.io.IOException;
 import java.io.InputStream;
@@ -69,7 +70,8 @@ public final class Receipts {
     check(receipt.length() <= RECEIPT_LENGTH_MAX, "it exceeds 1 MiB");
     Digest digest = Digest.of(content);
     try {
-      return verifyParsed(Json.MAPPER.readTree(receipt), digest, key);
+      var reader = Json.MAPPER.reader().with(StreamReadFeature.STRICT_DUPLICATE_DETECTION);
+      return verifyParsed(reader.readTree(receipt), digest, key);
     } catch (IOException
         | GeneralSecurityException
         | IllegalArgumentException
@@ -221,7 +223,9 @@ public final class Receipts {
 
   private static String text(JsonNode object, String name) {
     check(object.path(name).isTextual(), name + " is missing");
-    return object.get(name).textValue();
+    String text = object.get(name).textValue();
+    check(UTF_8.newEncoder().canEncode(text), name + " is not valid Unicode");
+    return text;
   }
 
   private static byte[] hex(JsonNode object, String name) {

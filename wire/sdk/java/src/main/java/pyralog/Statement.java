@@ -5,16 +5,21 @@ package pyralog;
 import com.fasterxml.jackson.databind.JsonNode;
 import com.fasterxml.jackson.databind.node.ObjectNode;
 import java.math.BigDecimal;
+import java.math.BigInteger;
 import java.time.Instant;
+import java.time.LocalDate;
+import java.time.OffsetDateTime;
 import java.util.Collection;
 import java.util.Locale;
 import java.util.Map;
+import java.util.UUID;
+import org.apache.arrow.memory.RootAllocator;
 import pyralog.PyralogException.Kind;
 
 /**
  * An immutable query or change. A parameter is null, a Boolean, a String, an integer or
- * floating-point number, a BigDecimal, a byte[] or an Instant. For Cypher, it can also be a
- * Collection or a Map.
+ * floating-point number, a BigInteger, a BigDecimal, a byte[], an Instant or an OffsetDateTime. A
+ * LocalDate or a UUID is sent as text. For Cypher, it can also be a Collection or a Map.
  */
 public final class Statement {
   /** The language of a statement. */
@@ -44,7 +49,12 @@ public final class Statement {
         Json.object()
             .put("text", text)
             .put("language", language.name().toLowerCase(Locale.ROOT).replace('_', '-'));
-    for (Object value : args) {
+    // Java passes a single literal null as the array itself.
+    for (Object value : args == null ? new Object[] {null} : args) {
+      if (value instanceof Collection || value instanceof Map) {
+        throw new PyralogException(
+            Kind.INVALID, "only a named Cypher parameter can be a list or a map");
+      }
       json.withArrayProperty("args").add(encode(value));
     }
     return new Statement(json);
@@ -76,6 +86,14 @@ public final class Statement {
   }
 
   QueryResult start(Connection connection, String transactionId) {
+    // Arrow would only fail when it reads the result, after the statement has taken effect.
+    Module arrow = RootAllocator.class.getModule();
+    if (!Object.class.getModule().isOpen("java.nio", arrow)) {
+      String target = arrow.isNamed() ? arrow.getName() : "ALL-UNNAMED";
+      throw new PyralogException(
+          Kind.FAILED,
+          "Apache Arrow needs the JVM option --add-opens=java.base/java.nio=" + target);
+    }
     ObjectNode params =
         json.deepCopy().put("transactionId", transactionId).put("credit", MessageStream.CREDIT);
     Kind lostAlone = json.has("readOnly") ? Kind.UNAVAILABLE : Kind.UNKNOWN_OUTCOME;
@@ -91,7 +109,8 @@ public final class Statement {
     } else if (value instanceof Long
         || value instanceof Integer
         || value instanceof Short
-        || value instanceof Byte) {
+        || value instanceof Byte
+        || value instanceof BigInteger) {
       return Json.object().put("int", value.toString());
     } else if (value instanceof Double || value instanceof Float) {
       return Json.object().put("float", Double.toString(((Number) value).doubleValue()));
@@ -99,11 +118,16 @@ public final class Statement {
       return Json.object().put("decimal", decimal.toPlainString());
     } else if (value instanceof byte[] bytes) {
       return Json.object().put("bytes", bytes);
+    } else if (value instanceof LocalDate || value instanceof UUID) {
+      return encode(value.toString());
+    } else if (value instanceof OffsetDateTime time) {
+      return encode(time.toInstant());
     } else if (value instanceof Instant time) {
-      long us =
-          Math.addExact(
-              Math.multiplyExact(time.getEpochSecond(), 1_000_000), time.getNano() / 1000);
-      return Json.object().put("timestamp", Long.toString(us));
+      // The server rejects a time beyond 64 bits.
+      BigInteger us =
+          BigInteger.valueOf(time.getEpochSecond()).multiply(BigInteger.valueOf(1_000_000));
+      return Json.object()
+          .put("timestamp", us.add(BigInteger.valueOf(time.getNano() / 1000)).toString());
     } else if (value instanceof Collection || value instanceof Map) {
       return Json.object().set("json", Json.MAPPER.valueToTree(value));
     }

@@ -162,7 +162,9 @@ final class Transport {
         if (status == 401 || status == 403) {
           throw new PyralogException(Kind.ACCESS, url + ": HTTP status " + status);
         }
-        failures.add(url + ": " + (status == 0 ? error.getCause() : "HTTP status " + status));
+        String hint = url.toString().contains("/rpc") ? "" : " (the address lacks the path /rpc)";
+        failures.add(
+            url + ": " + (status == 0 ? error.getCause() : "HTTP status " + status) + hint);
       }
       opening.close("the client no longer waits for it");
     }
