@@ -1,7 +1,7 @@
 // Batches records, and sends them in a producer session that makes retries safe.
 import { SEND_BYTES_MAX } from "./connection.js";
 import { PyralogError } from "./error.js";
-import { encodeRecord, type Location, type NewRecord } from "./record.js";
+import { encodeRecord, type EncodedRecord, type Location, type NewRecord } from "./record.js";
 import type { Transport } from "./transport.js";
 
 /** The encoded records of one request. The rest of the server's limit is for the other parameters. */
@@ -12,7 +12,7 @@ const BATCH_RECORDS_MAX = 65_536;
 const BUFFER_BYTES_MAX = 32 << 20;
 
 interface PendingRecord {
-  record: object;
+  record: EncodedRecord;
   bytes: number;
   resolve(location: Location): void;
   reject(error: unknown): void;
@@ -53,13 +53,23 @@ export class Producer {
     });
   }
 
+  /** Resolves once no record is waiting. Only the promises from `send` report failures. */
+  async flush(): Promise<void> {
+    await this.#sending;
+  }
+
   async #drain(): Promise<void> {
     while (this.#queue.length > 0) {
       let count = 0;
       let bytes = 0;
       const available = Math.min(this.#queue.length, BATCH_RECORDS_MAX);
-      while (count < available && bytes + this.#queue[count].bytes <= BATCH_BYTES_MAX)
+      while (count < available && bytes + this.#queue[count].bytes <= BATCH_BYTES_MAX) {
+        // The log may have gained this partition. If not, the server rejects the request, so the record travels alone.
+        const isAlone = (this.#queue[count].record.partition ?? 0) >= this.target.partitions;
+        if (isAlone && count > 0) break;
         bytes += this.#queue[count++].bytes;
+        if (isAlone) break;
+      }
       const batch = this.#queue.splice(0, count);
       try {
         const { locations, partitions } = await this.#sendBatch(batch.map(({ record }) => record));

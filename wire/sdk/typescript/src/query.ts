@@ -1,6 +1,7 @@
 // Encodes statements, and decodes their Arrow results.
 import { toBase64 } from "#platform";
-import { RecordBatchReader, Table, type RecordBatch } from "apache-arrow";
+import { RecordBatchReader, Table, type DataType, type Field, type RecordBatch } from "apache-arrow";
+import { renameDuplicates, withDecimalStrings } from "./columns.js";
 import type { Connection } from "./connection.js";
 import { PyralogError } from "./error.js";
 import { CREDIT, type Stream } from "./stream.js";
@@ -43,7 +44,7 @@ export async function startQuery(
   transactionId?: string,
 ): Promise<Stream<Uint8Array>> {
   const { language, graph, database, readOnly, signal } = options;
-  const args = options.args?.map(encodeValue);
+  const args = options.args && Array.from(options.args, encodeValue);
   const named = options.params && Object.entries(options.params).map(([name, it]) => [name, encodeValue(it)] as const);
   const params = {
     text,
@@ -88,9 +89,11 @@ export async function* readBatches(
   }
   try {
     const first = await stream.next(signal);
-    for await (const batch of first ? await RecordBatchReader.from(chunks(first)) : []) {
+    const reader = first && (await (await RecordBatchReader.from(chunks(first))).open());
+    if (reader) renameDuplicates(reader.schema.fields as Field<DataType>[]);
+    for await (const batch of reader ?? []) {
       if (failure) break; // The batch may lack some of its bytes.
-      yield batch;
+      yield withDecimalStrings(batch);
     }
     // Arrow stops at its own end marker, but only the end of the stream confirms the result.
     while (!failure && (await stream.next(signal)));
@@ -114,7 +117,14 @@ export async function collect(source: AsyncIterable<RecordBatch>): Promise<Table
   return new Table(batches);
 }
 
-function encodeValue(value: Value): unknown {
+function encodeValue(value: Value | undefined): unknown {
+  if (Array.isArray(value)) {
+    throw new PyralogError("invalid", "an SQL parameter cannot be a list. For Cypher, pass { json: list }");
+  }
+  if (value === undefined || typeof value === "function" || typeof value === "symbol") {
+    throw new PyralogError("invalid", `a parameter cannot be of type ${typeof value}`);
+  }
+  if (value instanceof Date && Number.isNaN(value.getTime())) throw new PyralogError("invalid", "a Date is invalid");
   if (typeof value === "bigint") return { int: String(value) };
   if (typeof value === "number" && !Number.isFinite(value)) return { float: String(value) };
   if (value instanceof Uint8Array) return { bytes: toBase64(value) };

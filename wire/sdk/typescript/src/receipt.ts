@@ -5,6 +5,7 @@ import { blake3 } from "@noble/hashes/blake3.js";
 import { bytesToHex, concatBytes, hexToBytes, utf8ToBytes } from "@noble/hashes/utils.js";
 import { PyralogError } from "./error.js";
 import { check, deriveKey, node, verifyConsistency, verifyInclusion, view, type Tree } from "./merkle.js";
+import { isWellFormed } from "./record.js";
 
 /** The limit of the receipt format. */
 const RECEIPT_LENGTH_MAX = 1 << 20;
@@ -66,6 +67,12 @@ function verify(text: string, content: { blake3: string; length: number }, key: 
     receipt.format === "pyralog receipt 1" && typeof name === "string" && typeof note === "string",
     "unknown format",
   );
+  // JSON.parse keeps the last of two equal names, and reads 5.0 as 5. Without strings, each colon is one field.
+  const outline = text.replace(/"[^"\\]*(?:\\.[^"\\]*)*"/g, "");
+  const count = Object.keys(receipt).length + Object.keys(receipt.before ?? {}).length;
+  check(outline.split(":").length - 1 === count, "a field is repeated or has the wrong type");
+  check(!/-|\d[.eE]/.test(outline), "the length is not an unsigned integer");
+  check(isWellFormed(name) && isWellFormed(note), "the name or note is not valid Unicode");
   const [hash, salt] = [hex(receipt.blake3), hex(receipt.salt)];
   check(bytesToHex(hash) === content.blake3 && receipt.length === content.length, "it is for other content");
   check(salt.length === 32, "the salt has the wrong length");

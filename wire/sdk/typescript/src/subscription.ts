@@ -7,8 +7,8 @@ import { sleep } from "./wait.js";
 
 /** The start of a subscription. */
 export interface SubscribeOptions {
-  /** The default is `latest`. A list has the next offset of each partition. */
-  from?: "earliest" | "latest" | Date | readonly bigint[];
+  /** The default is `latest`. A list has the next offset of each partition, as a bigint or a decimal string. */
+  from?: "earliest" | "latest" | Date | readonly (bigint | string)[];
   /** Fails with `notFound` unless the log still has this id. Pass it together with saved positions. */
   logId?: string;
   /** Ends the subscription with the signal's reason. */

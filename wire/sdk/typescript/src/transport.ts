@@ -102,14 +102,15 @@ export class Transport {
     const failures: string[] = [];
     while (failures.length < this.urls.length) {
       if (this.#isClosed) throw new PyralogError("failed", "the client is closed");
-      const connection = new Connection(this.urls[this.#nextUrl++ % this.urls.length], this.settings);
+      const url = this.urls[this.#nextUrl++ % this.urls.length];
+      const connection = new Connection(url, this.settings);
       this.#connection = connection;
       try {
         await connection.opened;
         return connection;
       } catch (error) {
         if (!hasKind(error, "unavailable")) throw error;
-        failures.push(error.message);
+        failures.push(error.message + (url.includes("/rpc") ? "" : " (the address lacks the path /rpc)"));
       }
     }
     throw new PyralogError("unavailable", `cannot connect to a query server: ${failures.join("; ")}`);
