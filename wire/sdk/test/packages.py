@@ -1,6 +1,7 @@
 """Tests the SDKs over JSON-RPC beyond the shared scenarios: the manual's examples, TLS, limits and silent servers.
 
-Each argument is the directory of one language, in which `prepare` has written the programs `adapter` and `manual`.
+Each argument is the directory of one language, in which `prepare` has written the programs `adapter` and `manual`, and
+`checks`, which tests what the adapter cannot express, such as values of the wrong type.
 These adapters extend the protocol: `connect` takes `ca`, `timeoutMs` and `heartbeatTimeoutMs`, `from` can be a time in
 milliseconds, `seek` rewinds partition 0, and `abandon` reads only the first batch of a query.
 """
@@ -88,6 +89,12 @@ def check_manual(language: Path, plain: Node, secured: Node) -> None:
     assert output == "".join(blocks(language.name, "text")), output
 
 
+def check_api(language: Path, url: str) -> None:
+    environment = {**ENVIRONMENT, "ws": url}
+    result = subprocess.run(language / "checks", env=environment, capture_output=True, text=True, timeout=DEADLINE)
+    assert result.returncode == 0, result.stdout + result.stderr
+
+
 def check_tls(adapter: Adapter, secured: Node) -> None:
     """A certificate is accepted only if its authority is trusted."""
     login: Json = {
@@ -151,6 +158,26 @@ def check_receipts(adapter: Adapter, key: str) -> None:
         assert adapter.call(op="verify", receipt=receipt, content="", key=key)["offset"] == str(offset)
 
 
+def check_receipt_syntax(adapter: Adapter, key: str) -> None:
+    """Rejects the JSON that `pyralog verify` rejects, although a lenient parser reads the same values from it."""
+    text = adapter.call(op="notarize", log="trees", content="", file='?":-1.0\\', note="")
+    text = json.dumps(json.loads(text))
+    adapter.call(op="verify", receipt=text, content="", key=key)
+    for old, new in (
+        ('{"format"', '{"name": "forged", "format"'),
+        ('{"format"', '{"n\\u0061me": "forged", "format"'),
+        ('{"checkpoint"', '{"checkpoint": "", "checkpoint"'),
+        ('"name"', '"Name"'),
+        ('"?', '"\\ud800'),
+        ('"note": "", ', ""),
+        ('"note": ""', '"note": null'),
+        ('"length": 0, ', ""),
+        *(('"length": 0', f'"length": {length}') for length in ("0.0", "0e0", "null")),
+    ):
+        assert old in text, old
+        fails(adapter, "unverified", op="verify", receipt=text.replace(old, new), content="", key=key)
+
+
 def check_silence(adapter: Adapter, query_server: QueryServer) -> None:
     """Calls end although no socket closes, and continue on a new connection where that is safe."""
     with socket.create_server(("127.0.0.1", 0)) as silent:
@@ -184,14 +211,16 @@ def main() -> None:
                     check_browser(
                         language / "page.js", plain.query_server.port, plain.key, plain.directory / "chromium"
                     )
+                check_api(language, plain.query_server.url)
                 check_tls(adapter, secured)
                 check_limits(adapter, plain.query_server.url)
                 check_receipts(adapter, plain.key)
+                check_receipt_syntax(adapter, plain.key)
                 check_seek(adapter)
                 check_cancellation(adapter)
                 check_isolation(adapter, plain.query_server.url)
                 check_silence(adapter, plain.query_server)
-            print(f"ok     {language.name}: manual, TLS, limits and silent servers", flush=True)
+            print(f"ok     {language.name}: manual, API checks, TLS, limits and silent servers", flush=True)
 
 
 if __name__ == "__main__":
