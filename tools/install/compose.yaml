@@ -11,6 +11,8 @@ x-node: &node
   entrypoint: [pyralog-operator, prepare, --founder=node-1, --token-file=/var/lib/pyralog-join/token]
   command: [pyralog, serve]
   security_opt: [seccomp=./seccomp.json]
+  # io_uring needs 256 KiB of locked memory for each shard, and at least 512 KiB, but some engines allow only 64 KiB by default.
+  ulimits: {memlock: 8388608}
   stop_grace_period: 90s
   restart: unless-stopped
   healthcheck:

@@ -13,14 +13,15 @@ from network import Network
 from release import KAFKA_CLIENT, manual, run
 
 FIELDS = """build entrypoint command environment ports volumes networks security_opt healthcheck stop_grace_period
-    restart"""
+    restart ulimits"""
 
 
 def describe(name: str, service: Object, image: Image, network: Network) -> tuple[Container, str]:
     """Returns the container of a service, and its address."""
     assert service.keys() <= set(FIELDS.split()), f"{service.keys() - set(FIELDS.split())} are not implemented"
+    assert service["ulimits"]["memlock"] >= 512 * 1024
     namespace, address = network.attach()
-    mounts = [*image.mounts(), (str(network.hosts), "/etc/hosts", True)]
+    mounts = [*image.mounts(), network.resolver]
     for volume in service["volumes"]:
         # A new volume takes the owner of the directory in the image.
         assert f" {volume['target']}\n" in (INSTALL / "Containerfile").read_text()
@@ -43,7 +44,8 @@ def start(described: Container) -> subprocess.Popen[bytes]:
 def main(network: Network, image: Image) -> None:
     services = json.loads(run(["docker-compose", "-f", str(INSTALL / "compose.yaml"), "config", "--format=json"]))
     nodes = {name: describe(name, service, image, network) for name, service in services["services"].items()}
-    network.publish(network.hosts, [(address, name) for name, (_, address) in nodes.items()])
+    network.records = {name: address for name, (_, address) in nodes.items()}
+    network.truncated = {"node-2"}
 
     def is_healthy(name: str) -> bool:
         command = services["services"][name]["healthcheck"]["test"][1:]

@@ -93,7 +93,8 @@ def build_root(container: Container) -> Path:
         mount(source, root / target[1:], flags=BIND)
         if is_read_only:
             mount(source, root / target[1:], flags=BIND | REMOUNT | READ_ONLY)
-    (root / "etc/nsswitch.conf").write_text("hosts: files\n")
+    (root / "etc/nsswitch.conf").write_text("hosts: files dns\n")
+    (root / "etc/hosts").write_text("127.0.0.1 localhost\n")
     mount("tmpfs", root, flags=REMOUNT | READ_ONLY)
     return root
 

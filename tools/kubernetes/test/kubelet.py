@@ -174,7 +174,7 @@ class PodWorker:
             environment=image.environment() | variables,
             hostname=self.spec.get("hostname", self.name),
             network=self.network,
-            mounts=[*image.mounts(), (str(self.provider.network.hosts), "/etc/hosts", True), *self.mounts(spec)],
+            mounts=[*image.mounts(), self.provider.network.resolver, *self.mounts(spec)],
             seccomp=self.profile(security["seccompProfile"]),
             user=security["runAsUser"],
             groups=[security["runAsGroup"], security["fsGroup"]],

@@ -6,6 +6,8 @@ Everything here happens inside the network namespace that `run` has created, whi
 import asyncio
 import itertools
 import os
+import socket
+import struct
 import subprocess
 import threading
 from collections.abc import Callable
@@ -18,6 +20,8 @@ SERVICE_RANGE = "10.96.0.0/24"
 PUBLIC_PREFIX = "198.51.100."
 # A hosts file is overwritten in place at this size, so that a reader never finds it truncated.
 HOSTS_BYTES = 16384
+DNS = (GATEWAY, 53)
+DNS_RESPONSE, DNS_TRUNCATED, DNS_UNKNOWN_NAME = 0x8580, 0x200, 3
 
 Address = tuple[str, int]
 
@@ -39,13 +43,48 @@ class Network:
         outside = f"link set eth0 up; address add 192.0.2.2/30 dev eth0; route add {PUBLIC_PREFIX}0/24 via 192.0.2.1"
         ip(outside, "-netns", "outside")
         self.numbers = itertools.count(2)
-        self.hosts, self.public_hosts = directory / "hosts", directory / "public-hosts"
-        self.publish(self.hosts, [])
-        self.publish(self.public_hosts, [])
+        self.public_hosts = directory / "public-hosts"
+        self.publish([])
+        # The addresses that containers resolve through DNS, and the names whose response requires TCP.
+        self.records: dict[str, str] = {}
+        self.truncated: set[str] = set()
+        (directory / "resolv.conf").write_text(f"nameserver {GATEWAY}\nsearch svc.cluster.local\noptions ndots:5\n")
+        self.resolver = (str(directory / "resolv.conf"), "/etc/resolv.conf", True)
         self.backends: dict[Address, Callable[[], list[Address]]] = {}
         self.turns = itertools.count()
         self.loop = asyncio.new_event_loop()
         threading.Thread(target=self.loop.run_forever, daemon=True).start()
+        datagrams = socket.socket(type=socket.SOCK_DGRAM)
+        datagrams.bind(DNS)
+        threading.Thread(target=self.serve_dns_datagrams, args=[datagrams], daemon=True).start()
+        asyncio.run_coroutine_threadsafe(asyncio.start_server(self.serve_dns_stream, *DNS), self.loop).result()
+
+    def serve_dns_datagrams(self, datagrams: socket.socket) -> None:
+        while True:
+            query, client = datagrams.recvfrom(512)
+            with suppress(OSError):  # The client's pod may have ended.
+                datagrams.sendto(self.resolve(query, self.truncated), client)
+
+    async def serve_dns_stream(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        with suppress(OSError, EOFError):
+            while True:
+                query = await reader.readexactly(int.from_bytes(await reader.readexactly(2), "big"))
+                response = self.resolve(query, set())
+                writer.write(struct.pack(">H", len(response)) + response)
+        writer.close()
+
+    def resolve(self, query: bytes, truncated: set[str]) -> bytes:
+        """Returns the response to a DNS query (RFC 1035, section 4.1). Only records of the type A exist."""
+        labels, end = [], 12
+        while length := query[end]:
+            labels.append(query[end + 1 : end + 1 + length].decode())
+            end += 1 + length
+        name, answer = ".".join(labels), b""
+        address = self.records.get(name)
+        if address and name not in truncated and query[end + 1 : end + 3] == b"\0\1":
+            answer = struct.pack(">HHHIH", 0xC00C, 1, 1, 0, 4) + socket.inet_aton(address)
+        flags = DNS_RESPONSE | (DNS_TRUNCATED if name in truncated else 0) | (0 if address else DNS_UNKNOWN_NAME)
+        return query[:2] + struct.pack(">5H", flags, 1, bool(answer), 0, 0) + query[12 : end + 5] + answer
 
     def attach(self) -> tuple[str, str]:
         """Returns the path and the address of a new namespace. No address is used twice."""
@@ -59,10 +98,11 @@ class Network:
     def detach(self, path: str) -> None:
         ip(f"link delete {Path(path).name}; netns delete {Path(path).name}")
 
-    def publish(self, hosts: Path, records: list[tuple[str, str]]) -> None:
+    def publish(self, records: list[tuple[str, str]]) -> None:
+        """Sets the names that the outside host resolves."""
         text = "".join(f"{address} {name}\n" for address, name in [("127.0.0.1", "localhost"), *records])
         assert len(text) < HOSTS_BYTES
-        descriptor = os.open(hosts, os.O_WRONLY | os.O_CREAT, 0o644)
+        descriptor = os.open(self.public_hosts, os.O_WRONLY | os.O_CREAT, 0o644)
         os.write(descriptor, text.ljust(HOSTS_BYTES, "\n").encode())
         os.close(descriptor)
 

@@ -69,8 +69,8 @@ class Provider:
                 for address in addresses:
                     for port in spec["ports"]:
                         self.network.forward((address, port["port"]), partial(self.backends, name, port["name"]))
-            self.network.publish(self.network.hosts, private + public)
-            self.network.publish(self.network.public_hosts, public)
+            self.network.records = {name: address for address, name in private + public}
+            self.network.publish(public)
 
     def expose(self, service: Object) -> str:
         address = PUBLIC_PREFIX + str(service["spec"]["clusterIP"].split(".")[3])
