@@ -83,6 +83,7 @@ const (
 	Paused           Action = "Paused"
 	Waiting          Action = "Waiting"
 	ScaleDownRefused Action = "ScaleDownRefused"
+	ClusterMismatch  Action = "ClusterMismatch"
 )
 
 // Each of these actions can be interrupted and repeated.
@@ -115,9 +116,9 @@ func decide(o Observation) Step {
 	case o.Workload.Pending:
 		return Step{Action: Waiting, Message: "the StatefulSet controller has not seen the latest change"}
 	}
-	// The first three rules work without a quorum, because the last two of them may be needed to restore it.
+	// The rules before requireQuorum work without a quorum, because two of them may be needed to restore it.
 	for _, rule := range []func() *Step{
-		o.deleteStaleVolume, o.addPods, o.replaceStoppedPod,
+		o.requireOneCluster, o.deleteStaleVolume, o.addPods, o.replaceStoppedPod,
 		o.requireQuorum, o.recordVolume, o.removeReplacedNode, o.removeUnusedPod,
 	} {
 		if step := rule(); step != nil {
@@ -134,6 +135,17 @@ func decide(o Observation) Step {
 		}
 	}
 	return step
+}
+
+// requireOneCluster stops all changes if the responding node and the volume of a pod belong to different clusters.
+func (o Observation) requireOneCluster() *Step {
+	for ordinal := range o.Workload.Replicas {
+		if id := o.Workload.Volumes[ordinal].Cluster; id != 0 && o.Cluster.ID != 0 && id != o.Cluster.ID {
+			const text = "two clusters exist: the volume of %s belongs to the cluster %d, but a node of the cluster %d responds"
+			return &Step{Action: ClusterMismatch, Message: fmt.Sprintf(text, o.Workload.podName(ordinal), id, o.Cluster.ID)}
+		}
+	}
+	return nil
 }
 
 // deleteStaleVolume deletes the data directory of a removed node, which can never start again. A volume qualifies only

@@ -81,6 +81,7 @@ var decisions = map[string]struct {
 	"nothing to do":                  {nil, converged},
 	"paused":                         {[]change{paused, spec(5)}, Step{Action: Paused}},
 	"the revision is unknown":        {[]change{pending, newImage}, wait},
+	"two clusters":                   {[]change{volume(1, Volume{Cluster: 8, Node: 9})}, Step{Action: ClusterMismatch}},
 	"a member outside of Kubernetes": {[]change{named("logs-x", "alive")}, Step{Action: Rebalance}},
 
 	"scale up":                      {[]change{spec(6)}, scale(6)},

@@ -102,7 +102,7 @@ func (r *reconciler) reconcile(ctx context.Context) (hasActed bool, err error) {
 		return false, err
 	}
 	switch step.Action {
-	case Reconciled, Paused, ScaleDownRefused:
+	case Reconciled, Paused, ScaleDownRefused, ClusterMismatch:
 		r.idleUntil = time.Now().Add(idleInterval)
 		return false, nil
 	case Waiting:
@@ -188,7 +188,7 @@ func (r *reconciler) report(ctx context.Context, step Step) error {
 		meta.SetStatusCondition(&status.Conditions, condition)
 	}
 	set("Ready", step.Action == Reconciled)
-	set("Stalled", step.Action == ScaleDownRefused)
+	set("Stalled", step.Action == ScaleDownRefused || step.Action == ClusterMismatch)
 	if reflect.DeepEqual(status, r.resource.Status) {
 		return nil
 	}
@@ -209,7 +209,7 @@ func (r *reconciler) recordEvent(ctx context.Context, step Step) {
 	}
 	now, kind := metav1.Now(), "Normal"
 	r.reported[step] = now.Time
-	if step.Action == StepFailed || step.Action == ScaleDownRefused {
+	if step.Action == StepFailed || step.Action == ScaleDownRefused || step.Action == ClusterMismatch {
 		kind = "Warning"
 	}
 	log.Printf("%s: %s", step.Action, step.Message)
