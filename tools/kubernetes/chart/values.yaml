@@ -19,6 +19,9 @@ envFrom: []
 # The DNS suffix of the Kubernetes cluster.
 clusterDomain: cluster.local
 
+# The PriorityClass of all pods.
+priorityClassName: ""
+
 nodes:
   # 3 to 32.
   replicas: 3
@@ -37,6 +40,10 @@ nodes:
   nodeSelector: {}
   tolerations: []
   podAnnotations: {}
+  podLabels: {}
+  serviceAccountAnnotations: {}
+  # An existing Secret, initially empty, in which the nodes publish the join token. Empty = the chart creates RELEASE-join.
+  joinSecret: ""
   # Further volumes and their mounts, for example for encryption.keys.
   volumes: []
   volumeMounts: []
@@ -51,12 +58,16 @@ query:
   nodeSelector: {}
   tolerations: []
   podAnnotations: {}
+  podLabels: {}
+  serviceAccountAnnotations: {}
 
 operator:
   # This value cannot change in an upgrade.
   enabled: true
   # A paused operator changes nothing, so that you can drain or remove nodes by hand.
   paused: false
+  # Whether a ValidatingAdmissionPolicy rejects a forced replacement of the nodes. Creating it needs cluster-wide permissions.
+  admissionPolicy: true
   resources:
     requests: {cpu: 50m, memory: 64Mi}
 
@@ -79,7 +90,7 @@ external:
 
 # The default seccomp profiles of container runtimes block io_uring, which the nodes need.
 seccomp:
-  # Localhost uses tools/install/seccomp.json. Unconfined uses no profile.
+  # Localhost uses tools/install/seccomp.json. Unconfined uses no profile, and needs a privileged namespace.
   type: Localhost
   # Whether a DaemonSet copies the profile to pyralog/NAMESPACE/RELEASE.json in the seccomp directory of each kubelet.
   install: true

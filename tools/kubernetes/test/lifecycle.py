@@ -1,5 +1,6 @@
 """Installs the chart, and takes the cluster through its life while a native and a Kafka client append records."""
 
+import json
 import os
 import time
 from pathlib import Path
@@ -16,6 +17,10 @@ REPOSITORY = "registry.example.org/pyralog"
 
 def shell(script: str) -> list[str]:
     return ["bash", "-euo", "pipefail", "-c", script]
+
+
+def erase_token(release: Release) -> None:
+    release.kubelet.api.call("PATCH", f"{CORE}/secrets/logs-join", {"data": None})
 
 
 def install(release: Release) -> None:
@@ -114,7 +119,10 @@ def a_faulty_upgrade_stops_at_one_node_and_rolls_back(release: Release) -> None:
     others = [release.kubelet.worker(name) for name in ("logs-0", "logs-1")]
     run(release.helm("settings.logs.partitions=0"))
     wait("a failing pod", lambda: any(it.name == "logs-2" and it.restarts > 2 for it in release.workers()))
+    # A Secret that has changed since the target revision must neither block the rollback nor be reset by it.
+    release.kubelet.api.call("PATCH", f"{CORE}/secrets/logs-accounts", {"stringData": {"flock": "rotated" * 5}})
     run(["helm", "rollback", "logs", "-n", NAMESPACE, "--wait"])
+    assert release.kubelet.secret("logs-accounts")["flock"] == b"rotated" * 5
     release.wait_until_reconciled()
     assert not any(it.is_deleted() or it.restarts for it in others)
 
@@ -124,6 +132,10 @@ def eviction_respects_the_budget(release: Release) -> None:
         eviction = {"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": pod}}
         return int(release.kubelet.api.call("POST", f"{CORE}/pods/{pod}/eviction", eviction, allow=(429,))["code"])
 
+    # The new pod also finds the modes that the kubelet sets for fsGroup, and an erased join token.
+    volume = release.kubelet.provider.volume("data-logs-1")
+    run(["chmod", "-R", "g+rw", str(volume / "data/keys"), str(volume / "data/cluster")])
+    erase_token(release)
     evicted = release.kubelet.worker("logs-1")
     wait("the first eviction", lambda: evict("logs-1") == 201)
     assert evict("logs-2") == 429
@@ -131,6 +143,7 @@ def eviction_respects_the_budget(release: Release) -> None:
         "a new pod",
         lambda: any(it.name == "logs-1" and it is not evicted and it.is_ready() for it in release.workers()),
     )
+    assert release.kubelet.secret("logs-join")["token"]
 
 
 def a_killed_node_returns(release: Release) -> None:
@@ -147,7 +160,11 @@ def the_first_node_rejoins_after_losing_its_volume(release: Release) -> None:
     wait("the new replicas", lambda: not release.pyralog("cluster", "moves")["moves"])
     before = release.members()["logs-0"]["node"]
     with release.crashing_operator("RemoveNode"):
+        erase_token(release)
         run(shell(manual("Replace a lost volume")))
+        wait("the refusal", lambda: any("a cluster exists" in it.read_text() for it in Path().glob("logs-0-*.log")))
+        token = json.loads(release.kubelet.worker("logs-1").execute("pyralog", "--json", "cluster", "token"))["token"]
+        release.kubelet.api.call("PATCH", f"{CORE}/secrets/logs-join", {"stringData": {"token": token}})
         wait("the removal", lambda: all(it["node"] != before for it in release.pyralog("cluster", "status")["members"]))
         release.wait_until_reconciled()
     release.expect_size(3)
@@ -172,6 +189,35 @@ def events_describe_the_steps(release: Release) -> None:
     found = {(it["type"], it["reason"]) for it in events["items"]}
     expected = {("Normal", "RemoveNode"), ("Normal", "EvictPod"), ("Warning", "ScaleDownRefused")}
     assert found >= expected, found
+
+
+def a_forced_replacement_keeps_the_nodes_and_the_token(release: Release) -> None:
+    token, workers = release.kubelet.secret("logs-join"), list(map(release.kubelet.worker, release.node_pods()))
+    assert "would stop Pyralog nodes" in failure([*release.helm(), "--force-replace", "--server-side=false"])
+    release.change()
+    assert release.kubelet.secret("logs-join") == token
+    assert not any(it.is_deleted() for it in workers)
+
+
+def deleted_secrets_are_not_regenerated(release: Release) -> None:
+    for name in ("logs-ca", "logs-accounts"):
+        secret = release.kubelet.secrets[name]
+        release.kubelet.api.call("DELETE", f"{CORE}/secrets/{name}")
+        assert f"the Secret {name} is missing" in failure(release.helm())
+        del secret["metadata"]["resourceVersion"]
+        release.kubelet.api.call("POST", f"{CORE}/secrets", secret)
+
+
+def values_are_validated_and_quoted(_release: Release) -> None:
+    template = ["helm", "template", "true", "tools/kubernetes/chart", "-n", "default"]
+    assert "want string" in failure([*template, "--set=image.pullSecrets[0].name=reg"])
+    for setting in ("kafka.listen=0.0.0.0:1", "redis.listen=0.0.0.0:1", "kafka.core_ports=true"):
+        assert "cannot be set" in failure([*template, f"--set=settings.{setting}"])
+    values = "priorityClassName=high,settings.redis.listen=off,tls.existingSecret=y,nodes.joinSecret=n"
+    values += "".join(f",{it}.podLabels.a=b,{it}.serviceAccountAnnotations.c=d" for it in ("nodes", "query"))
+    script = f"{' '.join(template)} --set {values} | kubectl create -n default --dry-run=server -o json -f -"
+    created = run(shell(script))
+    assert [created.count(it) for it in ('"priorityClassName": "high"', '"a": "b"', '"c": "d"')] == [4, 2, 2]
 
 
 def without_the_operator_a_scale_down_needs_confirmation(release: Release) -> None:
@@ -217,6 +263,7 @@ def main(directory: Path, network: Network, images: list[Image]) -> None:
     kafka = Producer(release.kafka("produce", "kafka"))
     for scenario in (
         pods_meet_the_restricted_security_level,
+        values_are_validated_and_quoted,
         query_servers_share_work,
         scale_up_rebalances,
         scale_down_is_refused_below_the_replication_factor,
@@ -228,6 +275,8 @@ def main(directory: Path, network: Network, images: list[Image]) -> None:
         the_first_node_rejoins_after_losing_its_volume,
         an_ordinal_is_reused_even_with_a_stale_volume,
         events_describe_the_steps,
+        a_forced_replacement_keeps_the_nodes_and_the_token,
+        deleted_secrets_are_not_regenerated,
         without_the_operator_a_scale_down_needs_confirmation,
     ):
         started = time.monotonic()

@@ -29,6 +29,9 @@ imagePullPolicy: {{ .Values.image.pullPolicy }}
 {{- define "pyralog.pod" -}}
 automountServiceAccountToken: false
 enableServiceLinks: false
+{{- with .Values.priorityClassName }}
+priorityClassName: {{ quote . }}
+{{- end }}
 imagePullSecrets:
   {{- range .Values.image.pullSecrets }}
   - name: {{ quote . }}
@@ -78,7 +81,7 @@ capabilities: {drop: [ALL]}
 - {name: PYRALOG_USER, value: {{ last . }}}
 - name: PYRALOG_PASSWORD
   valueFrom:
-    secretKeyRef: {name: {{ include "pyralog.accountsSecret" (first .) }}, key: {{ last . }}}
+    secretKeyRef: {name: {{ include "pyralog.accountsSecret" (first .) | quote }}, key: {{ last . }}}
 {{- end }}
 
 {{/* The arguments are the root context, the settings that a user may override, and those that the chart depends on. */}}
@@ -86,10 +89,12 @@ capabilities: {drop: [ALL]}
 {{- $root := first . }}
 {{- $settings := index . 1 }}
 {{- $fixed := merge (last .) (dict "tls.certificate" "/etc/pyralog/tls/tls.crt" "tls.key" "/etc/pyralog/tls/tls.key") }}
+{{- $reserved := list "server.node_name" "client.servers" "client.ca" "kafka.advertised" "kafka.core_ports" "redis.core_ports" }}
 {{- range $section, $keys := $root.Values.settings }}
   {{- range $key, $value := $keys }}
     {{- $name := printf "%s.%s" $section $key }}
-    {{- if or (hasKey $fixed $name) (has $name (list "server.node_name" "client.servers" "client.ca")) }}
+    {{- $isListener := and (has $name (list "kafka.listen" "redis.listen")) (ne (toString $value) "off") }}
+    {{- if or $isListener (hasKey $fixed $name) (has $name $reserved) }}
       {{- fail (printf "settings.%s cannot be set, because the chart depends on its value" $name) }}
     {{- end }}
     {{- $_ := set $settings $name (ternary (join "," $value) $value (kindIs "slice" $value)) }}

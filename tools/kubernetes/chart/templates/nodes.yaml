@@ -1,6 +1,7 @@
 {{- /* The storage nodes, their disruption budget, and their access to the join token. */}}
 {{- $name := .Release.Name }}
 {{- $nodes := .Values.nodes }}
+{{- $join := $nodes.joinSecret | default (printf "%s-join" $name) }}
 {{- $selector := include "pyralog.selector" (list . "node") }}
 
 {{- /* A pod's revision label is the StatefulSet's name and 11 more characters, and has at most 63. */}}
@@ -53,7 +54,7 @@ volumeMounts:
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
-  name: {{ $name }}
+  name: {{ quote $name }}
   labels: {{- $selector | nindent 4 }}
   annotations:
     pyralog.io/operator: {{ quote .Values.operator.enabled }}
@@ -74,11 +75,11 @@ spec:
     matchLabels: {{- $selector | nindent 6 }}
   template:
     metadata:
-      labels: {{- $selector | nindent 8 }}
+      labels: {{ merge (fromYaml $selector) $nodes.podLabels | toJson }}
       annotations: {{ toJson $nodes.podAnnotations }}
     spec:
       {{- include "pyralog.pod" . | nindent 6 }}
-      serviceAccountName: {{ $name }}
+      serviceAccountName: {{ quote $name }}
       terminationGracePeriodSeconds: 90
       nodeSelector: {{ toJson $nodes.nodeSelector }}
       tolerations: {{ toJson $nodes.tolerations }}
@@ -101,7 +102,10 @@ spec:
           command: [pyralog-operator, prepare]
           args:
             - --founder={{ $name }}-0
-            - --token-secret={{ $name }}-join
+            - --token-secret={{ $join }}
+            {{- range until 3 }}
+            - --claim=data-{{ $name }}-{{ . }}
+            {{- end }}
             - --passwords=/etc/pyralog/accounts
             - --account=admin
             - --account=operator admin:server
@@ -136,9 +140,9 @@ spec:
       volumes:
         - {name: tmp, emptyDir: {}}
         - name: tls
-          secret: {secretName: {{ include "pyralog.tlsSecret" . }}, defaultMode: 0440}
+          secret: {secretName: {{ include "pyralog.tlsSecret" . | quote }}, defaultMode: 0440}
         - name: accounts
-          secret: {secretName: {{ include "pyralog.accountsSecret" . }}, defaultMode: 0440}
+          secret: {secretName: {{ include "pyralog.accountsSecret" . | quote }}, defaultMode: 0440}
         {{- include "pyralog.apiVolume" . | nindent 8 }}
         {{- range $nodes.volumes }}
         - {{ toJson . }}
@@ -157,7 +161,7 @@ spec:
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
-  name: {{ $name }}
+  name: {{ quote $name }}
   labels: {{- $selector | nindent 4 }}
 spec:
   maxUnavailable: 1
@@ -167,22 +171,27 @@ spec:
 apiVersion: v1
 kind: ServiceAccount
 metadata:
-  name: {{ $name }}
+  annotations: {{ toJson $nodes.serviceAccountAnnotations }}
+  name: {{ quote $name }}
   labels: {{- $selector | nindent 4 }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
-  name: {{ $name }}
+  name: {{ quote $name }}
   labels: {{- $selector | nindent 4 }}
 rules:
-  - {apiGroups: [""], resources: [secrets], resourceNames: [{{ $name }}-join], verbs: [get, patch]}
+  - {apiGroups: [""], resources: [secrets], resourceNames: [{{ quote $join }}], verbs: [get, patch]}
+  - apiGroups: [""]
+    resources: [persistentvolumeclaims]
+    resourceNames: [data-{{ $name }}-0, data-{{ $name }}-1, data-{{ $name }}-2]
+    verbs: [get]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
 metadata:
-  name: {{ $name }}
+  name: {{ quote $name }}
   labels: {{- $selector | nindent 4 }}
-roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ $name }}}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ quote $name }}}
 subjects:
-  - {kind: ServiceAccount, name: {{ $name }}, namespace: {{ quote .Release.Namespace }}}
+  - {kind: ServiceAccount, name: {{ quote $name }}, namespace: {{ quote .Release.Namespace }}}

@@ -5,7 +5,7 @@
 apiVersion: pyralog.io/v1alpha1
 kind: PyralogCluster
 metadata:
-  name: {{ .Release.Name }}
+  name: {{ quote .Release.Name }}
   labels: {{- $selector | nindent 4 }}
 spec:
   replicas: {{ .Values.nodes.replicas }}
@@ -15,7 +15,7 @@ spec:
 apiVersion: apps/v1
 kind: Deployment
 metadata:
-  name: {{ $name }}
+  name: {{ quote $name }}
   labels: {{- $selector | nindent 4 }}
 spec:
   replicas: 1
@@ -27,13 +27,13 @@ spec:
       labels: {{- $selector | nindent 8 }}
     spec:
       {{- include "pyralog.pod" . | nindent 6 }}
-      serviceAccountName: {{ $name }}
+      serviceAccountName: {{ quote $name }}
       nodeSelector: {{ toJson .Values.nodes.nodeSelector }}
       tolerations: {{ toJson .Values.nodes.tolerations }}
       containers:
         - name: operator
           {{- include "pyralog.image" . | nindent 10 }}
-          command: [pyralog-operator, run, {{ .Release.Name }}]
+          command: [pyralog-operator, run, {{ quote .Release.Name }}]
           env:
             {{- include "pyralog.clientEnv" . | nindent 12 }}
             {{- include "pyralog.loginEnv" (list . "operator") | nindent 12 }}
@@ -45,14 +45,14 @@ spec:
       volumes:
         - name: ca
           secret:
-            secretName: {{ include "pyralog.tlsSecret" . }}
+            secretName: {{ include "pyralog.tlsSecret" . | quote }}
             items: [{key: ca.crt, path: ca.crt}]
         {{- include "pyralog.apiVolume" . | nindent 8 }}
 ---
 apiVersion: v1
 kind: ServiceAccount
 metadata:
-  name: {{ $name }}
+  name: {{ quote $name }}
   labels: {{- $selector | nindent 4 }}
 ---
 {{- $pods := list }}
@@ -64,13 +64,13 @@ metadata:
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
-  name: {{ $name }}
+  name: {{ quote $name }}
   labels: {{- $selector | nindent 4 }}
 rules:
-  - {apiGroups: [pyralog.io], resources: [pyralogclusters], resourceNames: [{{ .Release.Name }}], verbs: [get]}
-  - {apiGroups: [pyralog.io], resources: [pyralogclusters/status], resourceNames: [{{ .Release.Name }}], verbs: [patch]}
-  - {apiGroups: [apps], resources: [statefulsets], resourceNames: [{{ .Release.Name }}], verbs: [get]}
-  - {apiGroups: [apps], resources: [statefulsets/scale], resourceNames: [{{ .Release.Name }}], verbs: [patch]}
+  - {apiGroups: [pyralog.io], resources: [pyralogclusters], resourceNames: [{{ quote .Release.Name }}], verbs: [get]}
+  - {apiGroups: [pyralog.io], resources: [pyralogclusters/status], resourceNames: [{{ quote .Release.Name }}], verbs: [patch]}
+  - {apiGroups: [apps], resources: [statefulsets], resourceNames: [{{ quote .Release.Name }}], verbs: [get]}
+  - {apiGroups: [apps], resources: [statefulsets/scale], resourceNames: [{{ quote .Release.Name }}], verbs: [patch]}
   - {apiGroups: [""], resources: [pods, persistentvolumeclaims], verbs: [list]}
   - {apiGroups: [""], resources: [pods], resourceNames: {{ toJson $pods }}, verbs: [delete]}
   - {apiGroups: [""], resources: [pods/eviction], resourceNames: {{ toJson $pods }}, verbs: [create]}
@@ -80,9 +80,9 @@ rules:
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
 metadata:
-  name: {{ $name }}
+  name: {{ quote $name }}
   labels: {{- $selector | nindent 4 }}
-roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ $name }}}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ quote $name }}}
 subjects:
-  - {kind: ServiceAccount, name: {{ $name }}, namespace: {{ quote .Release.Namespace }}}
+  - {kind: ServiceAccount, name: {{ quote $name }}, namespace: {{ quote .Release.Namespace }}}
 {{- end }}

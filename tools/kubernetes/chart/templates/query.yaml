@@ -8,7 +8,7 @@
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
-  name: {{ $name }}
+  name: {{ quote $name }}
   labels: {{- $selector | nindent 4 }}
 spec:
   replicas: {{ $query.replicas }}
@@ -18,10 +18,11 @@ spec:
     matchLabels: {{- $selector | nindent 6 }}
   template:
     metadata:
-      labels: {{- $selector | nindent 8 }}
+      labels: {{ merge (fromYaml $selector) $query.podLabels | toJson }}
       annotations: {{ toJson $query.podAnnotations }}
     spec:
       {{- include "pyralog.pod" . | nindent 6 }}
+      serviceAccountName: {{ quote $name }}
       nodeSelector: {{ toJson $query.nodeSelector }}
       tolerations: {{ toJson $query.tolerations }}
       topologySpreadConstraints:
@@ -71,17 +72,24 @@ spec:
         # The cache and the spill files.
         - {name: tmp, emptyDir: {}}
         - name: tls
-          secret: {secretName: {{ include "pyralog.tlsSecret" . }}, defaultMode: 0440}
+          secret: {secretName: {{ include "pyralog.tlsSecret" . | quote }}, defaultMode: 0440}
         - name: flock
           secret:
-            secretName: {{ include "pyralog.accountsSecret" . }}
+            secretName: {{ include "pyralog.accountsSecret" . | quote }}
             defaultMode: 0440
             items: [{key: flock, path: secret}]
+---
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: {{ quote $name }}
+  labels: {{- $selector | nindent 4 }}
+  annotations: {{ toJson $query.serviceAccountAnnotations }}
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
-  name: {{ $name }}
+  name: {{ quote $name }}
   labels: {{- $selector | nindent 4 }}
 spec:
   maxUnavailable: 1

@@ -10,16 +10,24 @@ metadata:
   annotations:
     helm.sh/resource-policy: keep
 {{- end }}
-# The first node adds the token when it has created the cluster.
-{{ include "pyralog.keptSecret" (list . "join") }}
 
-{{- if not .Values.accounts.existingSecret }}
-{{- $existing := (lookup "v1" "Secret" .Release.Namespace (printf "%s-accounts" $name)).data | default dict }}
+{{- /* Users and pods change these two Secrets. A hook is not part of the manifest, so no rollback or replacement resets them. */}}
+{{- if not (or .Values.nodes.joinSecret (lookup "v1" "Secret" .Release.Namespace (printf "%s-join" $name))) }}
+---
+{{ include "pyralog.keptSecret" (list . "join") }}
+    helm.sh/hook: pre-install,pre-upgrade
+{{- end }}
+
+{{- if not (or .Values.accounts.existingSecret (lookup "v1" "Secret" .Release.Namespace (printf "%s-accounts" $name))) }}
+{{- if lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
+  {{- fail (printf "the Secret %s-accounts is missing, and new passwords would not match the accounts: restore it" $name) }}
+{{- end }}
 ---
 {{ include "pyralog.keptSecret" (list . "accounts") }}
+    helm.sh/hook: pre-install,pre-upgrade
 data:
   {{- range list "admin" "operator" "query" "flock" }}
-  {{ . }}: {{ get $existing . | default (randAlphaNum 32 | b64enc) }}
+  {{ . }}: {{ randAlphaNum 32 | b64enc }}
   {{- end }}
 {{- end }}
 
@@ -29,6 +37,9 @@ data:
 {{- with (lookup "v1" "Secret" .Release.Namespace (printf "%s-ca" $name)).data }}
   {{- $ca = buildCustomCert (get . "ca.crt") (get . "ca.key") }}
 {{- else }}
+  {{- if lookup "v1" "Secret" .Release.Namespace (printf "%s-tls" $name) }}
+    {{- fail (printf "the Secret %s-ca is missing: restore it, or delete %[1]s-tls to create a new CA that no client trusts yet" $name) }}
+  {{- end }}
   {{- $ca = genCA (printf "Pyralog CA of %s" $name) 7300 }}
 {{- end }}
 {{- $domain := include "pyralog.domain" . }}

@@ -8,7 +8,7 @@
 apiVersion: v1
 kind: Service
 metadata:
-  name: {{ .name }}
+  name: {{ quote .name }}
   labels: {{- $selector | nindent 4 }}
   {{- if .host }}
   {{- $external := .root.Values.external }}
