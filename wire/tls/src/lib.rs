@@ -5,6 +5,8 @@
 
 #![forbid(unsafe_code)]
 
+pub mod raw_keys;
+
 use libcrux_ml_kem::mlkem768::{self, MlKem768Ciphertext, MlKem768KeyPair, MlKem768PublicKey};
 use rustls::crypto::ring::default_provider;
 use rustls::crypto::ring::kx_group::X25519;

@@ -5,33 +5,20 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use pyralog_formats::proof::{NodeKey, PublicKey};
 use pyralog_network_ledger_protocol::{Hash, MemberKey};
+use pyralog_tls::raw_keys;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
-use tokio_rustls::rustls::client::danger::{
-    HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier,
-};
-use tokio_rustls::rustls::client::{AlwaysResolvesClientRawPublicKeys, Resumption};
 use tokio_rustls::rustls::crypto::CryptoProvider;
-use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use tokio_rustls::rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use tokio_rustls::rustls::server::{AlwaysResolvesServerRawPublicKeys, NoServerSessionStorage};
 use tokio_rustls::rustls::sign::{CertifiedKey, Signer, SigningKey};
-use tokio_rustls::rustls::version::TLS13;
 use tokio_rustls::rustls::{
-    AlertDescription, CertificateError, ClientConfig, DigitallySignedStruct, DistinguishedName,
-    Error, NamedGroup, ServerConfig, SignatureAlgorithm, SignatureScheme,
+    AlertDescription, CertificateError, Error, NamedGroup, SignatureAlgorithm, SignatureScheme,
 };
 use tokio_rustls::{TlsAcceptor, TlsConnector, client, server};
-
-/// The DER encoding of an Ed25519 `SubjectPublicKeyInfo` before the key (RFC 8410).
-const KEY_PREFIX: [u8; 12] =
-    [0x30, 0x2a, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x03, 0x21, 0x00];
 
 /// The address of each peer that may connect.
 pub(crate) type Addresses = BTreeMap<MemberKey, String>;
@@ -54,8 +41,8 @@ enum AcceptedKeys {
 
 impl Credentials {
     pub(crate) fn new(secret: &NodeKey, ledger: Hash) -> Self {
-        let public = [&KEY_PREFIX[..], &secret.public().to_bytes()].concat();
-        let key = CertifiedKey::new(vec![public.into()], Arc::new(SecretKey(secret.clone())));
+        let public = raw_keys::encode(&secret.public().to_bytes());
+        let key = CertifiedKey::new(vec![public], Arc::new(SecretKey(secret.clone())));
         Self { key: Arc::new(key), protocol: format!("pyralog-ledger/{ledger}").into_bytes() }
     }
 
@@ -65,19 +52,13 @@ impl Credentials {
         peer: MemberKey,
         address: &str,
     ) -> io::Result<client::TlsStream<TcpStream>> {
-        let key = AlwaysResolvesClientRawPublicKeys::new(Arc::clone(&self.key));
-        let mut config = ClientConfig::builder_with_provider(provider())
-            .with_protocol_versions(&[&TLS13])
-            .map_err(io::Error::other)?
-            .dangerous()
-            .with_custom_certificate_verifier(Arc::new(AcceptedKeys::One(peer)))
-            .with_client_cert_resolver(Arc::new(key));
-        config.resumption = Resumption::disabled();
+        let mut config =
+            raw_keys::client(provider(), Arc::clone(&self.key), AcceptedKeys::One(peer))
+                .map_err(io::Error::other)?;
         config.alpn_protocols = vec![self.protocol.clone()];
         let socket = TcpStream::connect(address).await?;
         socket.set_nodelay(true)?;
-        // The key identifies the peer, so no server name is sent.
-        let name = ServerName::IpAddress(Ipv4Addr::UNSPECIFIED.into());
+        let name = raw_keys::no_server_name();
         let connecting = TlsConnector::from(Arc::new(config)).connect(name, socket);
         let mut stream = Box::pin(connecting).await.map_err(explain)?;
         stream.read_u8().await.map_err(explain)?;
@@ -85,14 +66,9 @@ impl Credentials {
     }
 
     pub(crate) fn acceptor(&self, peers: watch::Receiver<Addresses>) -> TlsAcceptor {
-        let key = AlwaysResolvesServerRawPublicKeys::new(Arc::clone(&self.key));
-        let mut config = ServerConfig::builder_with_provider(provider())
-            .with_protocol_versions(&[&TLS13])
-            .expect("the provider has suites for TLS 1.3")
-            .with_client_cert_verifier(Arc::new(AcceptedKeys::Peers(peers)))
-            .with_cert_resolver(Arc::new(key));
-        config.session_storage = Arc::new(NoServerSessionStorage {});
-        config.send_tls13_tickets = 0;
+        let mut config =
+            raw_keys::server(provider(), Arc::clone(&self.key), AcceptedKeys::Peers(peers))
+                .expect("the provider has suites for TLS 1.3");
         config.alpn_protocols = vec![self.protocol.clone()];
         Arc::new(config).into()
     }
@@ -104,17 +80,17 @@ pub(crate) async fn accept(
     socket: TcpStream,
 ) -> Option<(MemberKey, server::TlsStream<TcpStream>)> {
     let mut stream = Box::pin(acceptor.accept(socket)).await.ok()?;
-    let key = public_key(stream.get_ref().1.peer_certificates()?.first()?).ok()?;
+    let key = member_key(raw_keys::decode(stream.get_ref().1.peer_certificates()?.first()?)?)?;
     // In TLS 1.3, a client finishes its handshake before the server has checked its key. This byte confirms the check.
     stream.write_u8(0).await.ok()?;
     stream.flush().await.ok()?;
-    Some((key.into(), stream))
+    Some((key, stream))
 }
 
-fn provider() -> Arc<CryptoProvider> {
+fn provider() -> CryptoProvider {
     let mut provider = pyralog_tls::provider();
     provider.kx_groups.retain(|it| it.name() == NamedGroup::X25519MLKEM768);
-    Arc::new(provider)
+    provider
 }
 
 fn explain(error: io::Error) -> io::Error {
@@ -130,31 +106,18 @@ fn explain(error: io::Error) -> io::Error {
     })
 }
 
-fn public_key(shown: &CertificateDer<'_>) -> Result<PublicKey, Error> {
-    let bytes = shown.strip_prefix(&KEY_PREFIX).and_then(|it| it.try_into().ok());
-    let key = bytes.and_then(|it| PublicKey::from_bytes(it).ok());
-    Ok(key.ok_or(CertificateError::BadEncoding)?)
+fn member_key(bytes: [u8; 32]) -> Option<MemberKey> {
+    PublicKey::from_bytes(&bytes).ok().map(MemberKey::from)
 }
 
-fn check_signature(
-    message: &[u8],
-    shown: &CertificateDer<'_>,
-    signed: &DigitallySignedStruct,
-) -> Result<HandshakeSignatureValid, Error> {
-    let key = public_key(shown)?;
-    let is_valid = signed.scheme == SignatureScheme::ED25519
-        && signed.signature().try_into().is_ok_and(|it| key.verifies(message, it));
-    is_valid.then(HandshakeSignatureValid::assertion).ok_or(CertificateError::BadSignature.into())
-}
-
-impl AcceptedKeys {
-    fn check(&self, shown: &CertificateDer<'_>) -> Result<(), Error> {
-        let key = public_key(shown)?.into();
+impl raw_keys::AcceptedKeys for AcceptedKeys {
+    fn check(&self, key: [u8; 32]) -> Result<(), CertificateError> {
+        let key = member_key(key).ok_or(CertificateError::BadEncoding)?;
         let is_accepted = match self {
             Self::One(expected) => *expected == key,
             Self::Peers(peers) => peers.borrow().contains_key(&key),
         };
-        is_accepted.then_some(()).ok_or(CertificateError::ApplicationVerificationFailure.into())
+        is_accepted.then_some(()).ok_or(CertificateError::ApplicationVerificationFailure)
     }
 }
 
@@ -175,69 +138,6 @@ impl Signer for SecretKey {
 
     fn scheme(&self) -> SignatureScheme {
         SignatureScheme::ED25519
-    }
-}
-
-/// Defines the methods that both verifier traits have.
-macro_rules! signature_methods {
-    () => {
-        fn verify_tls12_signature(
-            &self,
-            _: &[u8],
-            _: &CertificateDer<'_>,
-            _: &DigitallySignedStruct,
-        ) -> Result<HandshakeSignatureValid, Error> {
-            Err(Error::General("TLS 1.2 is not supported".to_owned()))
-        }
-
-        fn verify_tls13_signature(
-            &self,
-            message: &[u8],
-            shown: &CertificateDer<'_>,
-            signed: &DigitallySignedStruct,
-        ) -> Result<HandshakeSignatureValid, Error> {
-            check_signature(message, shown, signed)
-        }
-
-        fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-            vec![SignatureScheme::ED25519]
-        }
-
-        fn requires_raw_public_keys(&self) -> bool {
-            true
-        }
-    };
-}
-
-impl ServerCertVerifier for AcceptedKeys {
-    signature_methods!();
-
-    fn verify_server_cert(
-        &self,
-        shown: &CertificateDer<'_>,
-        _: &[CertificateDer<'_>],
-        _: &ServerName<'_>,
-        _: &[u8],
-        _: UnixTime,
-    ) -> Result<ServerCertVerified, Error> {
-        self.check(shown).map(|()| ServerCertVerified::assertion())
-    }
-}
-
-impl ClientCertVerifier for AcceptedKeys {
-    signature_methods!();
-
-    fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        &[]
-    }
-
-    fn verify_client_cert(
-        &self,
-        shown: &CertificateDer<'_>,
-        _: &[CertificateDer<'_>],
-        _: UnixTime,
-    ) -> Result<ClientCertVerified, Error> {
-        self.check(shown).map(|()| ClientCertVerified::assertion())
     }
 }
 

@@ -5,6 +5,7 @@ use std::fmt;
 use std::path::Path;
 use std::sync::Arc;
 
+use pyralog_tls::raw_keys;
 use rustls::crypto::ring::sign::any_eddsa_type;
 use rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer};
 use rustls::sign::CertifiedKey;
@@ -15,10 +16,6 @@ use crate::rng;
 
 /// Length in bytes of a public key and of the seed of a secret key.
 const KEY_BYTES: usize = 32;
-
-/// The bytes that precede a public key in its `SubjectPublicKeyInfo` (RFC 8410, section 4).
-const PUBLIC_HEAD: [u8; 12] =
-    [0x30, 0x2a, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x03, 0x21, 0x00];
 
 /// The bytes that precede the seed in a secret key that has no public key attached (RFC 8410, section 7).
 const SECRET_HEAD: [u8; 16] = [
@@ -48,7 +45,7 @@ impl PeerKey {
 
     /// Parses a key that was presented in a TLS handshake. Returns `None` if it is not an Ed25519 key.
     pub(super) fn from_tls(certificate: &CertificateDer<'_>) -> Option<Self> {
-        certificate.strip_prefix(&PUBLIC_HEAD)?.try_into().ok().map(Self) // a different length means another key type
+        raw_keys::decode(certificate).map(Self)
     }
 }
 

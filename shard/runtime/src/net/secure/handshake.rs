@@ -2,26 +2,18 @@
 
 use std::cell::RefCell;
 use std::io;
-use std::net::Ipv4Addr;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::client::{AlwaysResolvesClientRawPublicKeys, Resumption, UnbufferedClientConnection};
-use rustls::crypto::ring::{cipher_suite, default_provider};
-use rustls::crypto::{CryptoProvider, verify_tls13_signature_with_raw_key};
+use pyralog_tls::raw_keys::{self, AcceptedKeys};
+use rustls::client::UnbufferedClientConnection;
+use rustls::crypto::CryptoProvider;
+use rustls::crypto::ring::cipher_suite;
 use rustls::kernel::KernelConnection;
-use rustls::pki_types::{CertificateDer, ServerName, SubjectPublicKeyInfoDer, UnixTime};
-use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::server::{
-    AlwaysResolvesServerRawPublicKeys, NoServerSessionStorage, UnbufferedServerConnection,
-};
+use rustls::pki_types::CertificateDer;
+use rustls::server::UnbufferedServerConnection;
 use rustls::unbuffered::{ConnectionState, EncodeError, UnbufferedStatus};
-use rustls::version::TLS13;
-use rustls::{
-    CertificateError, ClientConfig, CommonState, DigitallySignedStruct, DistinguishedName, Error,
-    ExtractedSecrets, OtherError, ServerConfig, SignatureScheme,
-};
+use rustls::{CertificateError, CommonState, Error, ExtractedSecrets, OtherError};
 
 use super::records::{HEADER_BYTES, RecordDecryptor, RecordEncryptor};
 use crate::net::{NodeIdentity, PeerKey, Side};
@@ -58,16 +50,18 @@ pub(super) struct HandshakeOutcome {
 
 impl Handshake {
     pub(super) fn new(side: Side, identity: &NodeIdentity, accepted: Peers) -> Result<Self, Error> {
+        let key = Arc::clone(&identity.key);
         let end = match side {
             Side::Client => {
-                // The key identifies the server, so no server name is sent.
-                let name = ServerName::IpAddress(Ipv4Addr::UNSPECIFIED.into());
-                let config = Arc::new(client(identity, accepted)?);
-                UnbufferedClientConnection::new(config, name).map(End::Client)
+                let mut config = raw_keys::client(provider(), key, accepted)?;
+                config.enable_secret_extraction = true;
+                let name = raw_keys::no_server_name();
+                UnbufferedClientConnection::new(Arc::new(config), name).map(End::Client)
             }
             Side::Server => {
-                let config = Arc::new(server(identity, accepted)?);
-                UnbufferedServerConnection::new(config).map(End::Server)
+                let mut config = raw_keys::server(provider(), key, accepted)?;
+                config.enable_secret_extraction = true;
+                UnbufferedServerConnection::new(Arc::new(config)).map(End::Server)
             }
         };
         Ok(Self { end: end?, offered: 0 })
@@ -174,134 +168,20 @@ fn ciphers<D: 'static>(
 }
 
 /// Returns a provider with one cipher suite, which suffices because all nodes run this program.
-fn provider() -> Arc<CryptoProvider> {
+fn provider() -> CryptoProvider {
     let cipher_suites = vec![cipher_suite::TLS13_AES_128_GCM_SHA256];
-    Arc::new(CryptoProvider { cipher_suites, ..pyralog_tls::provider() })
+    CryptoProvider { cipher_suites, ..pyralog_tls::provider() }
 }
 
-fn client(identity: &NodeIdentity, accepted: Peers) -> Result<ClientConfig, Error> {
-    let key = AlwaysResolvesClientRawPublicKeys::new(Arc::clone(&identity.key));
-    let mut config = ClientConfig::builder_with_provider(provider())
-        .with_protocol_versions(&[&TLS13])?
-        .dangerous()
-        .with_custom_certificate_verifier(Arc::new(accepted))
-        .with_client_cert_resolver(Arc::new(key));
-    config.resumption = Resumption::disabled();
-    config.enable_secret_extraction = true;
-    Ok(config)
-}
-
-fn server(identity: &NodeIdentity, accepted: Peers) -> Result<ServerConfig, Error> {
-    let key = AlwaysResolvesServerRawPublicKeys::new(Arc::clone(&identity.key));
-    let mut config = ServerConfig::builder_with_provider(provider())
-        .with_protocol_versions(&[&TLS13])?
-        .with_client_cert_verifier(Arc::new(accepted))
-        .with_cert_resolver(Arc::new(key));
-    config.session_storage = Arc::new(NoServerSessionStorage {});
-    config.send_tls13_tickets = 0;
-    config.enable_secret_extraction = true;
-    Ok(config)
-}
-
-impl Peers {
-    fn check(&self, shown: &CertificateDer<'_>) -> Result<(), Error> {
-        let key = PeerKey::from_tls(shown).ok_or(CertificateError::BadEncoding)?;
+impl AcceptedKeys for Peers {
+    fn check(&self, key: [u8; 32]) -> Result<(), CertificateError> {
+        let key = PeerKey(key);
         match self {
             Self::Only(keys) if !keys.contains(&key) => {
                 let text = format!("has the key {key}, which is not accepted here");
-                Err(CertificateError::Other(OtherError(Arc::new(io::Error::other(text)))).into())
+                Err(CertificateError::Other(OtherError(Arc::new(io::Error::other(text)))))
             }
             Self::Any | Self::Only(_) => Ok(()),
         }
-    }
-}
-
-fn check_signature(
-    message: &[u8],
-    shown: &CertificateDer<'_>,
-    signature: &DigitallySignedStruct,
-) -> Result<HandshakeSignatureValid, Error> {
-    let key = SubjectPublicKeyInfoDer::from(shown.as_ref());
-    let algorithms = default_provider().signature_verification_algorithms;
-    verify_tls13_signature_with_raw_key(message, &key, signature, &algorithms)
-}
-
-impl ServerCertVerifier for Peers {
-    fn verify_server_cert(
-        &self,
-        shown: &CertificateDer<'_>,
-        _: &[CertificateDer<'_>],
-        _: &ServerName<'_>,
-        _: &[u8],
-        _: UnixTime,
-    ) -> Result<ServerCertVerified, Error> {
-        self.check(shown).map(|()| ServerCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        _: &[u8],
-        _: &CertificateDer<'_>,
-        _: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        Err(Error::General("TLS 1.2 is not supported".to_owned()))
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        shown: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        check_signature(message, shown, signature)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        vec![SignatureScheme::ED25519]
-    }
-
-    fn requires_raw_public_keys(&self) -> bool {
-        true
-    }
-}
-
-impl ClientCertVerifier for Peers {
-    fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        &[]
-    }
-
-    fn verify_client_cert(
-        &self,
-        shown: &CertificateDer<'_>,
-        _: &[CertificateDer<'_>],
-        _: UnixTime,
-    ) -> Result<ClientCertVerified, Error> {
-        self.check(shown).map(|()| ClientCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        shown: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        ServerCertVerifier::verify_tls12_signature(self, message, shown, signature)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        shown: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        check_signature(message, shown, signature)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        vec![SignatureScheme::ED25519]
-    }
-
-    fn requires_raw_public_keys(&self) -> bool {
-        true
     }
 }
