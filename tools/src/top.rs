@@ -120,14 +120,11 @@ fn find_nodes(connected: &Connected) -> Result<Vec<Node>, ClientError> {
         described => described?.members,
     };
     let nodes = members.into_iter().map(|member| {
-        // A core without a host of its own has that of its node.
-        let host = member.node.address.rsplit_once(':').map_or("", |it| it.0);
-        let addresses = member.node.shards.iter().map(|it| match it.host.as_str() {
-            "" => format!("{host}:{}", it.port),
-            own if own.contains(':') && !own.starts_with('[') => format!("[{own}]:{}", it.port),
-            own => format!("{own}:{}", it.port),
-        });
-        node(Some(member.node.node), member.node.name.clone(), addresses.collect())
+        node(
+            Some(member.node.node),
+            member.node.name.clone(),
+            member.node.core_addresses().collect(),
+        )
     });
     Ok(nodes.collect())
 }

@@ -275,6 +275,20 @@ pub struct ClusterNode {
     pub level: u32,
 }
 
+impl ClusterNode {
+    /// Returns the address of each core as `HOST:PORT`. A core without a host of its own has that of its node.
+    pub fn core_addresses(&self) -> impl Iterator<Item = String> {
+        let node_host = self.address.rsplit_once(':').map_or("", |it| it.0);
+        self.shards.iter().map(move |core| match core.host.as_str() {
+            "" => format!("{node_host}:{}", core.port),
+            host if host.contains(':') && !host.starts_with('[') => {
+                format!("[{host}]:{}", core.port)
+            }
+            host => format!("{host}:{}", core.port),
+        })
+    }
+}
+
 /// The capabilities of a node. They can differ between releases and configurations, so the cluster uses the lowest
 /// values among its members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]

@@ -49,7 +49,7 @@ impl Nodes {
     }
 
     async fn confirm_node(&self, node: &ClusterNode, logs: &[String]) -> Result<(), Failure> {
-        for address in core_addresses(node) {
+        for address in node.core_addresses() {
             let site = Site {
                 client: connect(&[address], self.security.clone()).await?,
                 label: self.label,
@@ -70,13 +70,4 @@ impl Nodes {
         }
         Ok(())
     }
-}
-
-fn core_addresses(node: &ClusterNode) -> impl Iterator<Item = String> {
-    let node_host = node.address.rsplit_once(':').map_or("", |it| it.0);
-    node.shards.iter().map(move |core| match core.host.as_str() {
-        "" => format!("{node_host}:{}", core.port),
-        host if host.contains(':') && !host.starts_with('[') => format!("[{host}]:{}", core.port),
-        host => format!("{host}:{}", core.port),
-    })
 }
