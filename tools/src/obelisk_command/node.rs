@@ -61,7 +61,10 @@ pub(super) fn run(session: &Session, args: &CounterStatArgs) -> Result<(), Failu
     let settings = session.settings()?;
     let address = match (&args.http, settings.server.http) {
         (Some(address), _) => address.clone(),
-        (None, Some(address)) => address.to_string(),
+        (None, Some(http)) => match args.client.server.first() {
+            Some(server) => http_address(server, settings.server.listen.port(), http.port())?,
+            None => http.to_string(),
+        },
         (None, None) => {
             return Err(Failure::usage("http.listen is off: specify another server with --http")
                 .hint("--data-dir DIR reads the high-water mark from disk"));
@@ -80,6 +83,16 @@ pub(super) fn run(session: &Session, args: &CounterStatArgs) -> Result<(), Failu
         Failure::failed(format!("http://{address}/status has no valid id statistics: {error}"))
     })?;
     print(session.output, &status)
+}
+
+/// Derives a server's HTTP address from its native one. A server with another native port has an unknown HTTP port, and
+/// a guess could show the high-water mark of a different server.
+fn http_address(server: &str, native_port: u16, http_port: u16) -> Result<String, Failure> {
+    let host = server.strip_suffix(&format!(":{native_port}")).ok_or_else(|| {
+        Failure::usage(format!("the HTTP address of {server} is unknown"))
+            .hint("specify it with --http HOST:PORT")
+    })?;
+    Ok(format!("{host}:{http_port}"))
 }
 
 /// Returns the body of `GET /status`. It sends one request and reads until the connection closes, so it needs no full

@@ -268,6 +268,8 @@ fn the_high_water_mark_is_told_by_the_server_and_by_its_disk() {
     );
     let text = run(&["obelisk", "stat", "--http", http]).text();
     assert!(text.contains("HIGH-WATER MARK") && text.contains("ids.not_before="), "{text}");
+    let unknown = served.run(&["obelisk", "stat"]).failed(2);
+    assert!(unknown.contains("--http HOST:PORT"), "{unknown}");
     let last = served.run(&["id", "next"]).text();
     served.stop();
 
