@@ -352,7 +352,7 @@ impl core::fmt::Display for ReadError {
     fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
         match self {
             Self::UnknownKind { kind } => {
-                write!(f, "request kind {kind} is unknown to this version of the protocol")
+                write!(f, "this version of the server does not support the request (kind {kind})")
             }
             Self::Malformed(malformed) => malformed.fmt(f),
         }

@@ -96,20 +96,25 @@ impl<'a> RingStatus<'a> {
         )
     }
 
+    fn has_old_nodes(&self) -> bool {
+        self.ring.members.iter().any(|it| it.gossip == GossipState::Off)
+    }
+
     fn gossip(&self) -> String {
-        let members = &self.ring.members;
-        let with = |state| members.iter().filter(|it| it.gossip == state).count();
-        if with(GossipState::Off) > 0 {
+        if self.has_old_nodes() {
             return "off until all nodes are upgraded".to_owned();
         }
-        format!("{} of {} alive", with(GossipState::Alive), count(members.len() as u64, "node"))
+        let members = &self.ring.members;
+        let alive = members.iter().filter(|it| it.gossip == GossipState::Alive).count();
+        format!("{alive} of {} alive", count(members.len() as u64, "node"))
     }
 
     fn leases(&self) -> String {
-        let held = self.leases.as_deref().map_or_else(
-            || "unknown, because the coordinator does not respond".to_owned(),
-            |leases| format!("{} held, {} waiting", leases.len(), waiters(leases)),
-        );
+        let held = match &self.leases {
+            Some(leases) => format!("{} held, {} waiting", leases.len(), waiters(leases)),
+            None if self.has_old_nodes() => "unknown until all nodes are upgraded".to_owned(),
+            None => "unknown, because the coordinator does not respond".to_owned(),
+        };
         let ends = self.ring.members.iter().filter_map(|it| it.id_lease_unix_ms);
         match ends.filter(|until| *until > 0).min() {
             Some(until) => format!("{held}; id slots until {}", unix_ms(until)),

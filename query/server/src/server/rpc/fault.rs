@@ -1,4 +1,4 @@
-//! JSON-RPC error objects, and the classification that tells a client whether a retry is safe.
+//! JSON-RPC error objects, with a classification that shows whether a retry is safe.
 
 use pyralog_actors::Exit;
 use pyralog_client::{ClientError, ErrorCode};
