@@ -36,7 +36,7 @@ use copy::{
 };
 use groups::GroupCopyResult;
 use partition::MigrationError;
-use topic::TopicMigration;
+use topic::{TopicMigration, tombstone_retention};
 
 /// Maximum number of attempts to find a partition's leader while the copy makes no progress.
 const LEADER_ATTEMPTS_MAX: u32 = 10;
@@ -103,11 +103,14 @@ fn kafka(session: &Session, args: &MigrateKafkaArgs) -> Result<(), Failure> {
         let settings = settings.get(name).map_or(&[][..], |settings| settings);
         topics.insert(name.clone(), TopicMigration::prepare(client, name, leaders.len(), settings));
     }
+    let retentions =
+        settings.iter().filter_map(|(name, it)| Some((name.clone(), tombstone_retention(it)?)));
     let work = MigrationContext {
         client,
         brokers,
         follows: args.follow,
         skips_unsupported: args.skip_unfit,
+        tombstone_retentions: retentions.collect(),
         stop: &stop,
         has_moved: AtomicBool::new(false),
         counts: MigrationProgress::default(),
@@ -118,6 +121,10 @@ fn kafka(session: &Session, args: &MigrateKafkaArgs) -> Result<(), Failure> {
         return Err(failure.hint("run the command again: it resumes where it stopped"));
     }
     let (_, topology) = connect_to_any_broker(args, brokers)?;
+    for (name, leaders) in &topology.topics {
+        let topic = topics.entry(name.clone()).or_default();
+        topic.has_grown = leaders.len() > topic.partitions;
+    }
     let groups = groups::copy(client, &topology, &topics, brokers)?;
     report(output, &topics, &groups)
 }
@@ -134,7 +141,10 @@ fn copy_all(
     let mut progress = Progress::start(output, "copying", (!args.follow).then_some(0), false);
     let mut told = 0;
     loop {
-        topology.topics.retain(|name, _| topics.get(name).is_some_and(|it| it.problem.is_none()));
+        topology.topics.retain(|name, leaders| {
+            let topic = topics.get(name).filter(|it| it.problem.is_none());
+            topic.inspect(|it| leaders.truncate(it.partitions)).is_some()
+        });
         let before = work.counts.done.load(Relaxed);
         work.has_moved.store(false, Relaxed);
         let outcomes = std::thread::scope(|scope| {
@@ -152,14 +162,12 @@ fn copy_all(
         });
         let mut moved = None;
         for topic in topics.values_mut() {
-            topic.waiting = 0;
+            (topic.counts.waiting, topic.counts.older) = (0, 0);
         }
         for outcome in outcomes {
             let (name, partition) = outcome.part;
             let Some(topic) = topics.get_mut(&name) else { continue };
-            topic.records += outcome.records;
-            topic.skipped += outcome.skipped;
-            topic.waiting += outcome.waiting;
+            topic.counts.add(outcome.counts);
             match outcome.error {
                 Some(MigrationError::Source(error)) if error.has_moved() => moved = Some(error),
                 Some(trouble) => {
@@ -189,7 +197,7 @@ fn report(
     groups: &[GroupCopyResult],
 ) -> Result<(), Failure> {
     if output.json() {
-        let group = |it: &GroupCopyResult| json!({ "group": it.name, "members_in_kafka": it.members, "problem": it.problem });
+        let group = |it: &GroupCopyResult| json!({ "group": it.name, "members_in_kafka": it.members, "ahead_of_kafka": it.is_ahead, "problem": it.problem });
         output.document(&json!({
             "topics": topics.iter().map(|(name, topic)| topic.json(name)).collect::<Vec<_>>(),
             "groups": groups.iter().map(group).collect::<Vec<_>>(),
@@ -203,14 +211,17 @@ fn report(
         for group in groups {
             if let Some(problem) = &group.problem {
                 output.note(&format!("group {}: not copied: {problem}", plain(&group.name)));
+            } else if group.is_ahead {
+                let text = "keeps its offsets, which are ahead of those in Kafka; `pyralog group reset` moves them back";
+                output.note(&format!("group {}: {text}", plain(&group.name)));
             }
         }
         if topics.is_empty() {
             output.note("Kafka lists no topics: it has none, or this user may not describe them");
-        } else if groups.is_empty() {
+        } else if groups.is_empty() && topics.values().all(|it| it.problem.is_none()) {
             output.note("no consumer group has read these topics");
         }
-        let copied = groups.iter().filter(|group| group.problem.is_none());
+        let copied = groups.iter().filter(|group| group.problem.is_none() && !group.is_ahead);
         let reading: Vec<_> = copied.clone().filter(|group| group.members > 0).collect();
         let names: Vec<_> = copied.map(|group| plain(&group.name)).collect();
         if !names.is_empty() {

@@ -30,6 +30,8 @@ pub(super) struct MigrationContext<'a> {
     /// Whether to keep copying new records after reaching the current end.
     pub(super) follows: bool,
     pub(super) skips_unsupported: bool,
+    /// The time for which each compacted topic keeps its tombstones.
+    pub(super) tombstone_retentions: BTreeMap<String, Duration>,
     /// Set when the user requests a stop.
     pub(super) stop: &'a AtomicBool,
     /// Set when the leader of a partition may have changed.
@@ -48,20 +50,42 @@ pub(super) struct MigrationProgress {
     pub(super) bytes: AtomicU64,
 }
 
+/// The numbers of records and offsets that the copy of a partition or of a topic reports.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct CopyCounts {
+    /// Records copied in this run.
+    pub(super) records: u64,
+    /// Records skipped because Pyralog cannot store them.
+    pub(super) skipped: u64,
+    /// Offsets that Kafka has deleted since the previous run, before they were copied.
+    pub(super) missed: u64,
+    /// Offsets that are not copied yet because an open transaction precedes them.
+    pub(super) waiting: u64,
+    /// Offsets that the log has, and that Kafka has deleted from the start of the topic.
+    pub(super) older: u64,
+}
+
+impl CopyCounts {
+    pub(super) fn add(&mut self, other: Self) {
+        self.records += other.records;
+        self.skipped += other.skipped;
+        self.missed += other.missed;
+        self.waiting += other.waiting;
+        self.older += other.older;
+    }
+}
+
 /// The result of copying one partition.
 pub(super) struct PartitionCopyResult {
     pub(super) part: TopicPartitionKey,
-    pub(super) records: u64,
-    pub(super) skipped: u64,
-    /// Number of offsets that are not copied yet because an open transaction precedes them.
-    pub(super) waiting: u64,
+    pub(super) counts: CopyCounts,
     pub(super) error: Option<MigrationError>,
 }
 
 impl PartitionCopyResult {
     /// Returns the result for a partition from which nothing was copied.
     fn stopped(part: TopicPartitionKey, trouble: MigrationError) -> Self {
-        Self { part, records: 0, skipped: 0, waiting: 0, error: Some(trouble) }
+        Self { part, counts: CopyCounts::default(), error: Some(trouble) }
     }
 }
 
@@ -146,6 +170,14 @@ impl MigrationContext<'_> {
             }
         }
         while !self.is_over() && self.step(&mut source, &mut copies) {}
+        // A stop request is the normal end of `--follow`.
+        let is_complete =
+            !self.has_moved.load(Relaxed) && (self.follows || !self.stop.load(Relaxed));
+        for copy in copies.iter_mut().filter(|it| is_complete && it.error.is_none()) {
+            let retention = self.tombstone_retentions.get(&copy.migrator.topic);
+            copy.error =
+                retention.and_then(|it| copy.migrator.check_deletions(&mut source, *it).err());
+        }
         outcomes.extend(copies.into_iter().map(PartitionCopyState::outcome));
         outcomes
     }
@@ -245,15 +277,10 @@ struct PartitionCopyState {
 
 impl PartitionCopyState {
     fn outcome(self) -> PartitionCopyResult {
-        let PartitionMigrator { topic, partition, records, skipped, next, .. } = self.migrator;
-        let waiting = self.end.since(next);
-        PartitionCopyResult {
-            part: (topic, partition),
-            records,
-            skipped,
-            waiting,
-            error: self.error,
-        }
+        let PartitionMigrator { topic, partition, records, skipped, missed, older, next, .. } =
+            self.migrator;
+        let counts = CopyCounts { records, skipped, missed, waiting: self.end.since(next), older };
+        PartitionCopyResult { part: (topic, partition), counts, error: self.error }
     }
 }
 

@@ -19,6 +19,8 @@ pub(super) struct GroupCopyResult {
     pub(super) name: String,
     /// Number of members that the group has in Kafka.
     pub(super) members: usize,
+    /// Whether one of the group's offsets in Pyralog is above that in Kafka.
+    pub(super) is_ahead: bool,
     /// The reason why the group's offsets were not updated, if any.
     pub(super) problem: Option<String>,
 }
@@ -41,9 +43,11 @@ pub(super) fn copy(
         let found = brokers.open(address).and_then(|mut source| source.groups());
         groups.extend(found.map_err(|error| unreachable(address, &error))?);
     }
-    let is_copied = |topic: &String| topics.get(topic).is_some_and(|it| it.problem.is_none());
     for group in &mut groups {
-        group.positions.retain(|(topic, ..)| is_copied(topic));
+        group.positions.retain(|(topic, partition, ..)| {
+            let topic = topics.get(topic).filter(|it| it.problem.is_none());
+            topic.is_some_and(|it| (partition.unsigned_abs() as usize) < it.partitions)
+        });
     }
     groups.retain(|group| !group.positions.is_empty());
     groups.sort_by(|one, other| one.name.cmp(&other.name));
@@ -87,15 +91,17 @@ fn commit(
     known: &ExistingOffsets,
     ends: &BTreeMap<(String, i32), Offset>,
 ) -> Result<GroupCopyResult, Failure> {
+    let mut is_ahead = false;
     group.positions.retain_mut(|(topic, partition, next, _)| {
+        let here = known.get(&(group.name.clone(), topic.clone(), *partition));
+        is_ahead |= here.is_some_and(|here| here > next);
         // The group may have read records that were appended after the copy, so its offset is capped at the log's end.
         *next = ends.get(&(topic.clone(), *partition)).map_or(*next, |end| *end.min(next));
-        let here = known.get(&(group.name.clone(), topic.clone(), *partition));
         here.is_none_or(|here| here < next)
     });
     let (name, members) = (group.name.clone(), group.members);
     if group.positions.is_empty() {
-        return Ok(GroupCopyResult { name, members, problem: None });
+        return Ok(GroupCopyResult { name, members, is_ahead, problem: None });
     }
     let answer =
         client.ask_coordinator(group.encode_offset_commit()).map_err(|error| explain(&error))?;
@@ -104,5 +110,5 @@ fn commit(
         Ok(false) => Some("the group already has members in Pyralog".to_owned()),
         Err(error) => Some(error.to_string()),
     };
-    Ok(GroupCopyResult { name, members, problem })
+    Ok(GroupCopyResult { name, members, is_ahead, problem })
 }

@@ -1,12 +1,16 @@
 //! Copies one partition: appends Kafka's records to the log at the same offsets, and reads them back to verify them.
 
+mod deletions;
+
 use std::hash::{DefaultHasher, Hash, Hasher};
+use std::ops::Range;
 
 use pyralog_client::blocking::{Client, StoredReader};
 use pyralog_client::{ClientError, ErrorCode, LogProperty, Offset, PartitionId, StartFrom, Stored};
 use pyralog_kafka::source::{Fetched, SourceError, SourceRecord};
-use pyralog_log::batch::{BatchError, Decoder, Flags, Items, MirrorBatchBuilder, Record};
+use pyralog_log::batch::{BatchError, Decoder, Flags, Items, MirrorBatchBuilder, Owner, Record};
 use pyralog_text::exit::{Failure, Status};
+use pyralog_wire::name::SCHEMAS_LOG;
 
 use crate::connect::explain;
 
@@ -55,8 +59,12 @@ impl From<MigrationError> for Failure {
 type Hashes = Vec<(Offset, u64)>;
 
 fn hash(record: &Record<'_>) -> u64 {
+    hash_of(&(record.create_time.get(), record.key, record.value, record.headers))
+}
+
+fn hash_of(value: &impl Hash) -> u64 {
     let mut hasher = DefaultHasher::new();
-    (record.create_time.get(), record.key, record.value, record.headers).hash(&mut hasher);
+    value.hash(&mut hasher);
     hasher.finish()
 }
 
@@ -74,6 +82,10 @@ pub(super) struct PartitionMigrator {
     pub(super) bytes: u64,
     /// Number of records skipped because Pyralog cannot store them.
     pub(super) skipped: u64,
+    /// Number of the log's offsets that precede the start of the topic.
+    pub(super) older: u64,
+    /// Number of offsets that Kafka has deleted since the previous run, before they were copied.
+    pub(super) missed: u64,
     skips_unsupported: bool,
     allows_large_records: bool,
     start: Offset,
@@ -114,6 +126,8 @@ impl PartitionMigrator {
             records: 0,
             bytes: 0,
             skipped: 0,
+            older: start.min(found.high).since(found.low),
+            missed: if found.high == Offset::ZERO { 0 } else { start.since(found.high) },
             skips_unsupported,
             allows_large_records,
             start,
@@ -123,7 +137,9 @@ impl PartitionMigrator {
         };
         if found.high == Offset::ZERO && start > Offset::ZERO {
             place.write(&mut place.chunk(start))?;
-            place.client.truncate_before(&place.topic, number, start)?;
+            if place.topic != SCHEMAS_LOG {
+                place.client.truncate_before(&place.topic, number, start)?;
+            }
         }
         Ok(place)
     }
@@ -247,7 +263,18 @@ impl PartitionMigrator {
 
     /// Reads the log's records from `from` to `end`. Returns their hashes and the base offset of the first batch read.
     fn read_back(&mut self, from: Offset, end: Offset) -> Result<(Hashes, Offset), MigrationError> {
-        let (mut hashes, mut first, mut decoder) = (Hashes::new(), end, Decoder::new());
+        let mut hashes = Hashes::new();
+        let first = self.visit(from..end, |offset, record| hashes.push((offset, hash(record))))?;
+        Ok((hashes, first.map_or(end, |it| it.base_offset.min(end))))
+    }
+
+    /// Calls `take` for the records below `end` of the batches in a range. Returns the sealed fields of the first batch.
+    fn visit(
+        &mut self,
+        Range { start: from, end }: Range<Offset>,
+        mut take: impl FnMut(Offset, &Record<'_>),
+    ) -> Result<Option<Owner>, MigrationError> {
+        let (mut first, mut decoder) = (None, Decoder::new());
         self.reader.seek(from);
         while self.reader.position() < end {
             let Stored::Batches(batches) = self.reader.next()? else {
@@ -259,19 +286,18 @@ impl PartitionMigrator {
             };
             for batch in Items::new(&batches.bytes).batches() {
                 let batch = batch?;
-                first = first.min(batch.header().owner.base_offset);
+                first.get_or_insert(batch.header().owner);
                 if batch.header().flags.contains(Flags::CONTROL) {
                     continue;
                 }
                 for row in decoder.rows(&batch)?.iter().filter(|row| row.offset < end) {
                     let headers: Vec<_> = row.headers.iter().collect();
                     let (key, value, create_time) = (row.key, row.value, row.create_time);
-                    let record = Record { key, value, create_time, headers: &headers };
-                    hashes.push((row.offset, hash(&record)));
+                    take(row.offset, &Record { key, value, create_time, headers: &headers });
                 }
             }
         }
-        Ok((hashes, first))
+        Ok(first)
     }
 
     /// Checks that the log's last records match the topic. Compaction may have removed some records on either side.
@@ -309,7 +335,18 @@ impl PartitionMigrator {
 }
 
 fn diverged_log_error(topic: &str) -> Failure {
-    Failure::failed("the log with this name has different records than the topic".to_owned()).hint(
-        format!("delete the log with `pyralog log delete {topic}` so that the topic can be copied"),
+    Failure::failed("the log with this name has different records than the topic")
+        .hint(delete_hint(topic))
+}
+
+/// Returns the advice for a log that can only be copied again from the start.
+pub(super) fn delete_hint(topic: &str) -> String {
+    if topic == SCHEMAS_LOG {
+        return "the registry has its own schemas, so add those of Kafka in the mode IMPORT"
+            .to_owned();
+    }
+    format!(
+        "if applications already write to the log, keep it, because Kafka lacks their records. Otherwise, run \
+         `pyralog log delete {topic}` and migrate again"
     )
 }

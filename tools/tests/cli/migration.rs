@@ -8,6 +8,7 @@ use pyralog_client::{
 };
 use pyralog_formats::batch::{MirrorBatchBuilder, Record};
 use pyralog_formats::ids::Timestamp;
+use serde_json::{Value, json};
 
 use crate::process::{FinishedCommand, RunningTestServer};
 
@@ -93,9 +94,103 @@ fn topics_and_groups_move_over_with_the_same_offsets_and_go_on_from_there() {
     write(&source, 1, 50..60);
     let refused = migrate();
     assert_eq!(refused.code, 1, "{refused:?}");
-    let report: serde_json::Value = serde_json::from_slice(&refused.stdout).unwrap();
+    let report: Value = serde_json::from_slice(&refused.stdout).unwrap();
     let problem = report["topics"][0]["problem"].as_str().unwrap();
     assert!(problem.contains("has different records than the topic"), "{problem}");
+}
+
+/// A source and a target.
+struct Migration {
+    from: RunningTestServer,
+    to: RunningTestServer,
+    _data: tempfile::TempDir,
+}
+
+impl Migration {
+    fn new() -> Self {
+        let data = tempfile::tempdir().unwrap();
+        let from = RunningTestServer::start(data.path(), &["--kafka", "127.0.0.1:0"]);
+        Self { from, to: RunningTestServer::fresh(), _data: data }
+    }
+
+    fn run(&self) -> Value {
+        let kafka = self.from.ready["kafka"].as_str().unwrap();
+        serde_json::from_slice(
+            &self.to.run(&["migrate", "kafka", "--from", kafka, "--json"]).stdout,
+        )
+        .unwrap()
+    }
+}
+
+#[test]
+fn a_later_run_reports_what_has_changed_in_the_source() {
+    let migration = Migration::new();
+    let source = connect(&migration.from);
+    migration.from.run(&["log", "create", LOG, "-p", "1", "--retention", "7d"]).text();
+    write(&source, 0, 0..10);
+    let mut group = source.join_group("readers", LOG).unwrap();
+    group.commit(BTreeMap::from([(PartitionId::ZERO, Offset::new(9))])).unwrap();
+    drop(group);
+    let facts = || {
+        let report = migration.run();
+        let topic = &report["topics"][0];
+        json!([
+            topic["settings_different"],
+            topic["deleted_after_copy"],
+            topic["deleted_before_copy"],
+            report["groups"][0]["ahead_of_kafka"]
+        ])
+    };
+    assert_eq!([facts(), facts()], [0; 2].map(|_| json!([[], 0, 0, false])));
+
+    migration.from.run(&["log", "alter", LOG, "--retention", "30d"]).text();
+    migration.from.run(&["group", "reset", "readers", LOG, "--to", "earliest"]).text();
+    write(&source, 0, 10..20);
+    source.truncate_before(LOG, 0, 16).unwrap();
+    assert_eq!(facts(), json!([["retention.ms=2592000000"], 10, 6, true]));
+}
+
+#[test]
+fn a_key_whose_tombstone_was_missed_fails_the_topic() {
+    // Each record has an offset, a key and a value. A gap stands for the records that compaction has removed.
+    let fill = |server: &RunningTestServer, log: &str, records: &[(u64, &str, Option<&str>)]| {
+        let flags = ["-p", "1", "--compact", "on", "--tombstone-retention", "1ms"];
+        server.run(&[&["log", "create", log], &flags[..]].concat()).text();
+        let (mut batches, mut builder) = (Vec::new(), MirrorBatchBuilder::new(Offset::ZERO));
+        for (offset, key, value) in records {
+            let (key, value) = (Some(key.as_bytes()), value.map(str::as_bytes));
+            let record = Record { key, value, create_time: Timestamp::new(1000), headers: &[] };
+            builder.push((*offset).into(), &record, Codec::Lz4, &mut batches).unwrap();
+        }
+        builder.finish(Offset::ZERO, &mut batches);
+        connect(server).append_stored(log, PartitionId::ZERO, batches).unwrap();
+    };
+    let migration = Migration::new();
+    let copied = [(0, "a", Some("1")), (1, "b", Some("1")), (2, "c", Some("1")), (3, "c", None)];
+    fill(&migration.to, "missed", &copied);
+    fill(&migration.to, "replaced", &copied);
+    fill(&migration.from, "missed", &[(1, "b", Some("1")), (5, "d", Some("1"))]);
+    fill(&migration.from, "replaced", &[(1, "b", Some("1")), (5, "a", Some("2"))]);
+    for report in [migration.run(), migration.run()] {
+        let problem = report["topics"][0]["problem"].as_str().unwrap();
+        assert!(problem.contains("has 1 deleted key whose"), "{problem}");
+        assert_eq!(report["topics"][1]["problem"], Value::Null);
+    }
+}
+
+#[test]
+fn schemas_keep_their_ids() {
+    let migration = Migration::new();
+    let register = |server: &RunningTestServer, subject: &str, schema: &str| {
+        let body = json!({ "schema": format!("\"{schema}\"") }).to_string();
+        let head =
+            format!("POST /subjects/{subject}/versions HTTP/1.1\r\nContent-Type: application/json");
+        crate::http::request(server, &head, body.as_bytes()).json()["id"].as_u64().unwrap()
+    };
+    assert_eq!(["int", "long"].map(|it| register(&migration.from, it, it)), [1, 2]);
+    let report = migration.run();
+    assert_eq!(report["topics"][0]["records"], 2, "{report}");
+    assert_eq!(["long", "float"].map(|it| register(&migration.to, it, it)), [2, 3]);
 }
 
 #[test]

@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use pyralog_formats::ids::Offset;
+use pyralog_wire::name::SCHEMAS_LOG;
 
 use crate::api::{self, Api, RequestHead};
 use crate::codec::{Field, Malformed};
@@ -230,7 +231,10 @@ impl<S: Read + Write> Source<S> {
         let mut topology = Topology { brokers: brokers.collect(), ..Default::default() };
         let is_there = |code| code != error::UNKNOWN_TOPIC_OR_PARTITION;
         let topics = answer.topics.into_iter();
-        for topic in topics.filter(|it| !it.is_internal && is_there(it.error_code)) {
+        // Servers with a built-in schema registry list its topic as internal.
+        for topic in topics.filter(|it| {
+            (!it.is_internal || it.name.as_deref() == Some(SCHEMAS_LOG)) && is_there(it.error_code)
+        }) {
             check(topic.error_code)?;
             let mut partitions = topic.partitions;
             partitions.sort_by_key(|partition| partition.partition_index);

@@ -230,6 +230,32 @@ pub struct ImportedConfigs<'s> {
     pub properties: Vec<LogProperty>,
     /// The configs that are invalid here.
     pub rejected: Vec<&'s source::Setting>,
+    values: BTreeMap<String, String>,
+}
+
+impl ImportedConfigs<'_> {
+    /// Returns `NAME=VALUE` for each config that would change an existing log.
+    #[must_use]
+    pub fn differences(&self, log: LogConfig, properties: &[LogProperty]) -> Vec<String> {
+        let current = TopicConfigs::of(log, properties, LogConfig::default());
+        let is_different = |(name, value): &(&String, &String)| {
+            let mut changed = current.clone();
+            changed.explicit.insert((*name).clone(), (*value).clone());
+            // A numeric setting of the log may be rounded, so its text can differ without a change.
+            let is_setting =
+                NUMERIC_SETTINGS.iter().any(|it| it.name == **name) && current.is_active(name);
+            if is_setting {
+                changed.changes() != current.changes()
+            } else {
+                **value != current.value(name)
+            }
+        };
+        self.values
+            .iter()
+            .filter(is_different)
+            .map(|(name, value)| format!("{name}={value}"))
+            .collect()
+    }
 }
 
 /// Converts the configs of a topic in another Kafka cluster. A value that the topic inherits from its brokers' defaults
@@ -258,5 +284,10 @@ pub fn import_topic_configs(settings: &[source::Setting]) -> ImportedConfigs<'_>
     }
     let mut properties = imported.properties();
     properties.retain(|it| imported.needs_property(&it.name));
-    ImportedConfigs { settings: imported.creation_settings(), properties, rejected }
+    ImportedConfigs {
+        settings: imported.creation_settings(),
+        properties,
+        rejected,
+        values: imported.explicit,
+    }
 }
