@@ -11,7 +11,7 @@ use crate::input::Input;
 use crate::request::Selection;
 use crate::response::{Error, Result};
 use crate::scalar::Scalar;
-use crate::schema::{Action, Form, Relation, Root, SCORE, Schema};
+use crate::schema::{Action, Form, Relation, Root, SCORE, SNIPPET, Schema};
 use crate::statement::Statement;
 use join::{JoinTree, Subquery};
 pub(crate) use shape::Shape;
@@ -31,6 +31,8 @@ struct Node<'s> {
     index: usize,
     /// The SQL of [`SCORE`].
     score: Option<String>,
+    /// The SQL arguments of the text search, if there is one.
+    search: Option<String>,
     /// The columns whose values the arguments fix, each with the SQL of its value.
     fixed: Vec<(usize, String)>,
 }
@@ -133,7 +135,7 @@ impl<'s> Planner<'s> {
                 (scope, self.tree.add(subquery, Some((parent.index, own))))
             }
         };
-        Ok(Node { scope, index, score: None, fixed: Vec::new() })
+        Ok(Node { scope, index, score: None, search: None, fixed: Vec::new() })
     }
 
     fn filtered(
@@ -226,6 +228,7 @@ impl<'s> Planner<'s> {
                 Ok(Shape::Value(self.tree.output(node.index, score), Scalar::Double))
             }
             (None, None) if field.name == SCORE => Ok(Shape::Constant("null".to_owned())),
+            (None, _) if field.name == SNIPPET => self.snippet(node, &field.arguments),
             _ => {
                 let column = node.scope.entity.column(&field.name)?;
                 let value = node.scope.value_at(column, &field.arguments, &mut self.statement)?;

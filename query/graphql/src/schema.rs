@@ -12,9 +12,14 @@ use crate::response::{Error, Result};
 
 /// The field that has the relevance or the distance of a row that a search has found.
 pub(crate) const SCORE: &str = "_score";
+/// The field that has an excerpt of the text in which a search has found a row.
+pub(crate) const SNIPPET: &str = "_snippet";
+/// The defaults of its arguments.
+pub(crate) const SNIPPET_WORDS: usize = 24;
+pub(crate) const SNIPPET_MARK: &str = "**";
 
 /// The names that no column can have, because of filters and of the rules for enum values.
-const RESERVED_FIELDS: [&str; 7] = ["and", "or", "not", "true", "false", "null", SCORE];
+const RESERVED_FIELDS: [&str; 8] = ["and", "or", "not", "true", "false", "null", SCORE, SNIPPET];
 
 /// The GraphQL schema of a catalog.
 pub struct Schema {

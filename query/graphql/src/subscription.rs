@@ -35,6 +35,8 @@ pub struct Subscription {
     operations: Option<Vec<String>>,
     /// Some columns, each with the JSON texts of which it must have one.
     filter: Vec<(String, BTreeSet<String>)>,
+    /// The columns that are selected or filtered.
+    columns: Vec<String>,
 }
 
 /// The position at which a subscription starts.
@@ -131,7 +133,17 @@ impl Operation<'_> {
             })
         })?;
         let (name, key) = (field.name.clone(), field.key.clone());
-        Ok(Subscription { start, name, key, root: root.clone(), members, operations, filter })
+        let columns = filter.iter().map(|it| it.0.clone()).chain(column_names(&members)).collect();
+        Ok(Subscription {
+            start,
+            name,
+            key,
+            root: root.clone(),
+            members,
+            operations,
+            filter,
+            columns,
+        })
     }
 }
 
@@ -145,8 +157,7 @@ impl Subscription {
     /// Returns a function that tests whether a later schema still has the field and the columns of this subscription.
     pub fn availability(&self) -> impl Fn(&Schema) -> bool + Send + Sync + use<> {
         let (name, Root { source, action, .. }) = (self.name.clone(), self.root.clone());
-        let filtered = self.filter.iter().map(|it| it.0.clone());
-        let columns: Vec<_> = filtered.chain(column_names(&self.members)).collect();
+        let columns = self.columns.clone();
         move |schema| {
             schema.root(&name).is_ok_and(|root| {
                 let known = &schema.entities[root.entity].table.columns;
@@ -154,6 +165,16 @@ impl Subscription {
                     && columns.iter().all(|name| known.iter().any(|it| it.name == *name))
             })
         }
+    }
+
+    /// Returns whether a changed row lacks a column of this subscription. The change then precedes the creation of that
+    /// column, or follows its renaming or removal.
+    #[must_use]
+    pub fn misses_column(&self, event: &Event) -> bool {
+        let change = (self.root.action != Action::Records).then(|| event.change()).flatten();
+        let change = change.filter(|it| it.table == self.root.source);
+        let row = change.and_then(|it| it.after.as_ref().or(it.before.as_ref()));
+        row.is_some_and(|row| self.columns.iter().any(|name| !row.contains_key(name)))
     }
 
     /// Returns the response for an event, unless the filter excludes it. `position` is the position after the event.

@@ -2,13 +2,14 @@
 
 use serde_json::value::RawValue;
 
-use super::shape::CursorShape;
+use super::shape::{CursorShape, Shape};
 use super::{Node, Planner};
 use crate::catalog::Column;
 use crate::cursor;
 use crate::input::Input;
 use crate::response::{Error, Result};
 use crate::scalar::Scalar;
+use crate::schema::{SNIPPET_MARK, SNIPPET_WORDS};
 use crate::statement::{Parameter, all, any};
 
 /// The direction of a sort key. Null is greater than all values.
@@ -47,6 +48,7 @@ impl<'s> Planner<'s> {
                 if arguments.get("orderBy").is_none() {
                     subquery.order.push((relevance.clone(), Direction::Descending));
                 }
+                node.search = Some(call);
                 Some(relevance)
             }
             (None, Some(nearest)) if column(nearest)?.scalar == Scalar::Vector => {
@@ -69,6 +71,16 @@ impl<'s> Planner<'s> {
             }
         };
         Ok(())
+    }
+
+    /// Plans the field `_snippet`, which is null without a text search.
+    pub(super) fn snippet(&mut self, node: &Node<'s>, arguments: &Input) -> Result<Shape> {
+        let Some(search) = &node.search else { return Ok(Shape::Constant("null".to_owned())) };
+        let words = arguments.count("words")?.unwrap_or(SNIPPET_WORDS);
+        let mut mark =
+            |name| self.statement.bind_text(arguments.text(name).unwrap_or(SNIPPET_MARK));
+        let call = format!("snippet({search}, {words}, {}, {})", mark("start")?, mark("end")?);
+        Ok(Shape::Value(self.tree.output(node.index, &call), Scalar::Text))
     }
 
     /// Plans `orderBy`. Returns the order, and the output columns that identify a row.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Action, Entity, Form, Root, SCORE};
+use super::{Action, Entity, Form, Root, SCORE, SNIPPET, SNIPPET_MARK, SNIPPET_WORDS};
 use crate::catalog::{Column, Table};
 use crate::scalar::{CUSTOM_SCALARS, Scalar};
 
@@ -153,7 +153,16 @@ impl Definitions<'_> {
             format!("{field}{}", signature(&self.entities[relation.target], *form, ""))
         });
         let score = (!search_arguments(entity).is_empty()).then(|| format!("{SCORE}: Float"));
-        self.define("type", name, columns.chain(links).chain(score).collect::<Vec<_>>());
+        let snippet = entity.table.columns.iter().any(|it| it.scalar.is_text()).then(|| {
+            format!(
+                r#"{SNIPPET}(words: Int! = {SNIPPET_WORDS} start: String! = "{SNIPPET_MARK}" end: String! = "{SNIPPET_MARK}"): String"#
+            )
+        });
+        self.define(
+            "type",
+            name,
+            columns.chain(links).chain(score).chain(snippet).collect::<Vec<_>>(),
+        );
         if !entity.table.key.is_empty() {
             let fields = format!(
                 "edges: [{name}Edge!]! nodes: [{name}!]! pageInfo: PageInfo! totalCount: Int!"

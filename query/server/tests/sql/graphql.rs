@@ -279,6 +279,11 @@ fn logs_graphs_documents_and_searches_are_fields() {
         ),
         (r#"notes(where: {body: {match: "boiled"}}) { id }"#, json!([{ "id": 2 }])),
         (
+            r#"notes(search: {field: body, query: "boiled"}) { _snippet(words: 1, start: "<'", end: ">") }"#,
+            json!([{ "_snippet": "<'boiled>" }]),
+        ),
+        ("notes(limit: 1) { _snippet }", json!([{ "_snippet": null }])),
+        (
             "notes(nearest: {field: v, vector: [0, 2]}, limit: 1) { v _score }",
             json!([{ "v": [0, 1], "_score": 0.0 }]),
         ),

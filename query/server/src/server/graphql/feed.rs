@@ -18,7 +18,7 @@ use pyralog_graphql::{Error, Event, Position, Start, Subscription};
 use tokio::sync::broadcast::{self, error::RecvError};
 use tokio::time::sleep;
 
-use super::socket::Responder;
+use super::socket::{Responder, load_schema};
 use crate::limits::RESTART_DELAY_MIN;
 use crate::server::user::User;
 
@@ -42,6 +42,7 @@ struct Batch {
 /// A subscription that has started.
 pub(super) struct Subscriber {
     user: User,
+    database: Option<String>,
     subscription: Subscription,
     /// The actor whose children the readers are. It outlives the connections.
     listener: Actor,
@@ -55,6 +56,7 @@ impl Subscriber {
     /// Starts a subscription. It receives every record that is appended after the call has returned.
     pub(super) async fn start(
         user: User,
+        database: Option<String>,
         subscription: Subscription,
         listener: Actor,
     ) -> Result<Self, Error> {
@@ -69,7 +71,15 @@ impl Subscriber {
         if position.log != end.log || position.next.len() > end.next.len() {
             return Err(Error::new("InvalidInput", "the cursor belongs to another log"));
         }
-        Ok(Self { user, subscription, listener, is_behind: position != end, position, receiver })
+        Ok(Self {
+            user,
+            database,
+            subscription,
+            listener,
+            is_behind: position != end,
+            position,
+            receiver,
+        })
     }
 
     /// Sends the events until the subscription fails.
@@ -86,7 +96,7 @@ impl Subscriber {
                     {
                         self.is_behind = true;
                     } else {
-                        self.deliver(&batch, responder).await;
+                        self.deliver(&batch, responder).await?;
                     }
                 }
                 Err(RecvError::Lagged(_)) if was_behind => {
@@ -114,7 +124,7 @@ impl Subscriber {
             consumer(self.user.client(), self.subscription.log(), &self.position, Stop::AtEnd);
         let mut consumer = consumer.await.map_err(failed)?;
         while let Some(fetched) = consumer.next().await.map_err(failed)? {
-            self.deliver(&Batch::of(&fetched, 0), responder).await;
+            self.deliver(&Batch::of(&fetched, 0), responder).await?;
         }
         // The last offsets may have no records, as after an aborted transaction.
         for (partition, next) in consumer.positions() {
@@ -123,17 +133,37 @@ impl Subscriber {
         Ok(())
     }
 
-    async fn deliver(&mut self, batch: &Batch, responder: &Responder) {
+    async fn deliver(&mut self, batch: &Batch, responder: &Responder) -> Result<(), Error> {
+        let mut is_checked = false;
         for event in &batch.events {
             let is_new =
                 advance(&mut self.position, batch.partition, event.offset + 1) <= event.offset;
+            // A renamed column would be sent as null, and the client would resume after the event that has its value.
+            if is_new && !is_checked && self.subscription.misses_column(event) {
+                Box::pin(self.check_schema()).await?;
+                is_checked = true;
+            }
             if is_new && let Some(response) = self.subscription.respond(event, &self.position) {
                 responder.next(&response.json()).await;
             }
             tokio::task::coop::consume_budget().await;
         }
         advance(&mut self.position, batch.partition, batch.offsets.end);
+        Ok(())
     }
+
+    /// Fails unless the schema, which is newer than all received events, still has the fields of the subscription.
+    async fn check_schema(&self) -> Result<(), Error> {
+        let schema = load_schema(&self.user, self.database.as_deref()).await;
+        let schema = schema.map_err(|it| crate::graphql::error(&it))?;
+        if self.subscription.availability()(&schema) { Ok(()) } else { Err(unavailable_field()) }
+    }
+}
+
+/// Returns the error that ends a subscription whose fields have left the schema.
+pub(super) fn unavailable_field() -> Error {
+    let text = "a field of the subscription no longer exists, or the account may no longer read it";
+    Error::new("SubscriptionEnded", text)
 }
 
 impl Batch {

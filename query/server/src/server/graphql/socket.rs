@@ -28,7 +28,7 @@ use serde_json::{Value, json};
 use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 
-use super::feed::Subscriber;
+use super::feed::{Subscriber, unavailable_field};
 use crate::graphql::error;
 use crate::limits::{
     GRAPHQL_INIT_TIME_MAX, GRAPHQL_LINGER, GRAPHQL_MESSAGES_MAX, GRAPHQL_TURNS, RIGHTS_PAUSE,
@@ -333,7 +333,9 @@ impl Dispatcher {
                 load_schema(&user, self.database.as_deref()).await.map_err(|it| error(&it))?;
             let subscription = request.validate(&schema)?.subscription()?;
             let availability: Availability = Box::new(subscription.availability());
-            let subscriber = Subscriber::start(user, subscription, self.listener.clone()).await?;
+            let subscriber =
+                Subscriber::start(user, self.database.clone(), subscription, self.listener.clone())
+                    .await?;
             let body = async move {
                 subscriber.run(&responder).await.map_err(|it| json!([it]).to_string())
             };
@@ -401,14 +403,16 @@ impl Dispatcher {
             .iter()
             .filter(|(_, it)| it.0.id() <= newest && it.1.as_ref().is_some_and(is_gone));
         for id in gone.map(|it| it.0.clone()).collect::<Vec<_>>() {
-            let text = "a field of the subscription no longer exists, or the account may no longer read it";
-            self.end(&id, Err(json!([Error::new("SubscriptionEnded", text)]).to_string())).await;
+            self.end(&id, Err(json!([unavailable_field()]).to_string())).await;
         }
         Ok(())
     }
 }
 
-async fn load_schema(user: &User, database: Option<&str>) -> Result<Arc<Schema>, Failure> {
+pub(super) async fn load_schema(
+    user: &User,
+    database: Option<&str>,
+) -> Result<Arc<Schema>, Failure> {
     let connection = super::connection(&user.shared, database.map(str::to_owned));
     user.shared.graphql.schemas.load(&connection, user.client(), &user.rights).await
 }

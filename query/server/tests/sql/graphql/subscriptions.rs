@@ -160,6 +160,26 @@ fn a_subscription_ends_if_its_column_or_its_next_record_is_gone() {
 }
 
 #[test]
+fn a_subscription_ends_before_the_first_change_of_a_renamed_column() {
+    let api = Api::start(
+        "CREATE TABLE t (id INT); CREATE CHANGEFEED FOR t; INSERT INTO t VALUES (1)",
+        &[],
+    );
+    api.sql("ALTER TABLE t ADD s TEXT");
+    let mut changes =
+        Socket::subscribe(&api.program, None, "tChanges(from: EARLIEST) { cursor after { s } }");
+    let first = changes.event();
+    assert_eq!(first["after"], json!({ "s": null }));
+    api.sql("ALTER TABLE t RENAME COLUMN s TO renamed; INSERT INTO t VALUES (2, 'kept')");
+    assert_eq!(changes.event(), "SubscriptionEnded");
+    let resume = format!("tChanges(after: {}) {{ after {{ renamed }} }}", first["cursor"]);
+    assert_eq!(
+        Socket::subscribe(&api.program, None, &resume).event(),
+        json!({ "after": { "renamed": "kept" } })
+    );
+}
+
+#[test]
 fn the_periodic_check_completes_while_a_socket_starts_other_subscriptions() {
     let api = Api::start("CREATE TABLE t (s TEXT); CREATE CHANGEFEED FOR t", &[]);
     let mut socket = Socket::subscribe(&api.program, None, "tChanges { after { s } }").started();
