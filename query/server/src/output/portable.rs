@@ -1,4 +1,4 @@
-//! Replaces Arrow's view types with the older layouts that every Arrow library reads.
+//! Replaces Arrow's view types and narrow decimals with the older layouts that every Arrow library reads.
 
 use std::sync::Arc;
 
@@ -26,6 +26,9 @@ fn data_type(of: &DataType) -> DataType {
     match of {
         DataType::Utf8View => DataType::Utf8,
         DataType::BinaryView => DataType::Binary,
+        DataType::Decimal32(precision, scale) | DataType::Decimal64(precision, scale) => {
+            DataType::Decimal128(*precision, *scale)
+        }
         DataType::List(item) | DataType::ListView(item) => DataType::List(field(item)),
         DataType::LargeList(item) | DataType::LargeListView(item) => {
             DataType::LargeList(field(item))
