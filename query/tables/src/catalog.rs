@@ -6,8 +6,10 @@ use std::sync::Arc;
 
 use datafusion::arrow::datatypes::{Field, Schema};
 use datafusion::sql::sqlparser::ast::Expr;
+use pyralog_client::{Permission, Rights, Scope};
 use pyralog_engine::bridge::SharedCell;
 use pyralog_search::{Method, Metric};
+use pyralog_wire::name::user_of;
 use serde::{Deserialize, Serialize};
 
 use crate::category::Category;
@@ -158,6 +160,9 @@ pub struct Index {
     pub is_unique: bool,
     /// Whether the index was declared as a constraint, instead of by `CREATE INDEX`.
     pub is_constraint: bool,
+    /// The positions of the columns that were declared `DESC`. Only the system catalog shows this, and the entries ascend.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub descending: Vec<usize>,
 }
 
 /// The definition of a full-text or vector index. It has no entries in the database.
@@ -216,6 +221,27 @@ pub enum Privilege {
     Update,
     /// Removing rows.
     Delete,
+}
+
+impl Privilege {
+    /// All privileges.
+    pub const ALL: [Self; 4] = [Self::Select, Self::Insert, Self::Update, Self::Delete];
+
+    /// Returns the keyword in SQL.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Select => "SELECT",
+            Self::Insert => "INSERT",
+            Self::Update => "UPDATE",
+            Self::Delete => "DELETE",
+        }
+    }
+}
+
+/// Returns the names under which an account holds privileges: that of its user, followed by its roles.
+pub fn grantees(rights: &Rights) -> impl Iterator<Item = &str> {
+    std::iter::once(user_of(&rights.account)).chain(rights.roles.iter().map(String::as_str))
 }
 
 /// A value of a foreign key. If any row has it, the referenced row must exist.
@@ -381,6 +407,15 @@ impl Table {
         &self.indexes[0]
     }
 
+    /// Returns whether a user has a privilege on this table, or the corresponding permission on the log of its database.
+    #[must_use]
+    pub fn allows(&self, rights: &Rights, log: &str, privilege: Privilege) -> bool {
+        let permission =
+            if privilege == Privilege::Select { Permission::Read } else { Permission::Write };
+        let mut holders = grantees(rights).filter_map(|name| self.grants.get(name));
+        rights.allow(permission, Scope::Log, log) || holders.any(|held| held.contains(&privilege))
+    }
+
     /// Returns the slot and name of each column that users see.
     pub fn visible(&self) -> impl Iterator<Item = (usize, &str)> {
         self.columns
@@ -498,6 +533,27 @@ pub(crate) fn push_cells(out: &mut Vec<u8>, row: &[u8], slots: &[usize]) -> bool
 }
 
 impl Index {
+    /// Returns the SQL of the last column of a partial unique index. It is null in the other rows, so they never conflict.
+    pub(crate) fn partial_column(predicate: &Expr) -> String {
+        format!("CASE WHEN {predicate} THEN true END")
+    }
+
+    /// Returns the declared columns, and the predicate if this is a partial unique index.
+    #[must_use]
+    pub fn declaration<'a>(&'a self, table: &'a Table) -> (&'a [usize], Option<&'a str>) {
+        let partial =
+            self.slots.split_last().filter(|it| self.is_unique && !it.1.is_empty()).and_then(
+                |(last, declared)| {
+                    let predicate = table
+                        .label(*last)
+                        .strip_prefix("CASE WHEN ")?
+                        .strip_suffix(" THEN true END")?;
+                    Some((declared, Some(predicate)))
+                },
+            );
+        partial.unwrap_or((&self.slots, None))
+    }
+
     /// Returns the start of the keys of the rows that have these first cells.
     pub(crate) fn prefix(&self, cells: &[u8]) -> Vec<u8> {
         let mut key = self.id.key();

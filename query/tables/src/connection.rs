@@ -303,10 +303,9 @@ impl State {
 impl View {
     /// Returns the tables on which a user has a privilege.
     pub(crate) fn visible(&self, rights: &Rights) -> Catalog {
-        use crate::catalog::Privilege::{Delete, Insert, Select, Update};
         let mut catalog = (*self.transaction.catalog).clone();
         catalog.tables.retain(|_, table| {
-            [Select, Insert, Update, Delete]
+            crate::catalog::Privilege::ALL
                 .iter()
                 .any(|it| self.database.authorize(rights, table, &[*it]).is_ok())
         });

@@ -59,6 +59,8 @@ pub(crate) struct CopyParser {
     field: Vec<u8>,
     /// The number of records so far, including the header.
     pub(crate) records: u64,
+    /// The number of the record in each row of the latest batch.
+    pub(crate) numbers: Vec<u64>,
     has_ended: bool,
 }
 
@@ -72,12 +74,14 @@ impl CopyParser {
             bytes: 0,
             field: Vec::new(),
             records: 0,
+            numbers: Vec::new(),
             has_ended: false,
         }
     }
 
     /// Parses a piece of input, or the end of the input for `None`. Returns a batch of text columns when one is full.
     pub(crate) fn push(&mut self, piece: Option<&[u8]>) -> Result<Option<Vec<ArrayRef>>> {
+        self.numbers.truncate(self.columns.first().map_or(0, BinaryBuilder::len));
         let mut input = std::mem::take(&mut self.rest);
         input.extend_from_slice(piece.unwrap_or_default());
         let mut rest = &input[..];
@@ -146,6 +150,7 @@ impl CopyParser {
             return Ok(());
         }
         self.bytes += line.len();
+        self.numbers.push(self.records);
         let (mut rest, width, record) = (Some(line), self.columns.len(), self.records);
         let malformed = |problem: &str| {
             fail("22P04", format!("record {record} has {problem}"))

@@ -13,7 +13,6 @@ use pyralog_engine::bridge::SharedCell;
 use pyralog_engine::failure::Failure;
 use pyralog_engine::session::ServerAccount;
 use pyralog_engine::settings::Settings;
-use pyralog_wire::name::user_of;
 use tokio::runtime::Handle;
 use tokio::sync::{Mutex, Notify, RwLock};
 
@@ -83,7 +82,7 @@ pub(crate) fn log_name(database: &str) -> String {
 
 pub(crate) fn unknown_database(name: &str) -> Failure {
     fail("3D000", format!("there is no database `{name}`"))
-        .hint("SHOW DATABASES lists them, and CREATE DATABASE creates one")
+        .hint("SHOW DATABASES lists those that this account may read, and CREATE DATABASE creates one. Privileges on single tables need a query server")
 }
 
 pub(crate) fn milliseconds(duration: Duration) -> u64 {
@@ -336,17 +335,9 @@ impl OpenDatabase {
         table: &Table,
         privileges: &[Privilege],
     ) -> Result<()> {
-        let lacks = |privilege: &&Privilege| {
-            let permission =
-                if **privilege == Privilege::Select { Permission::Read } else { Permission::Write };
-            let mut holders = std::iter::once(user_of(&rights.account))
-                .chain(rights.roles.iter().map(String::as_str))
-                .filter_map(|name| table.grants.get(name));
-            !rights.allow(permission, Scope::Log, &self.storage.follower.log)
-                && !holders.any(|held| held.contains(privilege))
-        };
+        let lacks = |it: &&Privilege| !table.allows(rights, &self.storage.follower.log, **it);
         let Some(privilege) = privileges.iter().find(lacks) else { return Ok(()) };
-        let (account, privilege) = (&rights.account, format!("{privilege:?}").to_uppercase());
+        let (account, privilege) = (&rights.account, privilege.name());
         let text = format!(
             "{account} lacks the privilege {privilege} on `{}` in the database `{}`",
             table.name, self.name

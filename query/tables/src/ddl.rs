@@ -202,12 +202,11 @@ impl<'a> Ddl<'a> {
         if create.nulls_distinct == Some(false) {
             return Err(unsupported("NULLS NOT DISTINCT"));
         }
-        // Rows outside a partial index have a null in its last column, so they never conflict.
         let partial = create
             .predicate
             .as_ref()
             .filter(|_| create.unique)
-            .map(|it| parse_expression(&format!("CASE WHEN {it} THEN true END")));
+            .map(|it| parse_expression(&Index::partial_column(it)));
         let expressions: Vec<Expr> = create
             .columns
             .iter()
@@ -219,7 +218,13 @@ impl<'a> Ddl<'a> {
             .map(|expr| self.indexed_slot(&mut table, expr))
             .collect::<Result<Vec<_>>>()?;
         let name = self.index_name(&table, name, &slots, "idx")?;
-        table.indexes.push(Index { name: Some(name), ..Index::internal(slots, create.unique) });
+        let is_descending = |at: &usize| create.columns[*at].column.options.asc == Some(false);
+        let descending = (0..create.columns.len()).filter(is_descending).collect();
+        table.indexes.push(Index {
+            name: Some(name),
+            descending,
+            ..Index::internal(slots, create.unique)
+        });
         self.redefine(Some(&old), table, &[]).map(drop)
     }
 
@@ -335,9 +340,7 @@ impl<'a> Ddl<'a> {
             other => Err(unsupported(format!("the privilege {other}"))),
         };
         let privileges = match privileges {
-            Privileges::All { .. } => {
-                vec![Privilege::Select, Privilege::Insert, Privilege::Update, Privilege::Delete]
-            }
+            Privileges::All { .. } => Privilege::ALL.to_vec(),
             Privileges::Actions(actions) => actions.iter().map(privilege).collect::<Result<_>>()?,
         };
         let tables = match objects {

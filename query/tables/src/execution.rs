@@ -8,6 +8,7 @@ use datafusion::arrow::compute::cast;
 use datafusion::arrow::datatypes::{DataType, SchemaRef};
 use datafusion::common::ScalarValue;
 use datafusion::logical_expr::LogicalPlan;
+use pyralog_engine::failure::Failure;
 use pyralog_engine::session::Sink;
 
 use crate::catalog::Fill;
@@ -169,11 +170,28 @@ impl<'a> Execution<'a> {
 
     /// Inserts rows that have these values in the first of the listed columns.
     pub(crate) fn insert_columns(&mut self, columns: &[ArrayRef], count: usize) -> Result<()> {
-        let Action::Insert(slots, _) = &self.change.action else { return Ok(()) };
+        let rows = self.new_rows(columns, count)?;
+        self.insert(rows)
+    }
+
+    /// Returns the position of the row whose values made [`Self::insert_columns`] fail, if a single row did.
+    pub(crate) fn find_invalid(
+        &mut self,
+        columns: &[ArrayRef],
+        failure: &Failure,
+    ) -> Option<usize> {
+        (0..columns.first()?.len()).find(|at| {
+            let row: Vec<_> = columns.iter().map(|it| it.slice(*at, 1)).collect();
+            self.new_rows(&row, 1).is_err_and(|it| it.message() == failure.message())
+        })
+    }
+
+    fn new_rows(&mut self, columns: &[ArrayRef], count: usize) -> Result<Vec<Bytes>> {
+        let Action::Insert(slots, _) = &self.change.action else { return Ok(Vec::new()) };
         let values =
             slots.iter().zip(0..columns.len()).map(|(slot, it)| self.queried(*slot, columns, it));
         let values = values.collect::<Result<_>>()?;
-        self.insert(self.writer.new_rows(&self.change.table, values, count)?)
+        self.writer.new_rows(&self.change.table, values, count)
     }
 
     fn insert(&mut self, mut rows: Vec<Bytes>) -> Result<()> {

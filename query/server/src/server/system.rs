@@ -4,6 +4,7 @@
 
 mod definitions;
 mod overlay;
+mod privileges;
 mod rewrite;
 mod type_names;
 
@@ -39,6 +40,7 @@ use pyralog_tables::{DEFAULT_DATABASE, LOG_PREFIX};
 use tokio::time::Instant;
 
 use self::definitions::Definitions;
+use self::privileges::Privileges;
 use super::query::parse_one;
 use super::session::{ConnectionSession, REPORTED, reported};
 use super::user::User;
@@ -215,7 +217,7 @@ impl System {
         let mut session = user.session()?;
         let sql = statement.to_string().to_lowercase();
         // Connections share the logs, but each has its own database, functions and time zone.
-        let context = if ["pg_", "information_schema", "current_database"]
+        let context = if ["pg_", "information_schema", "current_database", "_privilege"]
             .iter()
             .any(|it| sql.contains(it))
         {
@@ -251,8 +253,15 @@ impl System {
                 definitions.add_database(name);
             }
         }
+        let privileges = Privileges::new(&user.rights, &database, &catalog);
+        for row in privileges.rows() {
+            definitions.add("role_table_grants", row.clone());
+            definitions.add("table_privileges", row);
+        }
+        let names = definitions.texts.get("pg_class_name").cloned().unwrap_or_default();
         let context =
             overlay::context(&self.context, definitions).map_err(|error| explain(&error))?;
+        context.register_udf(privileges.function(names));
         context.register_udf(catalog.serial_sequence_function());
         context.register_udf(function("current_database", Volatility::Stable, move |_| {
             Ok(Some(database.clone()))

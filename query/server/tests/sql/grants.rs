@@ -69,6 +69,33 @@ fn privileges_on_one_table_give_no_access_to_others_or_to_definitions() {
 }
 
 #[test]
+fn the_catalog_reports_privileges() {
+    let world = world();
+    let sql = |who, sql: &str| world.sql(Protocol::Postgres, who, sql);
+    sql(ROOT, "GRANT SELECT, UPDATE ON notes TO ann; GRANT INSERT ON notes TO bob").unwrap();
+    for (arguments, expected) in [
+        ("'notes', 'select'", "t "),
+        ("'ann', 'public.\"notes\"', 'DELETE, UPDATE'", "t "),
+        ("'notes', 'INSERT'", "f "),
+        ("'pay', 'SELECT'", "f "),
+        ("'pg_catalog.pg_class', 'SELECT'", "t "),
+    ] {
+        assert_eq!(
+            sql(ANN, &format!("SELECT has_table_privilege({arguments})")).unwrap(),
+            expected,
+            "{arguments}"
+        );
+    }
+    let by_oid = "SELECT has_table_privilege(oid, 'UPDATE'), has_table_privilege(oid, 'DELETE') FROM pg_class WHERE relname = 'notes'";
+    assert_eq!(sql(ANN, by_oid).unwrap(), "t f ");
+    assert!(sql(ROOT, "SELECT has_table_privilege('ann', 'pay', 'SELECT')").is_err());
+    let grants =
+        "SELECT grantee, privilege_type FROM information_schema.table_privileges ORDER BY 1, 2";
+    assert_eq!(sql(ANN, grants).unwrap(), "ann SELECT ann UPDATE ");
+    assert_eq!(sql(ROOT, grants).unwrap(), "ann SELECT ann UPDATE bob INSERT ");
+}
+
+#[test]
 fn sparql_needs_the_privileges_on_its_store() {
     let world = world();
     let root = |sql: &str| world.sql(Protocol::Postgres, ROOT, sql).unwrap();

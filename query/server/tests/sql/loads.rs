@@ -35,6 +35,12 @@ fn copies(shop: &Shop) -> PathBuf {
 }
 
 #[test]
+fn a_failed_load_names_the_record_with_the_invalid_value() {
+    let error = copy(&Shop::new(SCHEMA), "1\t1\ta\n\n2\t2\tb\n3\tx\tc\n4\t4\td\n").unwrap_err();
+    assert!(error.contains("record 4: column `code`"), "{error}");
+}
+
+#[test]
 fn a_shuffled_load_is_the_same_in_the_writer_in_a_clone_and_after_a_rebuild() {
     let mut shop = Shop::new(&format!("{SCHEMA}; INSERT INTO t VALUES (-1, -1, 'old')"));
     let before = end_offset(&shop);

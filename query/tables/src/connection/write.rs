@@ -480,7 +480,12 @@ impl View {
             let piece = input.next().await?;
             if let Some(columns) = parser.push(piece.as_deref())? {
                 pyralog_engine::bridge::run_blocking(|| {
-                    execution.insert_columns(&columns, columns[0].len())
+                    execution.insert_columns(&columns, columns[0].len()).map_err(|failure| {
+                        match execution.find_invalid(&columns, &failure) {
+                            Some(row) => failure.within(&format!("record {}", parser.numbers[row])),
+                            None => failure,
+                        }
+                    })
                 })?;
             }
             if piece.is_none() {

@@ -22,7 +22,14 @@ use crate::limits::{COLUMNS_MAX, NAME_BYTES_MAX};
 impl Index {
     /// Returns an index without a name. It gets its id when the table is saved.
     pub(super) fn internal(slots: Vec<usize>, is_unique: bool) -> Self {
-        Self { id: StorageId::CATALOG, name: None, slots, is_unique, is_constraint: false }
+        Self {
+            id: StorageId::CATALOG,
+            name: None,
+            slots,
+            is_unique,
+            is_constraint: false,
+            descending: Vec::new(),
+        }
     }
 }
 

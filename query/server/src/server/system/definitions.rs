@@ -127,7 +127,7 @@ impl Definitions {
     }
 
     /// Adds a row, with the columns that name its database and schema in any catalog table.
-    fn add(&mut self, table: &'static str, mut row: Value) {
+    pub(super) fn add(&mut self, table: &'static str, mut row: Value) {
         for prefix in ["table", "constraint", "unique_constraint"] {
             row[format!("{prefix}_catalog")] = json!(self.database);
             row[format!("{prefix}_schema")] = json!(SCHEMA);
@@ -265,15 +265,26 @@ impl Definitions {
 
     fn add_index(&mut self, table: &Table, index: &Index, position: usize) {
         let Some(name) = &index.name else { return };
-        let slots: Vec<_> = index.slots.iter().map(|slot| table.indexed_column(*slot)).collect();
+        let (declared, predicate) = index.declaration(table);
+        let slots: Vec<_> = declared.iter().map(|slot| table.indexed_column(*slot)).collect();
         let (numbers, columns) = (numbers(table, &slots), column_list(table, &slots));
-        let flags = json!({ "indisunique": index.is_unique, "indisprimary": position == 0 });
-        let oid = self.add_index_rows(
-            (table, name),
-            &slots,
-            ("btree", &format!("USING btree {columns}")),
-            flags,
-        );
+        // The option 3 is `DESC NULLS FIRST`.
+        let (elements, options): (Vec<_>, Vec<_>) = slots
+            .iter()
+            .enumerate()
+            .map(|(at, slot)| {
+                let (order, option) =
+                    if index.descending.contains(&at) { (" DESC", "3") } else { ("", "0") };
+                (element(table, *slot) + order, option)
+            })
+            .unzip();
+        let predicate = predicate.map(|it| format!("({it})"));
+        let filter = predicate.as_ref().map_or_else(String::new, |it| format!(" WHERE {it}"));
+        let clauses = format!("USING btree ({}){filter}", elements.join(", "));
+        let flags = json!({
+            "indisunique": index.is_unique, "indisprimary": position == 0, "indoption": options.join(" "), "indpred": predicate,
+        });
+        let oid = self.add_index_rows((table, name), &slots, ("btree", &clauses), flags);
         if index.is_constraint || position == 0 {
             let kind = if position == 0 { "PRIMARY KEY" } else { "UNIQUE" };
             self.add_constraint(

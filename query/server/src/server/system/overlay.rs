@@ -27,7 +27,7 @@ use super::definitions::Definitions;
 
 /// The catalog tables that describe definitions, each with the columns that the catalog of logs lacks or types differently.
 /// A column is text, unless it ends in `#` for an integer or `[]` for a list of integers.
-const TABLES: [(&str, &str, &str); 19] = [
+const TABLES: [(&str, &str, &str); 21] = [
     ("pg_catalog", "pg_class", ""),
     ("pg_catalog", "pg_attribute", ""),
     ("pg_catalog", "pg_type", ""),
@@ -71,7 +71,11 @@ const TABLES: [(&str, &str, &str); 19] = [
         "check_constraints",
         "constraint_catalog constraint_schema constraint_name check_clause",
     ),
+    ("information_schema", "table_privileges", GRANT_COLUMNS),
+    ("information_schema", "role_table_grants", GRANT_COLUMNS),
 ];
+const GRANT_COLUMNS: &str =
+    "grantor grantee table_catalog table_schema table_name privilege_type is_grantable";
 
 /// The functions that return a text of [`Definitions`] for an OID and an optional position.
 const LOOKUPS: [&str; 7] = [

@@ -85,7 +85,7 @@ const REPLACEMENTS: [(&str, &str); 13] = [
         "result.TABLE_NAME, result.PK_NAME, result.KEY_SEQ",
     ),
     ("(result.KEYS).x", "result.KEYS"),
-    // No index is descending.
+    // The entries of every index ascend.
     ("tmp.I_INDOPTION[tmp.ORDINAL_POSITION - 1] & 1::smallint", "0"),
     ("pg_catalog.generate_series(1, 32) pos(n)", "(SELECT unnest(range(1, 33)) AS n) pos"),
 ];

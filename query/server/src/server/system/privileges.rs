@@ -1,0 +1,122 @@
+//! `has_table_privilege`, and the rows of `information_schema.table_privileges`.
+
+use std::sync::Arc;
+
+use datafusion::arrow::array::{ArrayRef, AsArray as _, BooleanArray};
+use datafusion::arrow::datatypes::DataType;
+use datafusion::common::{Result, exec_err};
+use datafusion::logical_expr::{ScalarUDF, Signature, Volatility};
+use pyralog_client::{Permission, Rights, Scope};
+use pyralog_engine::scalar_function;
+use pyralog_tables::LOG_PREFIX;
+use pyralog_tables::catalog::{Catalog, Privilege, grantees};
+use serde_json::{Value, json};
+
+use super::definitions::Texts;
+
+/// The privileges of one account in one database.
+pub(super) struct Privileges {
+    rights: Rights,
+    /// The log of the database.
+    log: String,
+    /// The tables that the account may see.
+    catalog: Catalog,
+}
+
+impl Privileges {
+    pub(super) fn new(rights: &Rights, database: &str, catalog: &Catalog) -> Self {
+        let log = format!("{LOG_PREFIX}{database}");
+        Self { rights: rights.clone(), log, catalog: catalog.clone() }
+    }
+
+    /// Lists all grants for an account that manages the database, and otherwise those to the account and its roles.
+    pub(super) fn rows(&self) -> Vec<Value> {
+        let Self { rights, log, catalog } = self;
+        let is_shown = |grantee: &String| {
+            rights.allow(Permission::Manage, Scope::Log, log)
+                || grantees(rights).any(|it| it == grantee)
+        };
+        let mut rows = Vec::new();
+        for (name, table) in &catalog.tables {
+            for (grantee, held) in table.grants.iter().filter(|it| is_shown(it.0)) {
+                rows.extend(held.iter().map(|it| {
+                    json!({ "grantee": grantee, "table_name": name, "privilege_type": it.name(), "is_grantable": "NO" })
+                }));
+            }
+        }
+        rows
+    }
+
+    /// Returns `has_table_privilege([account,] table, privileges)`. `names` has the names of the tables by OID.
+    pub(super) fn function(self, names: Texts) -> ScalarUDF {
+        let forms = [2, 3].map(|count| {
+            Signature::uniform(count, vec![DataType::Utf8], Volatility::Stable).type_signature
+        });
+        let signature = Signature::one_of(forms.into(), Volatility::Stable);
+        let function = scalar_function(
+            "has_table_privilege",
+            signature,
+            Some(DataType::Boolean),
+            move |arguments: &[ArrayRef]| {
+                let rows = (0..arguments[0].len()).map(|row| {
+                    let texts = arguments
+                        .iter()
+                        .map(|it| it.is_valid(row).then(|| it.as_string::<i32>().value(row)));
+                    texts
+                        .collect::<Option<Vec<_>>>()
+                        .map(|texts| self.test(&texts, &names))
+                        .transpose()
+                });
+                Ok(Arc::new(rows.collect::<Result<BooleanArray>>()?))
+            },
+        );
+        // Columns have no privileges of their own.
+        function.with_aliases(["has_any_column_privilege"])
+    }
+
+    fn test(&self, arguments: &[&str], names: &Texts) -> Result<bool> {
+        let own = grantees(&self.rights).next().unwrap_or_default();
+        let (relation, wanted) = match *arguments {
+            [relation, wanted] => (relation, wanted),
+            // Without a login, all clients have the same rights.
+            [account, relation, wanted]
+                if own.is_empty() || [own, &self.rights.account].contains(&account) =>
+            {
+                (relation, wanted)
+            }
+            _ => {
+                return exec_err!(
+                    "only the privileges of the current account can be tested: information_schema.table_privileges lists the grants"
+                );
+            }
+        };
+        let oid = relation.parse::<i64>().ok();
+        let relation = oid.and_then(|it| names.get(&(it, 0))).map_or(relation, String::as_str);
+        let (schema, name) = split_name(relation);
+        let is_wanted = |it: &&Privilege| {
+            wanted.split(',').any(|word| word.trim().eq_ignore_ascii_case(it.name()))
+        };
+        Ok(Privilege::ALL.iter().filter(is_wanted).any(|privilege| {
+            match self.catalog.tables.get(&name) {
+                _ if matches!(schema, "pg_catalog" | "information_schema") => {
+                    *privilege == Privilege::Select
+                }
+                Some(table) => table.allows(&self.rights, &self.log, *privilege),
+                // The other OIDs are those of the system catalog, and of the logs that it lists for this account.
+                None => {
+                    *privilege == Privilege::Select
+                        && (oid.is_some() || self.rights.allow(Permission::Read, Scope::Log, &name))
+                }
+            }
+        }))
+    }
+}
+
+/// Splits SQL text such as `public."Orders"` into a schema and a name.
+fn split_name(text: &str) -> (&str, String) {
+    let is_schema = |it: &str| matches!(it, super::SCHEMA | "pg_catalog" | "information_schema");
+    let qualified = text.split_once('.').map(|(schema, name)| (schema.trim_matches('"'), name));
+    let (schema, name) = qualified.filter(|it| is_schema(it.0)).unwrap_or((super::SCHEMA, text));
+    let quoted = name.strip_prefix('"').and_then(|it| it.strip_suffix('"'));
+    (schema, quoted.map_or_else(|| name.to_lowercase(), |it| it.replace("\"\"", "\"")))
+}
