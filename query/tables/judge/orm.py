@@ -33,7 +33,8 @@ SELECT ARRAY(SELECT pg_get_indexdef(indexrelid, k + 1, true) FROM generate_subsc
 CREATE INDEX newest ON parts (b, a DESC)
 CREATE UNIQUE INDEX positive ON parts (b) WHERE a > 0
 SELECT indexdef FROM pg_indexes WHERE indexname IN ('newest', 'positive') ORDER BY 1
-SELECT indoption::text, indnatts, pg_get_expr(indpred, indrelid) FROM pg_index WHERE indrelid = 'parts'::regclass ORDER BY 1, 3
+SELECT indoption::text, indnatts, pg_get_expr(indpred, indrelid) \
+    FROM pg_index WHERE indrelid = 'parts'::regclass ORDER BY 1, 3
 SELECT count(*) FROM information_schema.sequences WHERE sequence_name = 'parts_id_seq'
 SELECT id, -a AS a FROM parts ORDER BY CASE WHEN a > 25 THEN 0 ELSE 1 END, id DESC
 SELECT id, -a AS a FROM parts ORDER BY parts.a
