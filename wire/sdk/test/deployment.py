@@ -134,19 +134,26 @@ class Deployment:
         if self.paused:
             self.paused.kill()
             self.paused = None
-        for node in self.nodes.values():
-            if not is_running(node.process):
-                ports = ["--listen", node.addresses["listen"], "--http", "off", "--kafka", "off", "--redis", "off"]
-                command = [self.program, "serve", "--json", "--shards", "1", "--log-level", "error", *ports]
-                node.process = subprocess.Popen([*command, *node.settings], stdout=subprocess.PIPE, text=True)
-                assert node.process.stdout is not None
-                assert node.process.stdout.readline(), "a node did not restart"
+        # Another connection can briefly have a node's port as its source port, so a failed start is repeated.
+        wait(
+            "the nodes to restart", lambda: all(is_running(it.process) or self._start(it) for it in self.nodes.values())
+        )
         wait(
             "three live nodes", lambda: all(it["health"] == "alive" for it in self.json("cluster", "status")["members"])
         )
         for query_server in self.query_servers:
             if not is_running(query_server.process):
                 query_server.start()
+
+    def _start(self, node: Server) -> bool:
+        ports = ["--listen", node.addresses["listen"], "--http", "off", "--kafka", "off", "--redis", "off"]
+        command = [self.program, "serve", "--json", "--shards", "1", "--log-level", "error", *ports]
+        node.process = subprocess.Popen([*command, *node.settings], stdout=subprocess.PIPE, text=True)
+        assert node.process.stdout is not None
+        if node.process.stdout.readline():
+            return True
+        node.process.wait(DEADLINE)
+        return False
 
 
 def is_running(process: subprocess.Popen[str] | None) -> bool:
