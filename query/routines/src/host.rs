@@ -15,7 +15,7 @@ use pyralog_tables::{Command, Connection, Statement, parse};
 use tokio::runtime::Handle;
 use tokio::time::sleep;
 
-use crate::limits::{CANCELLATION_PAUSE, TRANSACTION_ATTEMPTS_MAX};
+use crate::limits::{ARGUMENTS_BYTES_MAX, CANCELLATION_PAUSE, TRANSACTION_ATTEMPTS_MAX};
 use crate::values::{self, failure, host_error, located};
 
 /// The names of the functions that [`DatabaseHost`] executes.
@@ -121,12 +121,21 @@ impl DatabaseHost {
                     statement.standard().map(|it| self.connection.assigned_parameters(it));
                 let assigned = assigned.map(|it| self.runtime.block_on(it)).unwrap_or_default();
                 let values = values.elements().enumerate();
-                let values = values.map(|(at, it)| match (assigned.get(&at), it.as_int()) {
-                    // Only a column keeps the zeros of `10.00`. `LIMIT` and many functions need an integer.
-                    (None, Ok(int)) => values::argument(&Value::Int(int), false, meter),
-                    (is_json, _) => values::argument(it, is_json == Some(&true), meter),
+                let mut bytes = 0;
+                let values = values.map(|(at, it)| {
+                    let is_json = assigned.get(&at) == Some(&true);
+                    let argument = values::argument(it, is_json, meter).map_err(failure)?;
+                    bytes += argument.get().len();
+                    if bytes > ARGUMENTS_BYTES_MAX {
+                        let text = format!(
+                            "the values of a statement can have {} MiB",
+                            ARGUMENTS_BYTES_MAX >> 20
+                        );
+                        return Err(Failure::new(Status::Failure, text).with_sqlstate("54000"));
+                    }
+                    Ok(argument)
                 });
-                let values = values.collect::<Result<Vec<_>>>().map_err(failure)?;
+                let values = values.collect::<Result<Vec<_>, Failure>>()?;
                 self.session.bind(match &mut statement {
                     Statement::Sql(sql) => prepare_json(sql, &values)?,
                     Statement::Command(_) if values.is_empty() => Vec::new(),

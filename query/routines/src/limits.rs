@@ -33,5 +33,11 @@ pub const VALUE_BYTES_MAX: usize = pyralog_client::limits::BATCH_BYTES_MAX / 2;
 /// The bytes of the records that one call emits.
 pub const EMITTED_BYTES_MAX: usize = 4 * VALUE_BYTES_MAX;
 
-/// The bytes of an actor's state for one partition, as JSON. The limit of a call cannot bound a state that grows slowly.
+/// The memory for printing an actor's state for one partition. The limit of a call cannot bound a state that grows slowly.
 pub const STATE_BYTES_MAX: usize = 16 << 20;
+
+/// The bytes of the values of one statement, as much as one append. A program can repeat a value for free, but a plan copies each.
+pub const ARGUMENTS_BYTES_MAX: usize = 16 << 20;
+
+/// The headers that a dead letter keeps. Every log accepts one more, which holds the error.
+pub const DEAD_LETTER_HEADERS_MAX: usize = 63;

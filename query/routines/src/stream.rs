@@ -20,11 +20,11 @@ use tokio::task::yield_now;
 use tokio::time::{Instant, timeout};
 
 use crate::limits::{
-    EMITTED_BYTES_MAX, LEASE_TTL, STATE_BYTES_MAX, STREAM_LINGER, STREAM_TRANSACTION_TIME,
-    VALUE_BYTES_MAX,
+    DEAD_LETTER_HEADERS_MAX, EMITTED_BYTES_MAX, LEASE_TTL, STATE_BYTES_MAX, STREAM_LINGER,
+    STREAM_TRANSACTION_TIME, VALUE_BYTES_MAX,
 };
 use crate::program::Program;
-use crate::values::{failure, host_error, json, unless_error};
+use crate::values::{failure, host_error, reason, unless_error};
 
 /// The host function that adds a record to the output.
 pub(crate) const EMIT: &str = "emit";
@@ -53,6 +53,8 @@ struct Output {
 struct Instance<'a> {
     logs: &'a StreamLogs,
     processor: Processor,
+    /// Whether a tombstone without output deletes its key in the output, which is the case for a transform into a compacted log.
+    forwards_tombstones: bool,
     producer: TransactionalProducer,
     group: GroupMember,
     /// The committed offsets when the instance started. The output of the records below them exists already.
@@ -87,6 +89,8 @@ pub(crate) async fn run(
     for log in logs.outputs() {
         client.metadata(log).await?;
     }
+    let forwards_tombstones =
+        !is_actor && client.describe_log(&logs.to).await?.config.compaction.is_on;
     let lease = acquire_lease(client, id).await?;
     // The producer comes first: it ends the transaction of the previous instance, which may change the offsets.
     let producer = client.transactional_producer(id, TransactionConfig::default()).await?;
@@ -103,7 +107,8 @@ pub(crate) async fn run(
         ..ConsumerConfig::default()
     };
     let consumer = Box::pin(client.consumer_at(&logs.from, starts, config)).await?;
-    let mut instance = Instance { logs, processor, producer, group, resumed, open: None };
+    let mut instance =
+        Instance { logs, processor, forwards_tombstones, producer, group, resumed, open: None };
     let Err(cause) = tokio::select! {
         ended = Box::pin(instance.consume(consumer)) => ended,
         () = lease.lost() => Err(taken_over()),
@@ -182,11 +187,22 @@ impl Instance<'_> {
         if self.open.is_none() {
             self.producer.begin().await?;
         }
-        let record = Record { key: input.key, value: input.value, ..Record::new(&[]) };
+        let headers: Vec<_> = input.headers.iter().collect();
+        let FetchedRecord { key, value, create_time, .. } = *input;
+        let record = Record { key, value, create_time: Some(create_time), ..Record::new(&[]) };
+        let record = record.with_headers(&headers);
         if let (Some(error), Some(log)) = (error, &self.logs.errors) {
             let message = format!("{:.1000}", failure(error).message());
-            let headers = [(ERROR_HEADER, Some(message.as_bytes()))];
+            let headers = headers.iter().copied().take(DEAD_LETTER_HEADERS_MAX);
+            let headers: Vec<_> =
+                headers.chain([(ERROR_HEADER, Some(message.as_bytes()))]).collect();
             self.producer.send(log, record.with_headers(&headers)).await?;
+        } else if self.forwards_tombstones
+            && key.is_some()
+            && value.is_none()
+            && self.processor.output.ends.is_empty()
+        {
+            self.producer.send(&self.logs.to, record).await?;
         } else {
             let (Output { text, ends }, mut start) = (&self.processor.output, 0);
             for &end in ends {
@@ -219,8 +235,11 @@ impl Processor {
             None => Value::Nil,
         };
         let Some(initial) = &self.initial else {
+            // A record such as `{"error": "disk full"}` is data for a function that only passes it on.
+            let lookalike = reason(&value).map(ToString::to_string);
             let result = self.task.call(&self.function, [value], &mut self.output)?;
-            return match unless_error(result)? {
+            let is_data = reason(&result).map(ToString::to_string) == lookalike;
+            return match if is_data { result } else { unless_error(result)? } {
                 Value::Nil => Ok(()),
                 result => self.output.push(&result, meter),
             };
@@ -233,7 +252,7 @@ impl Processor {
 
     fn check_state(&self, partition: PartitionId) -> Result<(), Error> {
         let meter = &mut Meter::new(Limits { memory_bytes: STATE_BYTES_MAX, ..Limits::default() });
-        self.states.get(&partition).map_or(Ok(()), |state| json(state, meter).map(drop))
+        self.states.get(&partition).map_or(Ok(()), |state| state.to_source(meter).map(drop))
     }
 }
 

@@ -111,10 +111,15 @@ pub(crate) fn field<'a>(map: &'a Value, name: &str) -> Option<&'a Value> {
     map.entries().find(|(key, _)| is_key(key)).map(|it| it.1)
 }
 
+/// Returns the reason of an error value.
+pub(crate) fn reason(value: &Value) -> Option<&Value> {
+    let is_single = matches!(value, Value::Map(map) if map.len() == 1);
+    is_single.then(|| field(value, "error")).flatten()
+}
+
 /// Turns an error value into a stop of the program, so that the caller's transaction fails.
 pub(crate) fn unless_error(value: Value) -> Result<Value> {
-    let is_single = matches!(&value, Value::Map(map) if map.len() == 1);
-    match is_single.then(|| field(&value, "error")).flatten() {
+    match reason(&value) {
         Some(Value::String(text)) => Err(Error::new(ErrorKind::Panic, text.to_string())),
         Some(reason) => Err(Error::new(ErrorKind::Panic, reason.to_string())),
         None => Ok(value),

@@ -81,7 +81,7 @@ fn a_query_keeps_its_order_through_later_clauses() {
             "((4) (2) (1))",
         ),
         (
-            "(from :items (group-by {:half (/ :id 2)}) (order-by :half :desc) (limit 2) (where true))",
+            "(from :items (group-by {:half (cast (floor (/ :id 2)) \"int\")}) (order-by :half :desc) (limit 2) (where true))",
             "((2) (1))",
         ),
     ];
@@ -135,7 +135,8 @@ fn a_copied_value_keeps_its_text() {
              (deffunction same {:returns "numeric"} [n] n)
              (deffunction divided {:returns "int"} [n] (quot 1 n))
              (defproc store [n] (insert! :b {:id n} [:id]))
-             (defproc element [n] (execute (sql "SELECT '[5, 6, 7]'::jsonb -> $1 AS e LIMIT $1" n))) $$;
+             (defproc element [n] (execute (sql "SELECT '[5, 6, 7]'::jsonb -> $1 AS e LIMIT $1" (int n))))
+             (defproc quarter [n] (execute (sql "SELECT $1 / 4 AS q" n))) $$;
            INSERT INTO a VALUES (1, 1.10, '{"z": 1.50,  "a": 1e2, "a": 0}', '{"p": [10.50]}', '5e-324'), (2, 10.00, '[ 1.0 ]', '[2.50]', '1e300')"#,
     );
     let rows = |table| {
@@ -159,6 +160,14 @@ fn a_copied_value_keeps_its_text() {
     shop.check_error("SELECT divided(0.00)", "division by zero");
     assert!(shop.run("CALL store(7.00)").unwrap().contains(":7}"));
     assert!(shop.run("CALL element(2.00)").unwrap().contains(":7}"));
+    assert!(shop.run("CALL quarter(10.00)").unwrap().contains(":2.5"));
+}
+
+#[test]
+fn a_statement_cannot_repeat_a_long_value_without_limit() {
+    let shop = Shop::new(&format!("USE shop; {ITEMS}"));
+    let program = r#"(let [s (str/join (repeat 100000 "x"))] (from :items (where (in :kind ~(repeat 8000 s)))))"#;
+    shop.check_error(&format!("BATUTA $${program}$$"), "the values of a statement can have 16 MiB");
 }
 
 #[test]
@@ -444,4 +453,13 @@ fn verification_returns_counterexamples_and_leaves_no_tables() {
     ];
     assert_eq!(rules, expected.join(" "));
     assert!(!shop.run("SHOW SCHEMA").unwrap().contains("F_A"));
+}
+
+#[test]
+fn the_values_of_a_program_keep_their_meaning_in_a_query() {
+    let shop = Shop::new(&format!("USE shop; {ITEMS}"));
+    let share =
+        "(let [total (+ 19/2 1/2)] (update! :items {:price (/ total :id)} (= :id 4) [:price]))";
+    assert_eq!(shop.batuta(share), "[{:price 5/2}]");
+    assert_eq!(shop.batuta(r#"(let [c :kind v :tea] (delete! :items (not= (column c) v)))"#), "3");
 }

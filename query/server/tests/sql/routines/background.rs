@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use pyralog_client::{ConsumerConfig, Stop};
+use pyralog_client::{ConsumerConfig, LogConfig, ProducerConfig, Record, Stop, Timestamp};
 use serde_json::{Value, json};
 
 use crate::databases::Shop;
@@ -24,7 +24,9 @@ fn records(shop: &Shop, log: &str) -> Vec<String> {
     let (mut consumer, mut all) = (shop.served.client.consumer(log, config).unwrap(), Vec::new());
     while let Some(batch) = consumer.next().unwrap() {
         all.extend(
-            batch.records().map(|it| String::from_utf8_lossy(it.value.unwrap()).into_owned()),
+            batch
+                .records()
+                .map(|it| String::from_utf8_lossy(it.value.unwrap_or_default()).into_owned()),
         );
     }
     all
@@ -237,4 +239,44 @@ fn a_job_runs_once_for_each_time_on_several_servers() {
     wait_until(|| counts()[1].as_u64() >= Some(5));
     let counts = counts();
     assert_eq!(counts[0], counts[1]);
+}
+
+#[test]
+fn a_transform_keeps_headers_times_and_tombstones() {
+    let shop = Shop::new(
+        "USE shop; CREATE MODULE m AS '(deftransform copy {:from :source :to :target} [r] r)'",
+    );
+    let (client, mut compacted) =
+        (&shop.served.client, LogConfig { partitions: 1, ..LogConfig::default() });
+    compacted.compaction.is_on = true;
+    client.create_or_open_log("target", compacted).unwrap();
+    shop.served.fill("source", 1, []);
+    let mut producer = client.producer("source", ProducerConfig::default()).unwrap();
+    let record =
+        Record::keyed(b"a", br#"{"error":"disk full"}"#).with_headers(&[("trace", Some(b"7"))]);
+    producer.send_detached(Record { create_time: Some(Timestamp::new(5)), ..record }).unwrap();
+    producer.send_detached(Record { value: None, ..Record::keyed(b"b", b"") }).unwrap();
+    producer.flush().unwrap();
+    let _server = start(&shop, "a");
+    wait_until(|| records(&shop, "target").len() >= 2);
+    let [source, target] = ["source", "target"].map(|log| {
+        shop.run(&format!(
+            "SELECT _key, _time, _headers, value, value IS NULL AS deletes FROM {log}"
+        ))
+        .unwrap()
+    });
+    assert_eq!(target, source);
+}
+
+#[test]
+fn the_state_of_an_actor_need_not_be_json() {
+    let shop = Shop::new(
+        "USE shop; CREATE MODULE m AS $$ (defactor pairs {:from :input :to :output :state {[0 0] inc}} [seen n]
+           (emit (count seen)) (assoc seen [n n] true)) $$",
+    );
+    shop.served.fill("input", 1, ["1", "2", "1"]);
+    shop.served.fill("output", 1, []);
+    let _server = start(&shop, "a");
+    wait_until(|| records(&shop, "output").len() >= 3);
+    assert_eq!(records(&shop, "output"), ["1", "2", "3"]);
 }
