@@ -141,9 +141,21 @@ fn the_limits_of_a_query_apply_on_its_workers() {
     fill(&served, 2000);
     let start = |limit: [&str; 2]| Program::start(&served, &[&FLOCK[..], &limit].concat());
     let (hurried, worker) = (start(["--max-time", "3s"]), start(["--max-queries", "1"]));
-    let mut response = String::new();
-    start_endless(&hurried, &worker).read_to_string(&mut response).unwrap();
-    assert!(response.contains("ended after 3s"), "{response}");
+    wait_for_servers(&hurried, None, "events");
+    // On a busy machine, the time can run out before the worker has been seen at work.
+    wait_until("an exchange", || {
+        wait_until_idle(&worker);
+        std::thread::scope(|scope| {
+            let (query, mut has_worked) =
+                (scope.spawn(|| sql(&hurried, None, ENDLESS).body), false);
+            while !has_worked && !query.is_finished() {
+                has_worked = has_actor(&worker, "exchange");
+            }
+            let response = query.join().unwrap();
+            assert!(response.contains("ended after 3s"), "{response}");
+            has_worked
+        })
+    });
     wait_until_idle(&worker);
 
     let small = Program::start(&served, &[&FLOCK[..], &["--max-memory", "64MiB"]].concat());
