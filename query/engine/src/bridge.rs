@@ -21,9 +21,9 @@ use crate::failure::{Failure, Status};
 use crate::limits::STACK_BYTES;
 use crate::settings::Settings;
 
-/// The channels between the tasks of a distributed query.
+/// The channels between the tasks of a query.
 pub(crate) mod channels {
-    pub(crate) use tokio::sync::{Semaphore, mpsc, watch};
+    pub(crate) use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 }
 
 /// The byte streams between query servers.

@@ -3,7 +3,7 @@
 //! These values are not in the memory pool: a sort fills the pool and then spills, but a function cannot wait for that. They have
 //! an allowance of their own instead. A value counts for as long as its owner lives, which is its array, or the call of a constant.
 
-mod size;
+pub(crate) mod size;
 
 use std::any::Any;
 use std::cell::Cell;
@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::sync::{Arc, Weak};
 
-use datafusion::arrow::array::{ArrayRef, RecordBatch};
+use datafusion::arrow::array::ArrayRef;
 use datafusion::arrow::compute::concat;
 use datafusion::common::config::{ConfigEntry, ConfigExtension, ConfigOptions, ExtensionOptions};
 use datafusion::common::{Result, plan_err, resources_err};
@@ -201,21 +201,17 @@ fn invoke_in_parts(
     Ok(())
 }
 
-/// Counts the rows that an operator keeps without a reservation, until it is dropped.
-pub(crate) struct KeptRows {
-    account: Account<'static>,
-    bytes: usize,
-}
+/// The share of the allowance that an operator holds, until this is dropped.
+pub(crate) struct Reservation(Account<'static>);
 
-impl KeptRows {
+impl Reservation {
     pub(crate) fn new(name: &'static str, options: &ConfigOptions) -> Self {
-        let values = options.extensions.get().cloned();
-        Self { account: Account { name, values, call: Arc::new(()) }, bytes: 0 }
+        Self(Account { name, values: options.extensions.get().cloned(), call: Arc::new(()) })
     }
 
-    pub(crate) fn add(&mut self, rows: &RecordBatch) -> Result<()> {
-        self.bytes += rows.columns().iter().map(|it| size::of_array(it)).sum::<usize>();
-        self.account.hold(&self.account.call, self.bytes)
+    pub(crate) fn resize(&self, bytes: usize) -> Result<()> {
+        // A smaller size would not be recorded, and so not replace the previous one.
+        self.0.hold(&self.0.call, bytes.max(COUNTED_BYTES_MIN))
     }
 }
 

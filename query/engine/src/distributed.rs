@@ -19,6 +19,7 @@ mod codec;
 mod connection;
 mod coordinator;
 mod exchange;
+mod hook;
 mod placement;
 mod planner;
 pub mod protocol;

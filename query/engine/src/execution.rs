@@ -13,8 +13,6 @@ use datafusion::arrow::datatypes::{DataType, Schema};
 use datafusion::common::tree_node::{Transformed, TreeNode as _};
 use datafusion::common::{Result, exec_err};
 use datafusion::execution::TaskContext;
-use datafusion::execution::disk_manager::{DiskManager, DiskManagerMode};
-use datafusion::execution::runtime_env::RuntimeEnv;
 use datafusion::logical_expr::ColumnarValue;
 use datafusion::physical_expr::PhysicalExpr;
 use datafusion::physical_plan::coop::CooperativeExec;
@@ -29,9 +27,8 @@ use futures_util::stream::BoxStream;
 
 use crate::bridge::run_blocking;
 use crate::conjunction::select_rows;
-use crate::hook::HookExec;
 use crate::joins::add_key_filters;
-use crate::windows::prepare_window;
+use crate::operators::drive;
 
 /// The number of batches after which a join lets another thread take over the other tasks of its thread.
 const HANDOVER_BATCHES: u64 = 256;
@@ -59,9 +56,8 @@ pub(crate) fn prepare(
 ) -> Result<(Arc<dyn ExecutionPlan>, Arc<AtomicU64>)> {
     let running = Arc::new(AtomicU64::new(0));
     let plan = add_key_filters(plan)?.transform_up(select_rows)?.data;
-    let plan = plan.transform_up(prepare_window)?.data;
     let plan = plan.transform_up(|node| interruptible(node, &running))?.data;
-    Ok((plan, running))
+    Ok((plan.transform_up(drive)?.data, running))
 }
 
 fn interruptible(
@@ -75,7 +71,7 @@ fn interruptible(
     };
     let join = if let Some(join) = node.downcast_ref::<NestedLoopJoinExec>() {
         let builder = NestedLoopJoinExecBuilder::from(join);
-        in_memory(Arc::new(builder.with_filter(join.filter().map(wrap)).build()?))?
+        Arc::new(builder.with_filter(join.filter().map(wrap)).build()?) as _
     } else if let Some(join) = node.downcast_ref::<HashJoinExec>() {
         join.builder().with_filter(join.filter().map(wrap)).build_exec()?
     } else if node.is::<CrossJoinExec>() {
@@ -84,26 +80,6 @@ fn interruptible(
         return Ok(Transformed::no(node));
     };
     Ok(Transformed::yes(Arc::new(CooperativeExec::new(join))))
-}
-
-/// Keeps a nested loop join from spilling, but not its inputs. To spill, it would run its left input a second time, which loses rows
-/// or panics, and an outer join would emit its unmatched rows once for each stream.
-fn in_memory(join: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
-    let join = join.map_children(|input| {
-        Ok(Transformed::yes(HookExec::above(input, |input, partition, context| {
-            let original = context.session_config().get_extension().unwrap_or(context);
-            Ok(input.execute(partition, original)?.boxed())
-        })))
-    })?;
-    Ok(HookExec::above(join.data, |join, partition, original| {
-        let mut runtime = RuntimeEnv::clone(&original.runtime_env());
-        runtime.disk_manager =
-            DiskManager::builder().with_mode(DiskManagerMode::Disabled).build()?.into();
-        let config = original.session_config().clone().with_extension(original);
-        let context =
-            TaskContext::default().with_session_config(config).with_runtime(runtime.into());
-        Ok(join.execute(partition, context.into())?.boxed())
-    }))
 }
 
 /// A join filter that fails once the query has ended.

@@ -176,6 +176,7 @@ impl Export {
         let escaped = encoded.as_ref().replace('%', "%25");
         url.set_path(&format!("/{escaped}/{file_name}"));
         copy.output_url = url.into();
+        columns::rename_repeated(copy)?;
         columns::partition_by_keys(
             copy,
             state.config_options().execution.keep_partition_by_columns,

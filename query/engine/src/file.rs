@@ -49,7 +49,7 @@ use location::{FileLocation, is_pattern};
 pub use options::Warnings;
 use options::{Needs, ReadOptions};
 pub use reference::{FileReference, ReferencedFiles, check_file_root};
-pub(crate) use statistics::RemoveFloatExtremes;
+pub(crate) use statistics::RemoveUnreliableFacts;
 pub use statistics::without_float_statistics;
 use text::TextFile;
 

@@ -12,7 +12,7 @@ use datafusion::logical_expr::{
 };
 
 use crate::limits::GUARDED_NODES_MAX;
-use crate::rules::input_schema;
+use crate::rules::{correct_list, input_schema};
 use crate::tensors::has_tensors;
 
 /// Rewrites an optimized plan, in which the filters of subqueries have been merged.
@@ -43,7 +43,8 @@ pub(crate) fn rewrite(plan: LogicalPlan) -> Result<LogicalPlan> {
     Ok(rewritten?.data)
 }
 
-/// Makes `AND` and `OR` skip a right operand that can fail, for the rows that the left operand decides.
+/// Makes `AND` and `OR` skip a right operand that can fail, for the rows that the left operand decides. Also makes `IN`
+/// evaluate its list for each row, if that is not constant.
 ///
 /// # Errors
 /// Does not fail; the result type is that of `DataFusion`'s traversal.
@@ -65,6 +66,7 @@ pub fn guard_operands(expr: Expr, schema: &DFSchema) -> Result<Expr> {
                     Some(unknown.into()),
                 ))))
             }
+            list @ Expr::InList(_) => Ok(Transformed::yes(correct_list(list))),
             expr => Ok(Transformed::no(expr)),
         });
     Ok(guarded?.data)

@@ -108,8 +108,20 @@ pub const KEY_FILTER_PAUSE_BATCHES: usize = 15;
 /// [`OPERATORS_MAX`] in an unoptimized build. Only the pages in use take memory.
 pub const STACK_BYTES: usize = 256 << 20;
 
-/// The maximum size of the record values in one batch. A batch may exceed it by one value, so it has at most 20 MiB.
+/// The size at which a batch is full. A batch of a scan may exceed it by one value, so it has at most 20 MiB.
 pub const BATCH_BYTES_MAX: usize = 16 << 20;
+
+/// The size at which a batch is full under the lowest memory limits. It equals one read from a file.
+pub const BATCH_BYTES_MIN: usize = 1 << 20;
+
+/// The number of full batches that fit into the memory pool. A grouping reserves eight to merge two files, on each of its threads.
+pub const POOL_BATCHES: usize = 64;
+
+/// The number of sorted files that are merged at a time. One pass then sorts about six times the memory limit.
+pub const MERGED_RUNS_MAX: usize = 16;
+
+/// The full batches that one batch of a sort may take if it has the widest rows. A few large records then do not slow the sort.
+pub const SKEWED_BATCHES_MAX: usize = 4;
 
 /// The number of digits of a mixed value in `sum` and `avg`. A 256-bit integer holds 76 digits, which leaves room for
 /// 10^10 values of the largest magnitude.

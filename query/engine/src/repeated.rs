@@ -158,6 +158,7 @@ impl QueryPlanner for RepeatedPlanner {
     ) -> Result<Arc<dyn ExecutionPlan>> {
         let plan = crate::search::text::count_collections(plan.clone(), session).await?;
         let plan = crate::search::nearest::rewrite(plan, session)?;
+        let plan = crate::rules::correct_optimized(plan)?;
         let plan = wrap_aggregations(crate::rules::count_copies(crate::guards::rewrite(plan)?)?)?;
         let mut rows = HashMap::new();
         plan.apply_with_subqueries(|node| {

@@ -40,6 +40,7 @@ use crate::gather::BatchBuilder;
 use crate::json::Kind;
 use crate::limits::BATCH_BYTES_MAX;
 use crate::log::{Log, LogScanTask, PartitionRange};
+use crate::operators::BatchSize;
 use crate::records::{Batch, Part, ScanTask};
 use crate::schema::{Source, TableColumn};
 
@@ -90,11 +91,12 @@ impl Scan {
     ) -> SendableRecordBatchStream {
         let fields: Vec<_> = columns.iter().map(|column| Arc::clone(&column.field)).collect();
         let output = Output { columns, schema: Arc::new(Schema::new(fields)) };
-        Self::new(name.to_owned(), output, (bounds, Arc::default(), None), vec![task]).stream(0)
+        Self::new(name.to_owned(), output, (bounds, Arc::default(), None), vec![task])
+            .stream(0, BATCH_BYTES_MAX)
     }
 
-    fn stream(&self, stream: usize) -> SendableRecordBatchStream {
-        let scan_stream = ScanStream::new(self, stream);
+    fn stream(&self, stream: usize, batch_bytes: usize) -> SendableRecordBatchStream {
+        let scan_stream = ScanStream::new(self, stream, batch_bytes);
         let batches = stream::try_unfold(scan_stream, async |mut scan_stream| {
             let batch = scan_stream.next().await?;
             give_way().await;
@@ -217,8 +219,12 @@ impl ExecutionPlan for Scan {
 
     leaf_plan_methods!("a scan has no children");
 
-    fn execute(&self, stream: usize, _: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
-        Ok(self.stream(stream))
+    fn execute(
+        &self,
+        stream: usize,
+        context: Arc<TaskContext>,
+    ) -> Result<SendableRecordBatchStream> {
+        Ok(self.stream(stream, BatchSize::of(&context).bytes))
     }
 
     /// Estimates the number of rows of a log, so that a join builds its hash table from the smaller input.
@@ -299,6 +305,7 @@ struct ScanStream {
     /// The copy that is being read.
     copy: Option<CopyReader>,
     gather: BatchBuilder,
+    batch_bytes: usize,
     /// The number of rows that remain until the limit.
     left: usize,
     metrics: ScanMetrics,
@@ -333,7 +340,7 @@ fn may_contain(words: &mut [Finder<'_>], value: Option<&[u8]>) -> bool {
 }
 
 impl ScanStream {
-    fn new(scan: &Scan, stream: usize) -> Self {
+    fn new(scan: &Scan, stream: usize, batch_bytes: usize) -> Self {
         let Output { columns, schema } = &scan.output;
         let metrics = ScanMetrics {
             baseline: BaselineMetrics::new(&scan.metrics, stream),
@@ -356,6 +363,7 @@ impl ScanStream {
             records,
             copy: None,
             gather: BatchBuilder::new(Arc::clone(schema), columns),
+            batch_bytes,
             left: scan.fetch.unwrap_or(usize::MAX),
             metrics,
         }
@@ -398,7 +406,7 @@ impl ScanStream {
     async fn gather(&mut self) -> Result<()> {
         while self.left > 0
             && self.gather.rows() < BATCH_ROWS
-            && self.gather.bytes() < BATCH_BYTES_MAX
+            && self.gather.bytes() < self.batch_bytes
         {
             let Some(batch) = self.records.next().await.transpose()? else { break };
             self.metrics.records.add(batch.len());

@@ -1,5 +1,6 @@
 //! Executes statements one at a time: resolves their tables, infers the schemas, then plans and runs them.
 
+mod context;
 mod embedding;
 mod missing;
 mod pitfalls;
@@ -18,11 +19,10 @@ use datafusion::arrow::record_batch::RecordBatch;
 use datafusion::common::{DataFusionError, Result, ScalarValue, TableReference};
 use datafusion::execution::TaskContext;
 use datafusion::execution::disk_manager::DiskManager;
-use datafusion::execution::runtime_env::RuntimeEnvBuilder;
-use datafusion::execution::session_state::{SessionState, SessionStateBuilder};
+use datafusion::execution::session_state::SessionState;
 use datafusion::logical_expr::{Expr, LogicalPlan};
 use datafusion::physical_plan::ExecutionPlan;
-use datafusion::prelude::{SessionConfig, SessionContext};
+use datafusion::prelude::SessionContext;
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::Ident;
 use futures_util::StreamExt as _;
@@ -30,7 +30,7 @@ use pyralog_client::{Client, ClientError, ErrorCode, ErrorReply, Rights};
 
 use crate::bridge;
 use crate::cache::QueryCache;
-use crate::computed::{ComputedValues, physical_plan};
+use crate::computed::physical_plan;
 use crate::distributed::{Coordinator, Distribution};
 use crate::error::{StateUnavailable, cause, external};
 use crate::execution::execute;
@@ -41,16 +41,12 @@ use crate::follow::CollectedRows;
 use crate::found::{ResolvedTable, Tables, is_in_order};
 pub use crate::inference::ProgressListener;
 use crate::insert::Insert;
-use crate::joins::with_join_estimates;
-use crate::json::functions::JsonPlanner;
 use crate::limits::RUNS_MAX;
 use crate::rules;
 use crate::scan::records_read;
 use crate::search::settings::SearchSettings;
 use crate::settings::Settings;
-use crate::spill::Encrypting;
 use crate::statement::{analyzed, exclude_value_column};
-use crate::stores::Stores;
 pub use crate::syntax::{parse, parse_statement, parse_with};
 use crate::usage::{Ambiguous, Extent, Usage};
 pub use crate::views::{Definition, Definitions, Views};
@@ -167,48 +163,7 @@ impl Session {
     /// # Errors
     /// Fails if temporary files cannot be set up.
     pub fn new(settings: Settings) -> Result<Self, Failure> {
-        let mut config = SessionConfig::new()
-            .with_information_schema(true)
-            .with_target_partitions(settings.threads)
-            .with_default_catalog_and_schema(CATALOG, SCHEMA);
-        let options = config.options_mut();
-        options.sql_parser.enable_ident_normalization = false;
-        options.sql_parser.collect_spans = true;
-        options.explain.physical_plan_only = true;
-        // The check also compares field metadata, which logical and physical expressions propagate differently.
-        options.execution.skip_physical_aggregate_schema_check = true;
-        // These optimizations confuse columns that have the same name, or skip rows that another aggregate needs.
-        options.optimizer.enable_join_dynamic_filter_pushdown = false;
-        options.optimizer.enable_aggregate_dynamic_filter_pushdown = false;
-        let files = Arc::new(Encrypting::new().map_err(|error| explain(&error))?);
-        let runtime = RuntimeEnvBuilder::new()
-            .with_disk_manager_builder(DiskManager::builder().with_temp_file_factory(files))
-            .with_memory_limit(settings.memory, 1.0)
-            .with_object_store_registry(Arc::new(Stores::default()))
-            .build_arc()
-            .map_err(|error| explain(&error))?;
-        options.extensions.insert(ComputedValues::new(&settings, Arc::clone(&runtime.memory_pool)));
-        let mut state = SessionStateBuilder::new()
-            .with_analyzer_rules(rules::all())
-            .with_optimizer_rules(rules::optimizer_rules())
-            .with_physical_optimizer_rules(rules::physical_rules())
-            .with_query_planner(Arc::new(crate::repeated::RepeatedPlanner::default()))
-            .with_relation_planners(vec![
-                Arc::new(rules::NameTableFunctions),
-                Arc::new(rules::UnifyUnions),
-            ])
-            .with_config(config)
-            .with_runtime_env(runtime)
-            .with_default_features();
-        let planners = state.expr_planners().get_or_insert_default();
-        planners
-            .splice(..0, [Arc::new(rules::TimeLimitedOperators) as _, Arc::new(JsonPlanner) as _]);
-        planners.push(Arc::new(rules::CorrectAggregates));
-        let functions = rules::scalar_functions().map(Arc::new);
-        state.scalar_functions().get_or_insert_default().extend(functions);
-        let aggregates = rules::statistics().chain(rules::sum_placeholders());
-        state.aggregate_functions().get_or_insert_default().extend(aggregates);
-        let context = SessionContext::new_with_state(with_join_estimates(state).build());
+        let context = context::new(&settings).map_err(|error| explain(&error))?;
         let cache = QueryCache::default();
         Ok(Self {
             context,
@@ -442,6 +397,11 @@ impl Session {
         for (reference, view) in views {
             self.context.register_table(reference.clone(), view)?;
         }
+        // A `WITH` query must not be taken for the log that it hides.
+        rules::free_names(
+            &mut statement,
+            &tables.keys().map(|it| it.table().into()).collect::<Vec<_>>(),
+        );
         exclude_value_column(&mut statement, |table| {
             let mut found = tables.iter().filter(|(reference, _)| log_name(reference) == table);
             found.any(

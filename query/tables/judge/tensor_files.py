@@ -70,12 +70,19 @@ def check_table(table: pa.Table) -> Iterator[tuple[str, bool]]:
     yield "nulls", len({table[it].null_count for it in table.column_names[1:]}) == 1
 
 
+def check_missing_statistics(shell: Shell) -> tuple[str, bool]:
+    """Reads a file in which pyarrow omits the extremes of one row group, because its values are long."""
+    table = pa.table({"s": ["m", "m", "a" * 5000, "z" * 5000]})
+    pq.write_table(table, shell.directory / "long.parquet", row_group_size=2)
+    return "long strings", shell.run("SELECT left(s, 1) AS s FROM 'long.parquet' ORDER BY 1") == b"s\na\nm\nm\nz\n"
+
+
 def judge(ours: System, _theirs: System, options: Namespace) -> int:
     if options.postgres:
         return 0
     with ExitStack() as stack:
         shell = Shell(ours, options.program, temporary_directory(stack))
-        results = list(check_safetensors(shell, options.seed))
+        results = [*check_safetensors(shell, options.seed), check_missing_statistics(shell)]
         for query in ROWS.format("'[0,0]', '[[0,0,0],[0,0,0]]'"), ROWS.format("NULL, NULL"):
             shell.run(f"COPY ({query}) TO 'rows.arrow'; COPY ({query}) TO 'rows.parquet'")
             tables = {

@@ -1,6 +1,8 @@
 //! Measures values, and estimates the result of a call before it is computed.
 
-use datafusion::arrow::array::{Array, AsArray as _, GenericListArray, OffsetSizeTrait};
+use datafusion::arrow::array::{
+    Array, ArrayRef, AsArray as _, GenericListArray, OffsetSizeTrait, RecordBatch,
+};
 use datafusion::arrow::compute::{cast, max};
 use datafusion::arrow::datatypes::{DataType, Int64Type};
 use datafusion::common::ScalarValue;
@@ -20,8 +22,83 @@ pub(crate) fn is_variable(data_type: &DataType) -> bool {
 pub(super) fn of(value: &ColumnarValue) -> usize {
     match value {
         ColumnarValue::Array(it) => of_array(it),
-        ColumnarValue::Scalar(ScalarValue::List(it)) => of_array(&**it),
-        ColumnarValue::Scalar(it) => it.size() - size_of::<ScalarValue>() + ELEMENT_BYTES,
+        ColumnarValue::Scalar(it) => of_scalar(it),
+    }
+}
+
+/// Returns the bytes of one copy of a value.
+pub(crate) fn of_scalar(value: &ScalarValue) -> usize {
+    match value {
+        ScalarValue::List(it) => of_array(&**it),
+        ScalarValue::LargeList(it) => of_array(&**it),
+        ScalarValue::FixedSizeList(it) => of_array(&**it),
+        ScalarValue::Struct(it) => of_array(&**it),
+        ScalarValue::Map(it) => of_array(&**it),
+        it => it.size() - size_of::<ScalarValue>() + ELEMENT_BYTES,
+    }
+}
+
+/// Returns the bytes that a copy of a batch would take.
+pub(crate) fn of_batch(batch: &RecordBatch) -> usize {
+    batch.columns().iter().map(|it| of_array(it)).sum()
+}
+
+/// Returns the bytes of the largest row of a batch.
+pub(crate) fn widest_row(batch: &RecordBatch) -> usize {
+    of_rows(batch.columns().iter(), batch.num_rows()).into_iter().max().unwrap_or(0)
+}
+
+/// Returns the bytes of each row of these columns.
+pub(crate) fn of_rows<'a>(columns: impl Iterator<Item = &'a ArrayRef>, rows: usize) -> Vec<usize> {
+    let mut sizes = vec![0; rows];
+    let fixed: usize = columns.map(|it| add_variable_bytes(it, &mut sizes)).sum();
+    sizes.into_iter().map(|it| it + fixed).collect()
+}
+
+/// Adds the part of each value's bytes that varies to `sizes`, and returns the part that all values have.
+fn add_variable_bytes(array: &dyn Array, sizes: &mut [usize]) -> usize {
+    fn add(sizes: &mut [usize], bytes: impl Iterator<Item = usize>) -> usize {
+        sizes.iter_mut().zip(bytes).for_each(|(size, bytes)| *size += bytes);
+        ELEMENT_BYTES
+    }
+    fn add_lists<O: OffsetSizeTrait>(
+        sizes: &mut [usize],
+        offsets: &[O],
+        values: &dyn Array,
+    ) -> usize {
+        let lengths = offsets.windows(2).map(|it| (it[1] - it[0]).as_usize());
+        if !is_variable(values.data_type()) {
+            let width = values.data_type().primitive_width().unwrap_or(1);
+            return add(sizes, lengths.map(|it| it * width));
+        }
+        let values = values.slice(offsets[0].as_usize(), lengths.clone().sum());
+        let mut elements = of_rows([&values].into_iter(), values.len()).into_iter();
+        add(sizes, lengths.map(|it| elements.by_ref().take(it).sum()))
+    }
+    match array.data_type() {
+        DataType::Utf8View => add(sizes, array.as_string_view().lengths().map(|it| it as usize)),
+        DataType::BinaryView => add(sizes, array.as_binary_view().lengths().map(|it| it as usize)),
+        DataType::Utf8 => add(sizes, array.as_string::<i32>().offsets().lengths()),
+        DataType::LargeUtf8 => add(sizes, array.as_string::<i64>().offsets().lengths()),
+        DataType::Binary => add(sizes, array.as_binary::<i32>().offsets().lengths()),
+        DataType::LargeBinary => add(sizes, array.as_binary::<i64>().offsets().lengths()),
+        DataType::List(_) => {
+            let lists = array.as_list::<i32>();
+            add_lists(sizes, lists.value_offsets(), lists.values())
+        }
+        DataType::LargeList(_) => {
+            let lists = array.as_list::<i64>();
+            add_lists(sizes, lists.value_offsets(), lists.values())
+        }
+        DataType::Map(..) => {
+            add_lists(sizes, array.as_map().value_offsets(), array.as_map().entries())
+        }
+        DataType::Struct(_) => {
+            array.as_struct().columns().iter().map(|it| add_variable_bytes(it, sizes)).sum()
+        }
+        // A copy of a row shares the dictionary.
+        DataType::Dictionary(..) => ELEMENT_BYTES,
+        other => other.primitive_width().unwrap_or_else(|| of_array(array) / array.len().max(1)),
     }
 }
 
@@ -70,7 +147,7 @@ pub(super) fn estimate(name: &str, call: &ScalarFunctionArgs) -> usize {
 }
 
 /// Returns the bytes that a copy of the rows would take. The buffers of a slice or of a view can be larger or smaller.
-pub(super) fn of_array(array: &dyn Array) -> usize {
+pub(crate) fn of_array(array: &dyn Array) -> usize {
     fn of_list<O: OffsetSizeTrait>(list: &GenericListArray<O>) -> usize {
         let [start, end] = [0, list.len()].map(|row| list.value_offsets()[row].as_usize());
         list.len() * size_of::<O>() + of_array(&list.values().slice(start, end - start))

@@ -18,10 +18,11 @@ use datafusion::parquet::arrow::arrow_reader::{
 
 use crate::bridge::SharedCell;
 use crate::derived::{DerivedReader, hash};
-use crate::limits::DECODED_COLUMN_BYTES_MAX;
+use crate::limits::{BATCH_BYTES_MAX, DECODED_COLUMN_BYTES_MAX};
+use crate::operators::{BatchSize, row_bytes};
 use crate::scan::BATCH_ROWS;
 
-/// A whole column. All batches but the last have [`BATCH_ROWS`] rows, so the columns from different readers match.
+/// A whole column. The size of its batches depends only on the file, so the columns from different readers match.
 type Batches = Arc<[ArrayRef]>;
 
 /// A cache of decoded columns. Clones share their content. The default one keeps nothing.
@@ -54,6 +55,7 @@ pub(super) struct ColumnReader {
     columns: Vec<(ColumnKey, ColumnState)>,
     decoder: Option<ParquetRecordBatchReader>,
     /// The number of rows that have been returned.
+    batch_rows: usize,
     position: usize,
     /// The number of rows in the selected row groups.
     pub(super) rows: usize,
@@ -118,20 +120,22 @@ impl ColumnReader {
             leaves.filter(|(_, leaf)| is_missing(leaf.path().parts())).map(|it| it.0).collect();
         let rows = row_groups.iter().map(|it| builder.metadata().row_group(*it).num_rows());
         let rows = usize::try_from(rows.sum::<i64>()).ok()?;
+        let size = BatchSize { rows: BATCH_ROWS, bytes: BATCH_BYTES_MAX / 2 };
+        let batch_rows = size.rows_of(row_bytes(builder.metadata()));
         let decoder = if leaves.is_empty() {
             None
         } else {
             let mask = ProjectionMask::leaves(builder.parquet_schema(), leaves);
             let builder = builder.with_projection(mask).with_row_groups(row_groups);
-            Some(builder.with_batch_size(BATCH_ROWS).build().ok()?)
+            Some(builder.with_batch_size(batch_rows).build().ok()?)
         };
-        Some(Self { cache: cache.clone(), columns, decoder, position: 0, rows })
+        Some(Self { cache: cache.clone(), columns, decoder, position: 0, rows, batch_rows })
     }
 
     /// Returns the number of rows in the next batch and its columns, or `None` at the end.
     pub(super) fn next(&mut self) -> Result<Option<(usize, Vec<ArrayRef>)>, ArrowError> {
         let (batch, count) =
-            (self.position / BATCH_ROWS, BATCH_ROWS.min(self.rows - self.position));
+            (self.position / self.batch_rows, self.batch_rows.min(self.rows - self.position));
         if count == 0 {
             return Ok(None);
         }

@@ -24,6 +24,7 @@ use pyralog_actors::session::Channel;
 
 use super::codec::PlanCodec;
 use super::connection::PeerConnection;
+use super::hook::HookExec;
 use super::planner::{
     StagePlanner, depends_on_log_order, is_indivisible, portable_scans, prepare_state,
 };
@@ -35,7 +36,6 @@ use crate::bridge::within;
 use crate::computed::physical_plan;
 use crate::failure::{Failure, Status};
 use crate::found::{ResolvedTable, Tables};
-use crate::hook::HookExec;
 use crate::limits::{CHUNK_RECORDS, DISTRIBUTED_RUNS_MAX, JOIN_WAIT, REPEATABLE_BYTES_MAX};
 use crate::scan::records_read;
 use crate::session::{Session, Sink};

@@ -26,11 +26,11 @@ use url::Url;
 
 use super::codec::PlanCodec;
 use super::exchange::Batches;
+use super::hook::HookExec;
 use super::placement::{CopiedChunks, place};
 use super::protocol::CopiedLogs;
 use crate::bridge::internal_error;
 use crate::error::external;
-use crate::hook::HookExec;
 use crate::log::{Log, PartitionRange};
 use crate::scan::Scan;
 use crate::table::AllStreams;

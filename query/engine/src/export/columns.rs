@@ -1,5 +1,6 @@
 //! Converts columns where the writers of `DataFusion` would reject them or change their values.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use datafusion::arrow::datatypes::{DataType, IntervalUnit, TimeUnit};
@@ -27,6 +28,19 @@ const KEY_SUFFIX: &str = "__pyralog";
 
 /// The key of a null. `DataFusion` would use 0 or an empty string, and refuses to write the name that readers expect.
 const NULL_KEY: &str = "__pyralog_null";
+
+/// Appends its position to a column whose name is repeated, as after a join. A reader would see only one of them.
+pub(super) fn rename_repeated(copy: &mut CopyTo) -> Result<()> {
+    let (schema, mut seen) = (Arc::clone(copy.input.schema()), BTreeSet::new());
+    let columns = schema.iter().zip(1..).map(|(column @ (_, field), position)| {
+        if seen.insert(field.name()) {
+            return column.into();
+        }
+        Expr::from(column).alias(format!("{}_{position}", field.name()))
+    });
+    let columns: Vec<_> = columns.collect();
+    if seen.len() < columns.len() { project(copy, columns) } else { Ok(()) }
+}
 
 /// Makes a `COPY` partition by texts that are never null. [`partition_directory`] gives the directories their names.
 pub(super) fn partition_by_keys(copy: &mut CopyTo, keeps_by_default: bool) -> Result<()> {

@@ -1,9 +1,12 @@
-//! Removes the extremes of floating-point columns from the statistics of Parquet files, which ignore NaN. With them,
-//! `DataFusion` would miss a NaN in `max`, and read a column of 1.0 and NaN as the constant 1.0.
+//! Removes the facts about Parquet files that can be false. Row groups are still pruned by their own statistics.
+//!
+//! - The extremes of floats ignore NaN, so a column of 1.0 and NaN would be read as the constant 1.0.
+//! - The extremes of a file's strings ignore the row groups that have none because a value is long.
+//! - Sorted files would be concatenated regardless of their nulls, and read backwards despite a limit.
 
 use std::sync::Arc;
 
-use datafusion::arrow::datatypes::Schema;
+use datafusion::arrow::datatypes::{DataType, Schema};
 use datafusion::common::config::ConfigOptions;
 use datafusion::common::stats::Precision;
 use datafusion::common::tree_node::{Transformed, TreeNode as _};
@@ -19,9 +22,9 @@ use datafusion::physical_plan::ExecutionPlan;
 type Plan = Arc<dyn ExecutionPlan>;
 
 #[derive(Debug)]
-pub(crate) struct RemoveFloatExtremes;
+pub(crate) struct RemoveUnreliableFacts;
 
-impl PhysicalOptimizerRule for RemoveFloatExtremes {
+impl PhysicalOptimizerRule for RemoveUnreliableFacts {
     fn optimize(&self, plan: Plan, _: &ConfigOptions) -> Result<Plan> {
         let rewritten = plan.transform_up(|node| {
             let scan = node.downcast_ref::<DataSourceExec>();
@@ -31,9 +34,6 @@ impl PhysicalOptimizerRule for RemoveFloatExtremes {
                 return Ok(Transformed::no(node));
             };
             let mut statistics = config.statistics();
-            if !config.file_schema().fields().iter().any(|it| it.data_type().is_floating()) {
-                return Ok(Transformed::no(node));
-            }
             remove_extremes(&mut statistics);
             let groups = config.file_groups.iter().map(|group| {
                 let mut files = group.clone().into_inner();
@@ -43,14 +43,15 @@ impl PhysicalOptimizerRule for RemoveFloatExtremes {
                 files.into()
             });
             let builder = FileScanConfigBuilder::from(config.clone()).with_statistics(statistics);
-            let config = builder.with_file_groups(groups.collect()).build();
+            let config =
+                builder.with_file_groups(groups.collect()).with_output_ordering(Vec::new()).build();
             Ok(Transformed::yes(DataSourceExec::from_data_source(config) as Plan))
         });
         Ok(rewritten?.data)
     }
 
     fn name(&self) -> &'static str {
-        "remove_float_extremes"
+        "remove_unreliable_facts"
     }
 
     fn schema_check(&self) -> bool {
@@ -77,8 +78,14 @@ pub fn without_float_statistics(
 }
 
 fn remove_extremes(statistics: &mut Statistics) {
+    let is_reliable = |it: DataType| it.is_integer() || it.is_decimal() || it.is_temporal();
     for column in &mut statistics.column_statistics {
-        if column.min_value.get_value().is_some_and(|it| it.data_type().is_floating()) {
+        if column
+            .min_value
+            .get_value()
+            .or(column.max_value.get_value())
+            .is_some_and(|it| !is_reliable(it.data_type()))
+        {
             (column.min_value, column.max_value) = (Precision::Absent, Precision::Absent);
         }
     }

@@ -7,6 +7,7 @@ use datafusion::arrow::compute;
 use datafusion::arrow::datatypes::DataType;
 use datafusion::common::{DFSchema, Result, ScalarValue, exec_err, plan_err};
 use datafusion::functions::core::expr_fn::coalesce;
+use datafusion::functions::datetime::date_bin;
 use datafusion::functions::unicode::expr_fn::translate;
 use datafusion::functions_nested::array_has::array_has_all_udf;
 use datafusion::functions_nested::cosine_distance::cosine_distance_udf;
@@ -16,7 +17,8 @@ use datafusion::functions_nested::expr_fn::{
 };
 use datafusion::functions_nested::inner_product::inner_product_udf;
 use datafusion::logical_expr::{
-    Expr, ExprSchemable as _, LogicalPlan, ScalarUDF, Signature, Volatility, cast, lit, when,
+    Expr, ExprSchemable as _, LogicalPlan, ScalarUDF, Signature, Volatility, WindowFrameUnits,
+    cast, lit, when,
 };
 
 use super::{aggregates, input_schema, rewrite_expressions};
@@ -32,8 +34,23 @@ pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
     rewrite_expressions(node, |mut expr| {
         aggregates::correct_arguments(&mut expr)?;
         correct_arguments(&mut expr)?;
+        frame_by_groups(&mut expr, &schema);
         correct_result(expr, &schema)
     })
+}
+
+/// Replaces a `RANGE` frame without an offset by the equal `GROUPS` frame, if coercion would reject the type of its key.
+fn frame_by_groups(expr: &mut Expr, schema: &DFSchema) {
+    use DataType::{Duration, Struct, Time32, Time64};
+    if let Expr::WindowFunction(call) = expr
+        && let frame = &mut call.params.window_frame
+        && frame.units == WindowFrameUnits::Range
+        && frame.can_accept_multi_orderby()
+        && let Some(Ok(key)) = call.params.order_by.first().map(|it| it.expr.get_type(schema))
+        && (key.is_binary() || matches!(key, Duration(_) | Struct(_) | Time32(_) | Time64(_)))
+    {
+        frame.units = WindowFrameUnits::Groups;
+    }
 }
 
 fn correct_arguments(expr: &mut Expr) -> Result<()> {
@@ -85,6 +102,21 @@ fn correct_result(expr: Expr, schema: &DFSchema) -> Result<Expr> {
     let is_built_in =
         [array_distance_udf(), cosine_distance_udf(), inner_product_udf()].contains(&call.func);
     match (call.name(), &call.args[..]) {
+        // A constant before 1970 would be rounded up, unlike a column.
+        ("date_trunc", [unit, time])
+            if !time.any_column_refs()
+                && let Some(nanoseconds) = fraction_of_second(unit)
+                && let to @ DataType::Timestamp(..) = expr.get_type(schema)?
+                && time.get_type(schema)? == to =>
+        {
+            let stride = lit(ScalarValue::new_interval_mdn(0, 0, nanoseconds));
+            Ok(cast(date_bin().call(vec![stride, time.clone()]), to))
+        }
+        // The base would be rounded to the type of the value.
+        ("log", [base, value]) if value.get_type(schema)? == DataType::Float32 => {
+            let exact = call.func.call(vec![base.clone(), cast(value.clone(), DataType::Float64)]);
+            Ok(cast(exact, expr.get_type(schema)?))
+        }
         ("array_intersect", [list, other])
             if let to @ DataType::List(_) = expr.get_type(schema)? =>
         {
@@ -157,4 +189,13 @@ fn checked_distance(distance: &Expr, first: &Expr, second: &Expr) -> Expr {
     });
     check
         .call(vec![distance.clone(), first.clone().is_not_null().and(second.clone().is_not_null())])
+}
+
+/// Returns the nanoseconds of a unit that is shorter than a second.
+fn fraction_of_second(unit: &Expr) -> Option<i64> {
+    match &*unit.as_literal()?.try_as_str()??.to_lowercase() {
+        "millisecond" => Some(1_000_000),
+        "microsecond" => Some(1_000),
+        _ => None,
+    }
 }

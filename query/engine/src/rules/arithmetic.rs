@@ -27,7 +27,7 @@ use datafusion::sql::sqlparser::ast::{
 
 use super::as_text;
 use super::differences::{as_interval, convert_operands};
-use super::numbers::scaled_interval;
+use super::numbers::{allow_negative_difference, scaled_interval};
 use super::quotients::{decimal_scale, dividend, wide_decimal, with_scale};
 use super::rounding::check_fits_double;
 use crate::limits::{FACTOR_FRACTION_DIGITS, QUOTIENT_FRACTION_DIGITS};
@@ -190,6 +190,7 @@ impl ExprPlanner for ExactArithmetic {
             return Ok(PlannerResult::Planned(interval));
         }
         convert_operands(&mut expr, schema);
+        allow_negative_difference(&mut expr, schema);
         match &expr.op {
             BinaryOperator::Custom(name) if name == AS_TEXT => {
                 as_text::convert(&mut expr.left, schema);

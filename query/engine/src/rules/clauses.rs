@@ -154,8 +154,8 @@ impl VisitorMut for CheckClauses<'_> {
 
     fn pre_visit_expr(&mut self, expr: &mut Expr) -> Flow {
         let Expr::Function(call) = expr else { return Continue(()) };
-        if let Some(WindowType::WindowSpec(window)) = &mut call.over {
-            inherit(window, self.windows.last().map_or(&[], Vec::as_slice))?;
+        if let Some(window) = &mut call.over {
+            resolve(window, self.windows.last().map_or(&[], Vec::as_slice))?;
         }
         self.check_aggregate_clauses(call)?;
         reject([
@@ -225,7 +225,7 @@ fn order_by_position(query: &mut Query) {
     }
 }
 
-/// Replaces the position of an item such as `sum(n) + 1` with that expression. The planner finds its position only if it has an alias.
+/// Replaces the position of an item such as `sum(n) + 1` or `key::text` with that expression. The planner finds its position only if it has an alias.
 pub(crate) fn order_by_aggregates(statement: &mut Statement, state: &SessionState) {
     let is_aggregate = |it: &Expr| {
         matches!(it, Expr::Function(call) if call.over.is_none()
@@ -246,8 +246,8 @@ pub(crate) fn order_by_aggregates(statement: &mut Statement, state: &SessionStat
         for key in keys {
             if let Some(at) = position(&key.expr)
                 && let Some(item) = item_at(&select.projection, at)
-                && !is_aggregate(&bare(&item))
-                && contains(&item, &is_aggregate)
+                && (!is_aggregate(&bare(&item)) && contains(&item, &is_aggregate)
+                    || casts_a_key(&item, select))
                 && !contains(&item, &is_unrepeatable)
             {
                 // With `DISTINCT`, the planner does not find the expression either.
@@ -260,6 +260,12 @@ pub(crate) fn order_by_aggregates(statement: &mut Statement, state: &SessionStat
             }
         }
     });
+}
+
+/// Returns whether an item is a cast of a group key, but not a key itself.
+fn casts_a_key(item: &Expr, select: &Select) -> bool {
+    let GroupByExpr::Expressions(keys, _) = &select.group_by else { return false };
+    matches!(item, Expr::Cast { expr, .. } if keys.contains(expr) && !keys.contains(item))
 }
 
 fn number(value: usize) -> Expr {
@@ -283,6 +289,23 @@ fn item_at(items: &[SelectItem], position: usize) -> Option<Expr> {
         _ => None,
     });
     position.checked_sub(1).and_then(|it| selected.nth(it))
+}
+
+/// Replaces the name of a window with its definition. Outside the select list, the planner would ignore `OVER name`.
+fn resolve(window: &mut WindowType, named: &[NamedWindowDefinition]) -> Flow {
+    let name = match window {
+        WindowType::WindowSpec(window) => return inherit(window, named),
+        WindowType::NamedWindow(name) => name,
+    };
+    let Some(at) = named.iter().position(|it| is_same(&it.0, name)) else {
+        return Break(plan_datafusion_err!("there is no window `{}`", name.value));
+    };
+    let mut others = named.to_vec();
+    *window = match others.remove(at).1 {
+        NamedWindowExpr::NamedWindow(name) => WindowType::NamedWindow(name),
+        NamedWindowExpr::WindowSpec(window) => WindowType::WindowSpec(window),
+    };
+    resolve(window, &others)
 }
 
 /// Copies the partitioning and the order into a window that extends a named one, as in `OVER (w ORDER BY id)`.

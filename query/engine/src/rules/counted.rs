@@ -139,8 +139,13 @@ fn repeated_operands(expr: &mut Expr) -> Vec<&mut Expr> {
 
 fn materialize(value: &mut Expr, schema: &DFSchema) {
     if value.get_type(schema).is_ok_and(|it| computed::is_variable(&it)) {
-        *value = ScalarUDF::from(Materialize::new()).call(vec![std::mem::take(value)]);
+        *value = as_array(std::mem::take(value));
     }
+}
+
+/// Wraps an expression in a function that returns a value for each row, even if these are all the same.
+pub(super) fn as_array(value: Expr) -> Expr {
+    ScalarUDF::from(Materialize::new()).call(vec![value])
 }
 
 #[derive(Debug, PartialEq, Eq, Hash)]

@@ -97,11 +97,13 @@ fn nested_type(expr: &Expr, schema: &DFSchema) -> Option<DataType> {
 
 /// Packs the sort keys whose nulls do not count as the greatest values.
 fn order_inner_nulls(sorts: &mut [Sort], schema: &DFSchema) {
-    for sort in sorts.iter_mut().filter(|it| it.asc == it.nulls_first) {
-        if nested_type(&sort.expr, schema).is_some() {
-            // A `RANGE` frame cannot have a binary key.
-            sort.expr = encode(pack(sort.expr.clone().unalias(), 0), lit("hex"));
-        }
+    sorts.iter_mut().filter(|it| it.asc == it.nulls_first).for_each(|it| pack_key(it, schema));
+}
+
+fn pack_key(sort: &mut Sort, schema: &DFSchema) {
+    if nested_type(&sort.expr, schema).is_some() {
+        // A `RANGE` frame cannot have a binary key.
+        sort.expr = encode(pack(sort.expr.clone().unalias(), 0), lit("hex"));
     }
 }
 
@@ -174,7 +176,8 @@ pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
     match &mut node {
         LogicalPlan::Sort(sort) => {
             use_keys(sort.expr.iter_mut().map(|it| &mut it.expr), &schema);
-            order_inner_nulls(&mut sort.expr, &schema);
+            // With a limit, the keys are also compared with `<`.
+            sort.expr.iter_mut().for_each(|it| pack_key(it, &schema));
         }
         LogicalPlan::Distinct(Distinct::On(it)) => {
             let sorts = it.sort_expr.iter_mut().flatten().map(|it| &mut it.expr);

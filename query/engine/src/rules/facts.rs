@@ -70,7 +70,7 @@ fn has_equal_names(node: &Plan) -> bool {
     !schema.fields().iter().all(|it| names.insert(it.name()))
 }
 
-fn join_type(node: &Plan) -> Option<JoinType> {
+pub(crate) fn join_type(node: &Plan) -> Option<JoinType> {
     let hash = node.downcast_ref().map(|join: &HashJoinExec| *join.join_type());
     hash.or_else(|| node.downcast_ref().map(|join: &NestedLoopJoinExec| *join.join_type()))
         .or_else(|| node.downcast_ref().map(SortMergeJoinExec::join_type))

@@ -14,7 +14,9 @@ use datafusion::logical_expr::{
     Case, Distinct, Expr, ExprSchemable as _, LogicalPlan, Signature, Volatility, cast, lit,
 };
 
-use super::{call_parts, convert_aggregates, input_schema, rewrite_expressions};
+use super::{
+    call_parts, compared_operands, constant, convert_aggregates, input_schema, rewrite_expressions,
+};
 use crate::function::{conversion, scalar_function};
 
 pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
@@ -69,6 +71,12 @@ pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
 /// Makes -0.0 equal 0.0 in the expressions that compare the bits of their operands.
 fn equate_zeros(mut expr: Expr, schema: &DFSchema) -> Result<Expr> {
     let normalize = |it: &mut Expr| normalize_zero(it, schema);
+    // The optimizer compares constants with each other, and a list is a set of bits.
+    for operand in compared_operands(&mut expr) {
+        if is_negative_zero(operand, schema) {
+            normalize(operand);
+        }
+    }
     match &mut expr {
         Expr::AggregateFunction(AggregateFunction { params, .. }) if params.distinct => {
             let sorts = params.order_by.iter_mut().map(|it| &mut it.expr);
@@ -98,6 +106,13 @@ fn equate_zeros(mut expr: Expr, schema: &DFSchema) -> Result<Expr> {
         _ => {}
     }
     Ok(expr)
+}
+
+fn is_negative_zero(value: &Expr, schema: &DFSchema) -> bool {
+    !value.any_column_refs()
+        && value.get_type(schema).is_ok_and(|it| it.is_floating())
+        && constant(value).and_then(|it| it.cast_to(&DataType::Float64).ok())
+            == Some((-0.0_f64).into())
 }
 
 /// Lets the later sort keys decide between -0.0 and 0.0.

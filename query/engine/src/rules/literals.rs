@@ -25,6 +25,7 @@ use super::arithmetic::has_quotient;
 use super::final_types::{CHOICES, IMPLICIT, implicit};
 use super::operands::is_long_literal;
 use super::rewrite_expressions;
+use super::simplifier::OPAQUE;
 use crate::json::{Digits, shortest_text};
 
 /// The functions other than [`CHOICES`] that return one of their arguments or its magnitude.
@@ -133,6 +134,12 @@ impl ExactValues<'_> {
                 Some(Exact { value: Expr::ScalarFunction(call), size })
             }
             Expr::Column(it) => self.traced(double, Stage::Computed.column_size(self.inputs, it)?),
+            Expr::ScalarFunction(call)
+                if let (OPAQUE, [hidden @ Expr::ScalarSubquery(_)]) =
+                    (call.name(), &call.args[..]) =>
+            {
+                self.traced(double, self.of(hidden)?.size)
+            }
             Expr::ScalarSubquery(it) => {
                 self.traced(double, Stage::Computed.output_size(&it.subquery, 0)?)
             }

@@ -1,4 +1,4 @@
-//! Adds `sign`, and the product and the quotient of an interval and a number, which `DataFusion` lacks.
+//! Adds `sign`, negative differences of ranks, and the product and the quotient of an interval and a number, which `DataFusion` lacks.
 
 use std::sync::Arc;
 
@@ -23,6 +23,14 @@ pub(crate) fn sign() -> ScalarUDF {
         let sign = |it: f64| i64::from(it > 0.0) - i64::from(it < 0.0);
         Ok(Arc::new(values.as_primitive::<Float64Type>().unary::<_, Int64Type>(sign)))
     })
+}
+
+/// Gives a difference of unsigned integers, such as two ranks, the type that it has with a signed operand.
+pub(super) fn allow_negative_difference(expr: &mut RawBinaryExpr, schema: &DFSchema) {
+    let is_unsigned = |it: &Expr| matches!(it.get_type(schema), Ok(DataType::UInt64));
+    if expr.op == BinaryOperator::Minus && is_unsigned(&expr.right) && is_unsigned(&expr.left) {
+        expr.left = cast(std::mem::take(&mut expr.left), DataType::Decimal128(20, 0));
+    }
 }
 
 /// Plans an operator if it multiplies or divides an interval by a number.

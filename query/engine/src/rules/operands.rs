@@ -16,6 +16,7 @@ use datafusion::logical_expr::{
 use super::arithmetic::Step;
 use super::final_types::{IMPLICIT, implicit, list_operands, unify_decimals};
 use super::literals::{ExactValues, Size, element, with_element};
+use super::simplifier::OPAQUE;
 use super::{compared_values, project_rows, rewrite_expressions};
 
 /// The digits that every double preserves.
@@ -312,6 +313,7 @@ fn operand(expr: &Expr, values: ExactValues<'_>) -> Operand {
 fn is_column(expr: &Expr, schema: &DFSchema) -> bool {
     match expr {
         Expr::Cast(it) if it.field.name() == IMPLICIT => is_column(&it.expr, schema),
+        Expr::ScalarFunction(it) if it.name() == OPAQUE => is_column(&it.args[0], schema),
         Expr::Column(_) | Expr::OuterReferenceColumn(..) | Expr::ScalarSubquery(_) => {
             expr.get_type(schema).is_ok_and(|it| element(&it).is_floating())
         }

@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
-use datafusion::common::Result;
 use datafusion::common::tree_node::{Transformed, TreeNode as _};
-use datafusion::logical_expr::{Expr, LogicalPlan, Projection, lit};
+use datafusion::common::{JoinType, NullEquality, Result};
+use datafusion::logical_expr::utils::conjunction;
+use datafusion::logical_expr::{Expr, LogicalPlan, Operator, Projection, binary_expr, lit};
 use datafusion::optimizer::{ApplyOrder, Optimizer, OptimizerConfig, OptimizerRule};
 
 use super::time_limit::TimeLimited;
@@ -15,6 +16,7 @@ type Rule = Arc<dyn OptimizerRule + Send + Sync>;
 pub(crate) fn optimizer_rules() -> Vec<Rule> {
     let corrected = Optimizer::new().rules.into_iter().flat_map(|rule| match rule.name() {
         "optimize_projections" => vec![Arc::new(DistinguishProjections), rule],
+        "extract_equijoin_predicate" => vec![Arc::new(OnlyEqualities(rule)) as Rule],
         "push_down_filter" => vec![Arc::new(Except(rule, filters_unusual_groups)) as Rule],
         "push_down_leaf_projections" => vec![Arc::new(Except(rule, reuses_a_name)) as Rule],
         _ => vec![rule],
@@ -42,6 +44,44 @@ impl OptimizerRule for Except {
     ) -> Result<Transformed<LogicalPlan>> {
         if self.1(&node) { Ok(Transformed::no(node)) } else { self.0.rewrite(node, config) }
     }
+}
+
+/// The rule that finds the keys of joins, except for `IS NOT DISTINCT FROM`. A join has one treatment of nulls for all its keys, and
+/// other rules add keys or move them to another join.
+#[derive(Debug)]
+struct OnlyEqualities(Rule);
+
+impl OptimizerRule for OnlyEqualities {
+    fn name(&self) -> &str {
+        self.0.name()
+    }
+
+    fn apply_order(&self) -> Option<ApplyOrder> {
+        self.0.apply_order()
+    }
+
+    fn rewrite(
+        &self,
+        node: LogicalPlan,
+        config: &dyn OptimizerConfig,
+    ) -> Result<Transformed<LogicalPlan>> {
+        let extracted =
+            null_keys_as_filter(node).transform_data(|it| self.0.rewrite(it, config))?;
+        extracted.transform_data(|it| Ok(null_keys_as_filter(it)))
+    }
+}
+
+fn null_keys_as_filter(mut node: LogicalPlan) -> Transformed<LogicalPlan> {
+    if let LogicalPlan::Join(join) = &mut node
+        && join.null_equality == NullEquality::NullEqualsNull
+        && (join.join_type == JoinType::Inner || join.join_type.is_outer())
+    {
+        let keys = join.on.drain(..).map(|(a, b)| binary_expr(a, Operator::IsNotDistinctFrom, b));
+        join.filter = conjunction(keys.chain(join.filter.take()));
+        join.null_equality = NullEquality::NullEqualsNothing;
+        return Transformed::yes(node);
+    }
+    Transformed::no(node)
 }
 
 /// Returns whether a node filters an aggregate that has a row for an empty input, or a key such as `random()`.

@@ -10,11 +10,17 @@ use datafusion::physical_optimizer::PhysicalOptimizerRule;
 use datafusion::physical_optimizer::filter_pushdown::FilterPushdown;
 use datafusion::physical_optimizer::optimizer::PhysicalOptimizer;
 use datafusion::physical_plan::aggregates::AggregateExec;
+use datafusion::physical_plan::coalesce_partitions::CoalescePartitionsExec;
+use datafusion::physical_plan::coop::CooperativeExec;
 use datafusion::physical_plan::filter::FilterExec;
 use datafusion::physical_plan::limit::GlobalLimitExec;
 use datafusion::physical_plan::projection::ProjectionExec;
+use datafusion::physical_plan::repartition::RepartitionExec;
 use datafusion::physical_plan::sorts::sort::SortExec;
-use datafusion::physical_plan::{ExecutionPlan, replace_children_if_necessary};
+use datafusion::physical_plan::sorts::sort_preserving_merge::SortPreservingMergeExec;
+use datafusion::physical_plan::{
+    ExecutionPlan, ExecutionPlanProperties as _, replace_children_if_necessary,
+};
 
 use super::facts::{OpaqueExec, hide_false_facts};
 use super::time_limit::TimeLimited;
@@ -33,7 +39,8 @@ pub(crate) fn physical_rules() -> Vec<Arc<dyn PhysicalOptimizerRule + Send + Syn
     rules.insert(0, Arc::new(Rule("filter_volatile_values", filter_volatile_values)));
     rules.insert(0, Arc::new(Rule("sort_above_offsets", sort_above_offsets)));
     rules.insert(0, Arc::new(Rule("skip_sorted_rows", skip_sorted_rows)));
-    rules.insert(0, Arc::new(crate::file::RemoveFloatExtremes));
+    rules.insert(0, Arc::new(crate::file::RemoveUnreliableFacts));
+    rules.push(Arc::new(KeepSortedRowsTogether));
     rules.push(Arc::new(Rule("remove_unusable_limit", remove_unusable_limit)));
     rules.into_iter().map(|it| Arc::new(TimeLimited(it)) as _).collect()
 }
@@ -81,6 +88,42 @@ impl PhysicalOptimizerRule for FilterScans {
     fn schema_check(&self) -> bool {
         true
     }
+}
+
+/// Keeps the rows of a sorted subquery in one stream, if the statement only selects, filters or limits them.
+#[derive(Debug)]
+struct KeepSortedRowsTogether;
+
+impl PhysicalOptimizerRule for KeepSortedRowsTogether {
+    fn optimize(&self, plan: Plan, _: &ConfigOptions) -> Result<Plan> {
+        Ok(in_one_stream(&plan)?.unwrap_or(plan))
+    }
+
+    fn name(&self) -> &'static str {
+        "keep_sorted_rows_together"
+    }
+
+    fn schema_check(&self) -> bool {
+        true
+    }
+}
+
+/// Returns a plan without the repartitions above its last sort, or `None` if other operators follow that sort.
+fn in_one_stream(node: &Plan) -> Result<Option<Plan>> {
+    if node.is::<SortExec>() || node.is::<SortPreservingMergeExec>() {
+        return Ok((node.output_partitioning().partition_count() == 1).then(|| Arc::clone(node)));
+    }
+    if node.is::<RepartitionExec>() {
+        return in_one_stream(node.children()[0]);
+    }
+    let keeps_order = node.is::<ProjectionExec>()
+        || node.is::<FilterExec>()
+        || node.is::<GlobalLimitExec>()
+        || node.is::<CoalescePartitionsExec>()
+        || node.is::<CooperativeExec>()
+        || node.is::<OpaqueExec>();
+    let input = if keeps_order { in_one_stream(node.children()[0])? } else { None };
+    input.map(|it| replace_children_if_necessary(Arc::clone(node), vec![it])).transpose()
 }
 
 /// Keeps a filter above a projection with a call such as `random()`. Below it, the filter would make a call of its own.

@@ -19,7 +19,7 @@ use super::{compared_operands, constant, input_schema, project_rows, rewrite_exp
 use crate::function::{invoke, scalar_function};
 
 /// The name of the function that hides an expression.
-const OPAQUE: &str = "opaque";
+pub(super) const OPAQUE: &str = "opaque";
 
 /// Hides a scalar subquery, which has the nullability of its column although it is null if there is no row.
 /// Also renames the column of an `IN` subquery if an outer column without a table has its name, because their join would be ambiguous.
@@ -46,7 +46,9 @@ pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
     let schema = input_schema(&node);
     rewrite_expressions(node, |mut expr| {
         reveal_times(compared_operands(&mut expr), &schema);
+        reveal_year(compared_operands(&mut expr), &schema);
         match &mut expr {
+            year if is_year_of_nanoseconds(year, &schema) => hide(year),
             widening if coarse_time(widening, &schema).is_some() => hide(widening),
             Expr::Cast(Cast { expr: value, field })
             | Expr::TryCast(TryCast { expr: value, field }) => {
@@ -88,6 +90,33 @@ fn reveal_times(mut operands: Vec<&mut Expr>, schema: &DFSchema) {
     };
     if constants.iter().all(|it| constant(it).is_some_and(fits)) {
         **times = widened.clone();
+    }
+}
+
+/// Returns whether a call extracts the year of a time in nanoseconds. The simplifier would compare that time with the start of
+/// a year instead, which is null outside its range, so the call is hidden.
+fn is_year_of_nanoseconds(expr: &Expr, schema: &DFSchema) -> bool {
+    let Expr::ScalarFunction(call) = expr else { return false };
+    let ("date_part", [part, time]) = (call.name(), &call.args[..]) else { return false };
+    matches!(time.get_type(schema), Ok(DataType::Timestamp(TimeUnit::Nanosecond, _)))
+        && constant(part)
+            .is_some_and(|it| it.to_string().trim_matches(['"', '\'']).starts_with(['y', 'Y']))
+}
+
+/// Restores such a call if it is compared only with years in that range, so that it can prune rows.
+fn reveal_year(mut operands: Vec<&mut Expr>, schema: &DFSchema) {
+    operands.sort_by_key(|it| !it.any_column_refs());
+    let Some((Expr::Cast(Cast { expr: year, .. }), constants)) = operands.split_first_mut() else {
+        return;
+    };
+    let Expr::ScalarFunction(call) = &**year else { return };
+    let (OPAQUE, [hidden]) = (call.name(), &call.args[..]) else { return };
+    if is_year_of_nanoseconds(hidden, schema)
+        && constants
+            .iter()
+            .all(|it| matches!(constant(it), Some(ScalarValue::Int64(Some(1678..=2261)))))
+    {
+        **year = hidden.clone();
     }
 }
 
@@ -258,7 +287,7 @@ fn protect_cast(operand: &mut Expr, schema: &DFSchema) {
     }
 }
 
-fn hide(expr: &mut Expr) {
+pub(super) fn hide(expr: &mut Expr) {
     *expr = opaque(std::mem::take(expr));
 }
 

@@ -16,6 +16,8 @@ use datafusion::logical_expr::{
 use datafusion::physical_expr::aggregate::{AggregateExprBuilder, AggregateFunctionExpr};
 
 use super::rewrite_expressions;
+use crate::computed::is_variable;
+use crate::operators::windows::counted_accumulator;
 
 /// The functions that are replaced if their result is a double or a boolean. Their states have a fixed size.
 const FUNCTIONS: [&str; 19] = [
@@ -59,6 +61,7 @@ pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
         if let Expr::WindowFunction(call) = &mut expr
             && let WindowFunctionDefinition::AggregateUDF(function) = &mut call.fun
             && (matches!(function.reverse_udf(), ReversedUDAF::Reversed(_))
+                || is_variable(&result) && !function.inner().is::<Plain>()
                 || function.inner().set_monotonicity(&result) != SetMonotonicity::NotMonotonic)
         {
             *function = plain(function);
@@ -68,6 +71,7 @@ pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
 }
 
 /// Returns a function that is not known to be monotonic, is never replaced by another, and has a separate accumulator for each group.
+/// In a window, it counts its results.
 pub(super) fn plain(function: &Arc<AggregateUDF>) -> Arc<AggregateUDF> {
     Arc::new(Plain(Arc::clone(function)).into())
 }
@@ -112,7 +116,7 @@ impl AggregateUDFImpl for Plain {
     }
 
     fn accumulator(&self, call: AccumulatorArgs<'_>) -> Result<Box<dyn Accumulator>> {
-        self.0.accumulator(call)
+        Ok(counted_accumulator(self.0.accumulator(call.clone())?, &call.return_field))
     }
 
     fn state_fields(&self, call: StateFieldsArgs<'_>) -> Result<Vec<FieldRef>> {
@@ -123,7 +127,10 @@ impl AggregateUDFImpl for Plain {
         &self,
         call: AccumulatorArgs<'_>,
     ) -> Result<Box<dyn Accumulator>> {
-        self.0.create_sliding_accumulator(call)
+        Ok(counted_accumulator(
+            self.0.create_sliding_accumulator(call.clone())?,
+            &call.return_field,
+        ))
     }
 }
 

@@ -23,9 +23,7 @@ impl Session {
             let near = nearest(&name, &names).map(|near| format!("did you mean `{near}`?"));
             let failure = failure.renamed(format!("there is no function `{name}`"));
             return failure.hint(
-                near.unwrap_or_else(|| {
-                    "see docs/clients/sql.md for the available functions".into()
-                }),
+                near.unwrap_or_else(|| "SHOW FUNCTIONS lists the available functions".into()),
             );
         }
         let missing =

@@ -116,7 +116,7 @@ impl Program {
         Answer { status, head: head.to_lowercase(), body: body.to_owned() }
     }
 
-    fn sql(&self, sql: &str) -> Answer {
+    pub(crate) fn sql(&self, sql: &str) -> Answer {
         self.ask("POST /sql", "Content-Type: application/sql\r\n", sql)
     }
 

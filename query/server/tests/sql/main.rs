@@ -41,4 +41,5 @@ mod shared_cache;
 mod short;
 mod tensors;
 mod text_indexes;
+mod wide_rows;
 mod zarr;

@@ -223,3 +223,196 @@ fn functions_keep_the_types_and_the_rows_of_their_arguments() {
         ],
     );
 }
+
+/// A table in which each of two columns has a null.
+const NULLS: &str = "CREATE TABLE t AS SELECT * FROM (VALUES (1, NULL, 4), (2, 4, 9), (3, 9, 9), (4, 5, NULL)) v(id, a, b)";
+
+#[test]
+fn each_key_of_a_join_has_its_own_rule_for_nulls() {
+    let (same, equal) = ("x.a IS NOT DISTINCT FROM y.a", "x.b = z.b AND x.id = z.id");
+    let ids = |from: &str| format!("SELECT x.id FROM t x {from} ORDER BY 1");
+    check(
+        NULLS,
+        &[
+            (&ids(&format!("JOIN t y ON {same} JOIN t z ON {equal}")), "1 2 3"),
+            (&ids(&format!("JOIN t z ON {equal} JOIN t y ON {same}")), "1 2 3"),
+            (&ids(&format!("JOIN t y ON {same} WHERE x.b = y.b")), "1 2 3"),
+            (&ids(&format!("LEFT JOIN t y ON {same} WHERE x.b = y.b")), "1 2 3"),
+            (&ids(&format!("JOIN t y ON {same} CROSS JOIN range(1)")), "1 2 3 4"),
+        ],
+    );
+    let plan =
+        Local::new().csv(&format!("{NULLS}; EXPLAIN {}", ids(&format!("JOIN t y ON {same}"))));
+    assert!(plan.contains("HashJoinExec"), "{plan}");
+}
+
+#[test]
+fn a_list_with_a_case_is_not_constant() {
+    let case = "CASE WHEN b IS NULL THEN 4 ELSE b END";
+    check(
+        NULLS,
+        &[
+            (&format!("SELECT id FROM t WHERE a IN (1, 2, 3, {case})"), "3"),
+            (&format!("SELECT id FROM t WHERE a = 1 OR a = 2 OR a = 3 OR a = {case}"), "3"),
+            (&format!("SELECT id FROM t WHERE a + 0 NOT IN (1, {case})"), "2 4"),
+        ],
+    );
+}
+
+#[test]
+fn a_year_is_compared_with_any_number() {
+    check(
+        TIMES,
+        &[
+            ("SELECT count(*) FROM t WHERE extract(year FROM ts) < 9999", "3"),
+            ("SELECT count(*) FROM t WHERE extract(year FROM ts) BETWEEN 1000 AND 2262", "3"),
+            ("SELECT count(*) FROM (SELECT date_part('year', ts) AS y FROM t) WHERE y <> 0", "3"),
+        ],
+    );
+    let plan = Local::new()
+        .csv(&format!("{TIMES}; EXPLAIN SELECT n FROM t WHERE extract(year FROM ts) = 2024"));
+    assert!(plan.contains("FilterExec") && !plan.contains("date_part"), "{plan}");
+}
+
+#[test]
+fn windows_work_in_every_clause() {
+    check(
+        NULLS,
+        &[
+            (
+                "SELECT id FROM t WINDOW w AS (PARTITION BY b ORDER BY id) QUALIFY row_number() OVER w = 2",
+                "3",
+            ),
+            (
+                "SELECT min(id) FROM t GROUP BY b WINDOW w AS (ORDER BY b) ORDER BY count(*) OVER w",
+                "1 2 4",
+            ),
+            (
+                "SELECT sum(id) OVER w, max(b) OVER w FROM t WINDOW w AS (PARTITION BY id % 2) ORDER BY id",
+                "4,9 6,9 4,9 6,9",
+            ),
+            (
+                "SELECT rank() OVER (ORDER BY id) - rank() OVER (ORDER BY id DESC) FROM t ORDER BY id",
+                "-3 -1 1 3",
+            ),
+            (
+                "SELECT count(*) OVER (ORDER BY to_timestamp(b) - to_timestamp(0)) FROM t ORDER BY id",
+                "1 3 3 4",
+            ),
+            ("SELECT sum(id) OVER (ORDER BY struct(id / 2) DESC) FROM t ORDER BY id", "10 9 9 4"),
+        ],
+    );
+}
+
+#[test]
+fn computed_keys_are_sorted() {
+    let numbered =
+        "(SELECT a, row_number() OVER (ORDER BY a) AS n FROM (VALUES (1), (NULL), (NULL)) v(a))";
+    check(
+        NULLS,
+        &[
+            (&format!("SELECT a > 0 OR n > 2, 0 FROM {numbered} ORDER BY 1"), "true,0 true,0 ,0"),
+            (
+                "SELECT value::text, count(*) FROM range(9, 11) GROUP BY value ORDER BY 1",
+                "10,1 9,1",
+            ),
+        ],
+    );
+}
+
+#[test]
+fn an_export_keeps_columns_with_one_name() {
+    for file in ["'@/a.json'", "'@/a.parquet'", "'@/a.csv'"] {
+        let setup =
+            format!("COPY (SELECT * FROM (VALUES (1)) a(id), (VALUES (2)) b(id)) TO {file}");
+        check(&setup, &[(&format!("SELECT id, id_2 FROM {file}"), "1,2")]);
+    }
+}
+
+#[test]
+fn sorted_files_are_sorted_again() {
+    let setup = "SET datafusion.execution.target_partitions = 1;
+        COPY (SELECT a FROM range(4) r(a) ORDER BY a) TO '@/y.parquet' OPTIONS ('format.max_row_group_size' 2);
+        COPY (SELECT * FROM (VALUES (1), (NULL)) v(a) ORDER BY a) TO '@/x1.parquet';
+        COPY (SELECT * FROM (VALUES (2), (3)) v(a) ORDER BY a) TO '@/x2.parquet'";
+    check(
+        setup,
+        &[
+            (
+                "SELECT * FROM (SELECT a FROM '@/y.parquet' ORDER BY a LIMIT 2) ORDER BY a DESC",
+                "1 0",
+            ),
+            ("SELECT a, 0 FROM '@/x*.parquet' ORDER BY a", "1,0 2,0 3,0 ,0"),
+        ],
+    );
+}
+
+#[test]
+fn a_limit_takes_the_first_rows_of_the_whole_result() {
+    let ahead = "OVER (ORDER BY id ROWS BETWEEN CURRENT ROW AND 1 FOLLOWING)";
+    check(
+        NULLS,
+        &[
+            (
+                &format!(
+                    "SELECT sum(s) {ahead} FROM (SELECT id, sum(id) {ahead} AS s FROM t) ORDER BY id LIMIT 1"
+                ),
+                "8",
+            ),
+            (
+                "SELECT value FROM range(20000) ORDER BY [nullif(value, 19999)] DESC LIMIT 1",
+                "19999",
+            ),
+            ("SELECT id FROM (SELECT id FROM t ORDER BY id DESC) LIMIT 2", "4 3"),
+            (
+                "WITH s AS (SELECT id, a FROM t ORDER BY a) SELECT id FROM s WHERE id > 1 LIMIT 2",
+                "2 4",
+            ),
+        ],
+    );
+}
+
+#[test]
+fn extreme_constants_and_keys_are_exact() {
+    let peers =
+        "count(*) OVER (ORDER BY 'NaN'::double + value RANGE BETWEEN 2 PRECEDING AND 1 PRECEDING)";
+    check(
+        NULLS,
+        &[
+            (&format!("SELECT min(n) FROM (SELECT {peers} AS n FROM range(9000))"), "9000"),
+            (
+                "SELECT count(*) FROM (VALUES (0.0::double), (1)) v(a) WHERE a IN (-0.0, 7, 8, 9)",
+                "1",
+            ),
+            (
+                "SELECT count(*) FROM (VALUES (0.0::double), (1)) v(a) WHERE a >= 0.0 AND a > -0.0",
+                "1",
+            ),
+            (
+                "SELECT date_trunc('millisecond', TIMESTAMP '1969-12-31 23:59:58.5555')",
+                "1969-12-31T23:59:58.555",
+            ),
+            (
+                "SELECT '0.10000000000000000001'::decimal(37, 20) + value = (SELECT 0.1 FROM range(1)) FROM range(1)",
+                "false",
+            ),
+            ("SELECT sum(id) OVER (ORDER BY DATE '2020-01-28' + id::int) FROM t", "1 3 6 10"),
+            ("SELECT log(1e100::double, 10::real)", "0.01"),
+            (
+                &format!(
+                    "SELECT sum(id) OVER (ORDER BY id ROWS BETWEEN CURRENT ROW AND {} FOLLOWING) FROM t",
+                    u64::MAX
+                ),
+                "10 9 7 4",
+            ),
+        ],
+    );
+}
+
+#[test]
+fn a_sorted_subquery_stays_in_order_across_batches() {
+    let sql =
+        "SELECT i + 1 FROM (SELECT i FROM range(300) r(i) ORDER BY i DESC) WHERE i > 3 LIMIT 200";
+    let rows: Vec<_> = (101..=300).rev().map(|it| it.to_string()).collect();
+    check("SET datafusion.execution.batch_size = 2", &[(sql, &rows.join(" "))]);
+}

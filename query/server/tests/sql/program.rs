@@ -170,3 +170,13 @@ fn sigterm_removes_the_cache_files_of_an_encrypted_log() {
     assert_eq!((response.status, directories()), (200, 1));
     assert_eq!((program.terminate(), directories()), (Some(0), 0));
 }
+
+#[test]
+fn a_with_query_can_have_the_name_of_its_log() {
+    let served = Served::start();
+    served.fill("t", 1, [r#"{"id":1,"a":2}"#]);
+    for (columns, expected) in [("id, a AS value", "id,value\n1,2\n"), ("id", "id\n1\n")] {
+        let sql = format!("WITH t AS (SELECT {columns} FROM t) SELECT * FROM t");
+        assert_eq!(text(run(&[&sql, "--format=csv", "--server", &served.address()])), expected);
+    }
+}

@@ -461,5 +461,5 @@ fn the_values_of_a_program_keep_their_meaning_in_a_query() {
     let share =
         "(let [total (+ 19/2 1/2)] (update! :items {:price (/ total :id)} (= :id 4) [:price]))";
     assert_eq!(shop.batuta(share), "[{:price 5/2}]");
-    assert_eq!(shop.batuta(r#"(let [c :kind v :tea] (delete! :items (not= (column c) v)))"#), "3");
+    assert_eq!(shop.batuta("(let [c :kind v :tea] (delete! :items (not= (column c) v)))"), "3");
 }

@@ -18,13 +18,13 @@ type Batches = BoxStream<'static, Result<RecordBatch>>;
 type Hook = dyn Fn(&Plan, usize, Arc<TaskContext>) -> Result<Batches> + Send + Sync;
 
 /// A plan node that lets a function start each partition of its input.
-pub(crate) struct HookExec {
+pub(super) struct HookExec {
     input: Plan,
     hook: Arc<Hook>,
 }
 
 impl HookExec {
-    pub(crate) fn above(
+    pub(super) fn above(
         input: Plan,
         hook: impl Fn(&Plan, usize, Arc<TaskContext>) -> Result<Batches> + Send + Sync + 'static,
     ) -> Plan {
