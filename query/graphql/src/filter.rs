@@ -6,7 +6,7 @@ use crate::limits::DEPTH_MAX;
 use crate::response::{Error, Result};
 use crate::scalar::Scalar;
 use crate::schema::{Entity, Relation, Schema};
-use crate::statement::{Statement, all, any, quoted};
+use crate::statement::{NO_CONDITION, Statement, all, any, quoted};
 
 /// An entity and its alias in a statement.
 #[derive(Clone)]
@@ -115,7 +115,7 @@ impl<'s> Scope<'s> {
             EmptyFilter::Rejected if conditions.is_empty() => Err(Error::input(
                 "a filter of a mutation has no condition: check that its variables have values",
             )),
-            _ => Ok(all(&conditions)),
+            _ => Ok(without_omitted(conditions, all)),
         };
         let mut conditions = Vec::new();
         for (name, value) in filter.object()? {
@@ -125,14 +125,23 @@ impl<'s> Scope<'s> {
             let mut nested = |it| self.filter(it, empty, depth + 1, statement);
             conditions.push(match (&**name, self.entity.link(name)) {
                 ("and", _) => checked(value.items().iter().map(nested).collect::<Result<_>>()?)?,
-                ("or", _) => any(&value.items().iter().map(nested).collect::<Result<Vec<_>>>()?),
-                ("not", _) => format!("(NOT {})", nested(value)?),
+                ("or", _) => {
+                    without_omitted(value.items().iter().map(nested).collect::<Result<_>>()?, any)
+                }
+                ("not", _) => {
+                    without_omitted(vec![nested(value)?], |it| format!("(NOT {})", it[0]))
+                }
                 (_, Some((_, relation))) => {
                     let Joined { scope, from, keys } = self.join(relation, statement)?;
                     let pairs = keys.iter().zip(&relation.from);
                     let mut inner: Vec<_> =
                         pairs.map(|(key, own)| format!("{key} = {}", self.column(*own))).collect();
-                    inner.push(scope.filter(value, empty, depth + 1, statement)?);
+                    let condition = scope.filter(value, empty, depth + 1, statement)?;
+                    // Only `{}` itself tests whether there is a related row.
+                    if condition == NO_CONDITION && !value.members().is_empty() {
+                        continue;
+                    }
+                    inner.push(condition);
                     format!("(EXISTS (SELECT 1 FROM {from} WHERE {}))", all(&inner))
                 }
                 _ => checked(self.compare(self.entity.column(name)?, value, statement)?)?,
@@ -151,15 +160,21 @@ impl<'s> Scope<'s> {
         let (scalar, value) = (column.scalar, self.value_at(column, comparisons, statement)?);
         let left = if scalar == Scalar::Json { scalar.cast(&value) } else { value.clone() };
         let mut conditions = Vec::new();
-        let is_option = |name: &str| matches!(name, "path" | "tokenizer");
-        for (name, operand) in comparisons.object()?.iter().filter(|it| !is_option(&it.0)) {
+        for (name, operand) in comparisons.object()? {
             let mut bind = |it: &Input| match it {
                 Input::Null => Err(null_operand(name)),
                 it => statement.operand(scalar, scalar.parameter(it)?),
             };
             let operator = match &**name {
+                "path" if *operand == Input::Null => return Err(null_operand(name)),
+                "path" | "tokenizer" => continue,
                 "isNull" => {
                     let Input::Boolean(is_null) = operand else { return Err(null_operand(name)) };
+                    // A response shows JSON's null like that of SQL.
+                    let value = match scalar {
+                        Scalar::Json => format!("nullif(json_type({value}), 'null')"),
+                        _ => value.clone(),
+                    };
                     conditions
                         .push(format!("({value} IS {}NULL)", if *is_null { "" } else { "NOT " }));
                     continue;
@@ -215,6 +230,12 @@ impl<'s> Scope<'s> {
             if options.text("tokenizer") == Some("ENGLISH") { "english" } else { "default" };
         format!("{}, {query}, '{tokenizer}'", column.searchable(&self.alias))
     }
+}
+
+/// Combines the conditions of some filters, except for the empty ones. If all are empty, so is the result.
+fn without_omitted(mut conditions: Vec<String>, combine: fn(&[String]) -> String) -> String {
+    let omitted = conditions.extract_if(.., |it| it == NO_CONDITION).last();
+    omitted.filter(|_| conditions.is_empty()).unwrap_or_else(|| combine(&conditions))
 }
 
 fn null_operand(name: &str) -> Error {

@@ -15,6 +15,9 @@ use crate::response::{Error, Result};
 /// The significant digits with which any double can be written.
 const DOUBLE_DIGITS: usize = 17;
 
+/// The places up to which a number counts as an exact amount, as in the types of logs.
+const AMOUNT_PLACES_MAX: usize = 9;
+
 /// A value that has been validated against its type. Its `Display` is JSON.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Input {
@@ -204,11 +207,16 @@ pub(crate) fn exact_variables<'de, D: Deserializer<'de>>(
     serde_json::from_str(raw.get()).map_err(D::Error::custom)
 }
 
-/// Returns whether a token is a number without an exponent that has more significant digits than any 64-bit number.
+/// Returns whether a token is a number that loses digits as a 64-bit number. A double with a long fraction need not have its shortest text.
 fn is_rounded(token: &str) -> bool {
-    let digits = token.replace(['-', '.'], "");
-    digits.bytes().all(|it| it.is_ascii_digit())
-        && digits.trim_matches('0').len() > DOUBLE_DIGITS
-        && token.parse::<i64>().is_err()
-        && token.parse::<u64>().is_err()
+    let Ok(number) = token.parse::<serde_json::Number>() else { return false };
+    let mantissa = |it: &str| it.split(['e', 'E']).next().unwrap_or(it).to_owned();
+    let digits = |it: &str| mantissa(it).replace(['-', '.'], "").trim_matches('0').to_owned();
+    let own = digits(token);
+    let is_printed_double = |double: f64| {
+        mantissa(token).split_once('.').is_some_and(|it| it.1.len() > AMOUNT_PLACES_MAX)
+            && (1..=DOUBLE_DIGITS).contains(&own.len())
+            && digits(&format!("{double:.*e}", own.len() - 1)) == own
+    };
+    digits(&number.to_string()) != own && !number.as_f64().is_some_and(is_printed_double)
 }

@@ -6,6 +6,9 @@ use crate::limits::{PARAMETERS_MAX, ROWS_BYTES_MAX, ROWS_MAX, TABLES_MAX};
 use crate::response::{Error, Result};
 use crate::scalar::Scalar;
 
+/// The SQL of an empty list of conditions.
+pub(crate) const NO_CONDITION: &str = "TRUE";
+
 /// An SQL statement with the values of its placeholders.
 #[derive(Debug, Default)]
 pub struct Statement {
@@ -109,7 +112,7 @@ pub(crate) fn quoted(name: &str) -> String {
 /// Returns the condition that holds if all of these do.
 pub(crate) fn all(conditions: &[String]) -> String {
     if conditions.is_empty() {
-        "TRUE".to_owned()
+        NO_CONDITION.to_owned()
     } else {
         format!("({})", conditions.join(" AND "))
     }

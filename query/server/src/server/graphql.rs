@@ -3,6 +3,7 @@
 mod feed;
 mod socket;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use axum::body::Body;
@@ -15,7 +16,7 @@ use pyralog_engine::failure::Failure;
 use pyralog_graphql::{Error, OperationKind, Parameters, Request};
 use pyralog_http::{ApiError, answer};
 use pyralog_tables::{Connection, Interface};
-use serde_json::{Map, Value};
+use serde_json::value::{RawValue, to_raw_value};
 
 use super::http::{media_type, read_body};
 use super::query::{Output, Query};
@@ -134,12 +135,12 @@ async fn parameters(head: &Parts, body: Body) -> Result<serde_json::Result<Param
     }
     let pairs = form_urlencoded::parse(head.uri.query().unwrap_or_default().as_bytes());
     let member = |(name, text): (String, String)| match &*name {
-        "variables" | "extensions" => Ok((name, serde_json::from_str(&text)?)),
-        _ => Ok((name, text.into())),
+        "variables" | "extensions" => Ok((name, RawValue::from_string(text)?)),
+        _ => Ok((name, to_raw_value(&text)?)),
     };
-    let members: serde_json::Result<Map<String, Value>> =
+    let members: serde_json::Result<BTreeMap<_, _>> =
         pairs.into_owned().filter(|it| !it.1.is_empty()).map(member).collect();
-    Ok(members.and_then(|it| serde_json::from_value(it.into())))
+    Ok(members.and_then(|it| serde_json::from_str(&serde_json::to_string(&it)?)))
 }
 
 /// Returns whether a response is that of a request which has been executed.

@@ -503,3 +503,52 @@ fn the_schema_has_only_what_the_account_may_use() {
     root("REVOKE SELECT ON notes FROM ann");
     assert!(!names().contains("notes"));
 }
+
+#[test]
+fn filters_handle_nulls_and_omitted_comparisons() {
+    let api = Api::start(
+        r#"CREATE TABLE t (id INT PRIMARY KEY, doc JSONB); INSERT INTO t VALUES (1, '{"a": null}'), (2, '{"a": "null"}'), (3, '{}')"#,
+        &[],
+    );
+    for (filter, count) in [
+        (r#"doc: {path: "$.a", isNull: true}, id: {eq: $n}"#, 2),
+        (r#"doc: {path: "$.a", isNull: false}, id: {eq: $n}"#, 1),
+        ("not: {id: {eq: $n}}", 3),
+        ("or: [{id: {eq: $n}}, {id: {eq: 1}}]", 1),
+        ("or: [{id: {eq: $n}}]", 3),
+        ("or: [], id: {eq: $n}", 0),
+    ] {
+        let rows = api.data(&format!("query($n: Int) {{ t(where: {{{filter}}}) {{ id }} }}"));
+        assert_eq!(rows["t"].as_array().unwrap().len(), count, "{filter}");
+    }
+    let error = api.error("mutation { deleteT(where: {doc: {path: null, ne: 1}}) { count } }");
+    assert!(error.contains("`path` must not be null"), "{error}");
+}
+
+#[test]
+fn a_variable_that_would_be_rounded_is_an_error() {
+    let api = Api::start("CREATE TABLE t (id INT)", &[]);
+    for (number, is_rounded) in [
+        ("99999999999999.99", true),
+        ("1.234567890123456789e5", true),
+        ("1e-400", true),
+        ("0.10000000000000001", false),
+        ("-19.990", false),
+        ("9007199254740993", false),
+    ] {
+        let request =
+            format!("GET /graphql?query=%7B__typename%7D&variables=%7B%22n%22:{number}%7D");
+        let response = api.program.ask(&request, "", "").body;
+        assert!(
+            response.contains(if is_rounded { "too many digits" } else { "Query" }),
+            "{response}"
+        );
+    }
+}
+
+#[test]
+fn an_omitted_comparison_does_not_require_a_related_row() {
+    let query = "query($t: Decimal) { all: users(where: {orders: {total: {eq: $t}}}) { id } buyers: users(where: {orders: {}}) { id } }";
+    let users = Api::start(SHOP, &[]).data(query);
+    assert_eq!(["all", "buyers"].map(|it| users[it].as_array().unwrap().len()), [3, 2]);
+}
