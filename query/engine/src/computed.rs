@@ -1,6 +1,6 @@
 //! Limits the memory of the values that expressions compute.
 //!
-//! These values are not in the memory pool: a sort fills the pool and then spills, but a function cannot wait for that. They have
+//! These values are not in the memory pool: a grouping fills the pool and then spills, but a function cannot wait for that. They have
 //! an allowance of their own instead. A value counts for as long as its owner lives, which is its array, or the call of a constant.
 
 pub(crate) mod size;

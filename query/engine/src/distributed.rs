@@ -19,7 +19,6 @@ mod codec;
 mod connection;
 mod coordinator;
 mod exchange;
-mod hook;
 mod placement;
 mod planner;
 pub mod protocol;

@@ -6,6 +6,7 @@
 
 mod batches;
 mod driver;
+mod hook;
 mod joins;
 mod parquet;
 mod repartition;
@@ -16,6 +17,7 @@ pub(crate) mod windows;
 use std::sync::Arc;
 
 use datafusion::common::Result;
+use datafusion::execution::memory_pool::UnboundedMemoryPool;
 use datafusion::physical_plan::aggregates::{AggregateExec, AggregateMode};
 use datafusion::physical_plan::common::spawn_buffered;
 use datafusion::physical_plan::filter::FilterExec;
@@ -28,6 +30,7 @@ use crate::computed::is_variable;
 pub(crate) use batches::BatchSize;
 pub(crate) use driver::drive;
 use driver::{Driver, Slot, detach};
+pub(crate) use hook::HookExec;
 pub(crate) use parquet::row_bytes;
 
 type Plan = Arc<dyn ExecutionPlan>;
@@ -86,7 +89,10 @@ fn merge_driver(node: &Plan) -> Result<Option<Driver>> {
     if !node.is::<SortPreservingMergeExec>() || !has_variable_rows(node) {
         return Ok(None);
     }
-    Ok(Some(Driver::new([detach(node)?], |[merge], execution| {
+    Ok(Some(Driver::new([detach(node)?], |[merge], mut execution| {
+        // A merge holds only a few batches of each input, and must work while its sorts fill the pool.
+        Arc::make_mut(&mut execution.runtime).memory_pool =
+            Arc::new(UnboundedMemoryPool::default());
         let (input, size, mut samples) = (&execution.inputs[0], execution.size, Vec::new());
         for partition in 0..input.output_partitioning().partition_count() {
             // The inputs sort in parallel.

@@ -45,7 +45,9 @@ pub(crate) fn of_batch(batch: &RecordBatch) -> usize {
 
 /// Returns the bytes of the largest row of a batch.
 pub(crate) fn widest_row(batch: &RecordBatch) -> usize {
-    of_rows(batch.columns().iter(), batch.num_rows()).into_iter().max().unwrap_or(0)
+    let rows_differ = batch.columns().iter().any(|it| is_variable(it.data_type()));
+    let rows = if rows_differ { batch.num_rows() } else { batch.num_rows().min(1) };
+    of_rows(batch.columns().iter(), rows).into_iter().max().unwrap_or(0)
 }
 
 /// Returns the bytes of each row of these columns.

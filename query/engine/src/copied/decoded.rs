@@ -121,7 +121,7 @@ impl ColumnReader {
         let rows = row_groups.iter().map(|it| builder.metadata().row_group(*it).num_rows());
         let rows = usize::try_from(rows.sum::<i64>()).ok()?;
         let size = BatchSize { rows: BATCH_ROWS, bytes: BATCH_BYTES_MAX / 2 };
-        let batch_rows = size.rows_of(row_bytes(builder.metadata()));
+        let batch_rows = size.rows_of(row_bytes(builder.metadata(), &|_| true));
         let decoder = if leaves.is_empty() {
             None
         } else {

@@ -24,7 +24,6 @@ use pyralog_actors::session::Channel;
 
 use super::codec::PlanCodec;
 use super::connection::PeerConnection;
-use super::hook::HookExec;
 use super::planner::{
     StagePlanner, depends_on_log_order, is_indivisible, portable_scans, prepare_state,
 };
@@ -37,6 +36,7 @@ use crate::computed::physical_plan;
 use crate::failure::{Failure, Status};
 use crate::found::{ResolvedTable, Tables};
 use crate::limits::{CHUNK_RECORDS, DISTRIBUTED_RUNS_MAX, JOIN_WAIT, REPEATABLE_BYTES_MAX};
+use crate::operators::HookExec;
 use crate::scan::records_read;
 use crate::session::{Session, Sink};
 
@@ -241,7 +241,7 @@ impl Team {
         );
         // The hook gets the plan after the other stages have been removed from it.
         let own = Arc::clone(part);
-        let head = HookExec::above(head, move |head, partition, context| {
+        let head = HookExec::above(head, "HookExec", move |head, partition, context| {
             let head = own.add(TaskId { stage: 0, index: 0, count: 1 }, Arc::clone(head))?;
             Ok(head.execute(partition, context)?.boxed())
         });

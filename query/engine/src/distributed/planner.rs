@@ -26,12 +26,12 @@ use url::Url;
 
 use super::codec::PlanCodec;
 use super::exchange::Batches;
-use super::hook::HookExec;
 use super::placement::{CopiedChunks, place};
 use super::protocol::CopiedLogs;
 use crate::bridge::internal_error;
 use crate::error::external;
 use crate::log::{Log, PartitionRange};
+use crate::operators::HookExec;
 use crate::scan::Scan;
 use crate::table::AllStreams;
 
@@ -187,9 +187,13 @@ pub(super) fn guard_broadcast(node: Plan) -> Result<Plan> {
         if !node.is::<BroadcastExec>() {
             return Ok(Transformed::no(node));
         }
-        let input = HookExec::above(Arc::clone(node.children()[0]), |input, partition, context| {
-            Ok(catch_panics(input.execute(partition, context)?.boxed()))
-        });
+        let input = HookExec::above(
+            Arc::clone(node.children()[0]),
+            "HookExec",
+            |input, partition, context| {
+                Ok(catch_panics(input.execute(partition, context)?.boxed()))
+            },
+        );
         replace_children_if_necessary(node, vec![input]).map(Transformed::yes)
     });
     Ok(guarded?.data)

@@ -13,7 +13,6 @@
 //! `DataFusion`'s dynamic filters only prune row groups of Parquet files. Its option to apply them to rows makes TPC-H
 //! slower, because it applies all other filters while decoding too.
 
-use std::fmt;
 use std::sync::{Arc, OnceLock};
 
 use datafusion::arrow::array::{BooleanArray, RecordBatch};
@@ -22,7 +21,6 @@ use datafusion::arrow::compute::filter_record_batch;
 use datafusion::common::hash_utils::{RandomState, with_hashes};
 use datafusion::common::tree_node::{Transformed, TreeNode as _, TreeNodeRecursion};
 use datafusion::common::{JoinType, Result};
-use datafusion::execution::{SendableRecordBatchStream, TaskContext};
 use datafusion::physical_expr::PhysicalExpr;
 use datafusion::physical_expr::expressions::Column;
 use datafusion::physical_plan::aggregates::AggregateExec;
@@ -33,14 +31,12 @@ use datafusion::physical_plan::joins::{HashJoinExec, PartitionMode};
 use datafusion::physical_plan::projection::ProjectionExec;
 use datafusion::physical_plan::recursive_query::RecursiveQueryExec;
 use datafusion::physical_plan::repartition::RepartitionExec;
-use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
-use datafusion::physical_plan::{
-    DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties, replace_children_if_necessary,
-};
+use datafusion::physical_plan::{ExecutionPlan, replace_children_if_necessary};
 use futures_util::stream::{self, BoxStream};
 use futures_util::{StreamExt as _, TryStreamExt as _};
 
 use crate::limits::{KEY_FILTER_BITS, KEY_FILTER_PAUSE_BATCHES, KEY_FILTERS_MAX};
+use crate::operators::HookExec;
 use crate::rules::OpaqueExec;
 
 type Plan = Arc<dyn ExecutionPlan>;
@@ -63,11 +59,14 @@ pub(crate) fn add_key_filters(plan: Plan) -> Result<Plan> {
         let (mut build, mut probe) = (Arc::clone(build), Arc::clone(probe));
         for (build_column, column) in keys {
             let keys = SharedKeys::default();
-            build = Step::Collect(build_column, Arc::clone(&keys)).above(build);
-            probe = KeyFilter { column, keys, may_pause: true }.push_into(probe)?;
+            probe =
+                KeyFilter { column, keys: Arc::clone(&keys), may_pause: true }.push_into(probe)?;
+            let label = format!("CollectKeys: {}", build.schema().field(build_column).name());
+            build = step(build, label, move |it| collect_keys(it, build_column, Arc::clone(&keys)));
         }
-        replace_children_if_necessary(node, vec![build, Step::Await.above(probe)])
-            .map(Transformed::yes)
+        // The tasks of the probe side would otherwise run ahead of the keys.
+        let probe = step(probe, "AwaitKeys".to_owned(), |it| it);
+        replace_children_if_necessary(node, vec![build, probe]).map(Transformed::yes)
     });
     Ok(filtered?.data)
 }
@@ -123,7 +122,7 @@ fn column_source(node: &Plan, column: usize) -> Option<(usize, usize)> {
             || node.is::<CoalescePartitionsExec>()
             || node.is::<CooperativeExec>()
             || node.is::<OpaqueExec>()
-            || node.is::<StepExec>();
+            || node.is::<HookExec>();
         keeps_columns.then_some((0, column))
     }
 }
@@ -172,7 +171,8 @@ struct KeyFilter {
 impl KeyFilter {
     fn push_into(self, node: Plan) -> Result<Plan> {
         let Some((input, column)) = column_source(&node, self.column) else {
-            return Ok(Step::Filter(self).above(node));
+            let label = format!("FilterKeys: {}", node.schema().field(self.column).name());
+            return Ok(step(node, label, move |it| self.clone().apply(it)));
         };
         let may_pause = self.may_pause && !node.is::<AggregateExec>();
         let mut inputs: Vec<Plan> = node.children().into_iter().cloned().collect();
@@ -212,85 +212,15 @@ fn collect_keys(batches: Batches, column: usize, shared: SharedKeys) -> Batches 
     batches.boxed()
 }
 
-#[derive(Clone)]
-enum Step {
-    /// Collects the keys in the column with this index.
-    Collect(usize, SharedKeys),
-    /// Only delays the start of a probe side, whose tasks would otherwise run ahead of the keys.
-    Await,
-    Filter(KeyFilter),
-}
-
-impl Step {
-    fn above(self, input: Plan) -> Plan {
-        Arc::new(StepExec { step: self, input })
-    }
-}
-
-/// A plan node that starts its input when it is first polled, and applies a step to it.
-struct StepExec {
-    step: Step,
+/// Adds a node that starts its input when it is first polled, and passes the batches through `apply`.
+fn step(
     input: Plan,
-}
-
-impl fmt::Debug for StepExec {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.fmt_as(DisplayFormatType::Default, f)
-    }
-}
-
-impl DisplayAs for StepExec {
-    fn fmt_as(&self, _: DisplayFormatType, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.step {
-            Step::Collect(column, _) | Step::Filter(KeyFilter { column, .. }) => {
-                write!(f, "{}: {}", self.name(), self.schema().field(column).name())
-            }
-            Step::Await => f.write_str(self.name()),
-        }
-    }
-}
-
-impl ExecutionPlan for StepExec {
-    fn name(&self) -> &'static str {
-        match self.step {
-            Step::Collect(..) => "CollectKeys",
-            Step::Await => "AwaitKeys",
-            Step::Filter(_) => "FilterKeys",
-        }
-    }
-
-    fn properties(&self) -> &Arc<PlanProperties> {
-        self.input.properties()
-    }
-
-    fn children(&self) -> Vec<&Plan> {
-        vec![&self.input]
-    }
-
-    fn apply_expressions(
-        &self,
-        _: &mut dyn FnMut(&Arc<dyn PhysicalExpr>) -> Result<TreeNodeRecursion>,
-    ) -> Result<TreeNodeRecursion> {
-        Ok(TreeNodeRecursion::Continue)
-    }
-
-    fn with_new_children(self: Arc<Self>, mut children: Vec<Plan>) -> Result<Plan> {
-        Ok(self.step.clone().above(children.swap_remove(0)))
-    }
-
-    fn execute(
-        &self,
-        partition: usize,
-        context: Arc<TaskContext>,
-    ) -> Result<SendableRecordBatchStream> {
-        let input = Arc::clone(&self.input);
+    label: String,
+    apply: impl Fn(Batches) -> Batches + Send + Sync + 'static,
+) -> Plan {
+    HookExec::above(input, label, move |input, partition, context| {
+        let input = Arc::clone(input);
         let batches = stream::once(async move { input.execute(partition, context) });
-        let batches = batches.try_flatten().boxed();
-        let batches = match self.step.clone() {
-            Step::Collect(column, keys) => collect_keys(batches, column, keys),
-            Step::Await => batches,
-            Step::Filter(filter) => filter.apply(batches),
-        };
-        Ok(Box::pin(RecordBatchStreamAdapter::new(self.schema(), batches)))
-    }
+        Ok(apply(batches.try_flatten().boxed()))
+    })
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use datafusion::arrow::array::{
-    ArrayRef, AsArray as _, RecordBatch, RecordBatchOptions, UInt64Array, make_array,
+    Array as _, ArrayRef, AsArray as _, RecordBatch, RecordBatchOptions, UInt64Array, make_array,
 };
 use datafusion::arrow::compute::{BatchCoalescer, take, take_record_batch};
 use datafusion::arrow::datatypes::DataType;
@@ -134,7 +134,9 @@ pub(super) fn compact_array(array: &ArrayRef) -> Result<ArrayRef> {
         nested if nested.is_nested() && is_sparse() => {
             // A slice of a list still has all elements.
             let rows = UInt64Array::from_iter_values(0..array.len() as u64);
-            let data = take(array, &rows, None)?.to_data();
+            let mut taken = take(array, &rows, None)?;
+            taken.shrink_to_fit();
+            let data = taken.to_data();
             let children = data.child_data().iter().cloned().map(make_array);
             let children = children.map(|it| Ok(compact_array(&it)?.to_data()));
             let children = children.collect::<Result<_>>()?;
@@ -189,16 +191,18 @@ impl Coalescer {
             size::of_array(it).max(shared)
         });
         let (bytes, size) = (bytes.sum::<usize>(), self.size);
-        let is_large = |rows, bytes| rows > size.rows / 2 || bytes > size.bytes / 2;
-        if is_large(batch.num_rows(), bytes) {
+        if batch.num_rows() > size.rows / 2 || bytes > size.bytes / 2 {
             return Ok(self.flush()?.into_iter().chain([batch]).collect());
         }
         let new = || BatchCoalescer::new(batch.schema(), size.rows);
         let buffer = self.buffer.get_or_insert_with(new);
-        let rows = buffer.get_buffered_rows() + batch.num_rows();
         buffer.push_batch(batch)?;
+        if let Some(full) = buffer.next_completed_batch() {
+            self.bytes = bytes;
+            return Ok(vec![full]);
+        }
         self.bytes += bytes;
-        if is_large(rows, self.bytes) { self.flush() } else { Ok(Vec::new()) }
+        if self.bytes > size.bytes / 2 { self.flush() } else { Ok(Vec::new()) }
     }
 
     fn flush(&mut self) -> Result<Vec<RecordBatch>> {

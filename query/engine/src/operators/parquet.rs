@@ -1,5 +1,6 @@
 //! Chooses the batch size of a Parquet scan from the metadata of its files.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use datafusion::common::{Result, internal_err};
@@ -20,14 +21,22 @@ pub(super) fn driver(node: &Plan) -> Result<Option<Driver>> {
     let Some((config, _)) = scan.filter(|it| it.0.batch_size.is_none()) else { return Ok(None) };
     // An idle partition takes over the files of others.
     let files = config.file_groups.iter().flat_map(FileGroup::iter);
-    let paths: Vec<_> = files.map(|it| it.object_meta.location.clone()).collect();
+    let paths: BTreeSet<_> = files.map(|it| it.object_meta.location.clone()).collect();
+    let table = config.file_source.table_schema().table_schema();
+    let names = config.file_source.projection().map(|it| {
+        it.column_indices()
+            .into_iter()
+            .map(|it| table.field(it).name().clone())
+            .collect::<BTreeSet<_>>()
+    });
+    let is_read = move |name: &str| names.as_ref().is_none_or(|it| it.contains(name));
     Ok(Some(Driver::new([Arc::clone(node)], move |[scan], execution| {
         // Planning has read the metadata.
         let cache = execution.runtime.cache_manager.get_file_metadata_cache();
         let widths = paths.iter().filter_map(|path| {
             let cached = cache.get(path)?.file_metadata;
             let cached = cached.as_any().downcast_ref::<CachedParquetMetaData>()?;
-            Some(row_bytes(cached.parquet_metadata()))
+            Some(row_bytes(cached.parquet_metadata(), &is_read))
         });
         let rows = execution.size.rows_of(widths.max().unwrap_or(0));
         let batches = execution
@@ -41,10 +50,11 @@ pub(super) fn driver(node: &Plan) -> Result<Option<Driver>> {
     })))
 }
 
-/// Returns the average size of a decoded row, in the row group of a file where it is largest.
-pub(crate) fn row_bytes(file: &ParquetMetaData) -> usize {
+/// Returns the average decoded size of some columns of a row, in the row group of a file where it is largest.
+pub(crate) fn row_bytes(file: &ParquetMetaData, is_read: &dyn Fn(&str) -> bool) -> usize {
     let average = |group: &RowGroupMetaData| {
-        let columns = group.columns().iter().map(|it| {
+        let columns = group.columns().iter().filter(|it| is_read(&it.column_path().parts()[0]));
+        let columns = columns.map(|it| {
             let strings = it.unencoded_byte_array_data_bytes().unwrap_or(0);
             strings.max(it.uncompressed_size()).max(it.num_values().saturating_mul(4))
         });

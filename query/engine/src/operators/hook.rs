@@ -17,30 +17,34 @@ type Plan = Arc<dyn ExecutionPlan>;
 type Batches = BoxStream<'static, Result<RecordBatch>>;
 type Hook = dyn Fn(&Plan, usize, Arc<TaskContext>) -> Result<Batches> + Send + Sync;
 
-/// A plan node that lets a function start each partition of its input.
-pub(super) struct HookExec {
+/// A plan node that lets a function start each partition of its input. The function may drop rows, but must not change them.
+#[derive(Clone)]
+pub(crate) struct HookExec {
     input: Plan,
+    /// The line of the node in `EXPLAIN`.
+    label: String,
     hook: Arc<Hook>,
 }
 
 impl HookExec {
-    pub(super) fn above(
+    pub(crate) fn above(
         input: Plan,
+        label: impl Into<String>,
         hook: impl Fn(&Plan, usize, Arc<TaskContext>) -> Result<Batches> + Send + Sync + 'static,
     ) -> Plan {
-        Arc::new(Self { input, hook: Arc::new(hook) })
+        Arc::new(Self { input, label: label.into(), hook: Arc::new(hook) })
     }
 }
 
 impl fmt::Debug for HookExec {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str(self.name())
+        formatter.write_str(&self.label)
     }
 }
 
 impl DisplayAs for HookExec {
     fn fmt_as(&self, _: DisplayFormatType, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str(self.name())
+        formatter.write_str(&self.label)
     }
 }
 
@@ -65,7 +69,7 @@ impl ExecutionPlan for HookExec {
     }
 
     fn with_new_children(self: Arc<Self>, mut children: Vec<Plan>) -> Result<Plan> {
-        Ok(Arc::new(Self { input: children.swap_remove(0), hook: Arc::clone(&self.hook) }))
+        Ok(Arc::new(Self { input: children.swap_remove(0), ..Arc::unwrap_or_clone(self) }))
     }
 
     fn execute(
