@@ -24,6 +24,8 @@ class Layers:
         """Use `random` for all choices."""
         self.random = random
         self.pick = random.choice
+        # The optimizer omits a sort only if an earlier one has the same direction.
+        self.directions = self.pick([DIRECTIONS, [self.pick(DIRECTIONS)], DIRECTIONS[:1]])
         self.aliases = (f"t{number}" for number in count())
 
     def columns(self, table: str, number: int = 3) -> list[str]:
@@ -49,7 +51,7 @@ class Layers:
 
     def order(self, columns: list[str]) -> str:
         """Return sort keys."""
-        return ", ".join(f"{it} {self.pick(DIRECTIONS)}" for it in columns)
+        return ", ".join(f"{it} {self.pick(self.directions)}" for it in columns)
 
     def outputs(self, values: list[str]) -> str:
         """Give three values the three names."""
@@ -57,7 +59,7 @@ class Layers:
 
     def aggregate(self, table: str) -> str:
         """Return a call of an aggregate function."""
-        return f"{self.pick(['count', 'sum', 'min', 'max'])}({self.value(table)})"
+        return self.pick(["count(*)", *(f"{it}({self.value(table)})" for it in ("count", "sum", "min", "max"))])
 
     def window(self, table: str) -> str:
         """Return a call of a window function whose result does not depend on the order of peers."""

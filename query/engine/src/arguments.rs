@@ -19,7 +19,7 @@ use serde_json::Value;
 use serde_json::value::RawValue;
 
 use crate::failure::Failure;
-use crate::statement::{call, long_integer, visit};
+use crate::statement::{call, long_integer, string_literal, visit};
 use crate::walk::{visit_expressions, walk_mut};
 
 /// Prepares a statement for the arguments of an HTTP or JSON-RPC request, and returns the values to bind.
@@ -342,9 +342,7 @@ fn name(expr: &Expr) -> Option<&str> {
 fn literal(value: &ScalarValue) -> Option<SqlValue> {
     Some(match value {
         ScalarValue::Null => SqlValue::Null,
-        ScalarValue::Utf8(text) => {
-            text.clone().map_or(SqlValue::Null, SqlValue::SingleQuotedString)
-        }
+        ScalarValue::Utf8(text) => text.clone().map_or(SqlValue::Null, string_literal),
         ScalarValue::Boolean(Some(value)) => SqlValue::Boolean(*value),
         ScalarValue::Float64(Some(value)) if is_decimal(*value) => {
             SqlValue::Number(format!("{value:?}"), false)

@@ -31,6 +31,7 @@ use crate::limits::{EXPORT_BLOCK_BYTES, RENAME_BYTES_MAX};
 use crate::padded::Form;
 use crate::session::{Session, Sink, Stopped};
 use crate::tensors::{Budget, SAFETENSORS, ZARR};
+pub use columns::with_unique_names;
 pub(crate) use staging::STAGING_PREFIX;
 use staging::{FILE_PREFIX, LocalStaging, is_exported, staging_name};
 

@@ -3,7 +3,9 @@
 //! Each row of a file becomes a record with a JSON value, so files and logs share schema inference and scans.
 
 mod cells;
+mod columnar;
 mod dialect;
+mod external;
 pub(crate) mod location;
 mod notation;
 mod options;
@@ -15,21 +17,15 @@ mod text;
 mod values;
 pub(crate) mod zarr;
 
-use std::collections::HashMap;
 use std::fmt;
 use std::path::Path;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use datafusion::arrow::datatypes::{DataType, Schema};
 use datafusion::common::Result;
-use datafusion::datasource::listing::{
-    ListingOptions, ListingTable, ListingTableConfig, ListingTableUrl,
-};
-use datafusion::datasource::{TableProvider, ViewTable, provider_as_source};
+use datafusion::datasource::TableProvider;
 use datafusion::execution::SessionState;
 use datafusion::execution::runtime_env::RuntimeEnv;
-use datafusion::logical_expr::{LogicalPlanBuilder, cast, ident};
 use datafusion::sql::parser::Statement;
 use futures_util::stream::{self, BoxStream};
 use futures_util::{StreamExt as _, TryStreamExt as _};
@@ -37,14 +33,12 @@ use futures_util::{StreamExt as _, TryStreamExt as _};
 use crate::bounds::ScanBounds;
 use crate::bridge::blocking;
 use crate::inference::{Progress, infer};
-use crate::mixed::Classes;
 use crate::records::{Batch, ScanTask};
-use crate::rules::in_zone;
 use crate::schema::{RecordSchema, Source, TableColumn};
-use crate::stores::is_url;
 use crate::table::RecordSource;
 use crate::tensors::{SAFETENSORS, zarr_store};
 pub(crate) use cells::is_json_number;
+pub(crate) use external::{ExternalTables, check_files};
 use location::{FileLocation, is_pattern};
 pub use options::Warnings;
 use options::{Needs, ReadOptions};
@@ -141,44 +135,7 @@ impl Files {
             let pool = Arc::clone(&state.runtime_env().memory_pool);
             return safetensors::table(&self.name, &self.locations, pool).await.map(Some);
         }
-        let names = || self.locations.iter().map(ToString::to_string);
-        let Some(binary) = names().find(|name| BINARY.contains(&&*extension(name))) else {
-            return Ok(None);
-        };
-        let suffix = binary.rsplit('.').next().unwrap_or_default();
-        let format = if extension(&binary).starts_with("parq") { "parquet" } else { "arrow" };
-        let mut schema =
-            if format == "arrow" { self.locations[0].arrow_schema().await? } else { None };
-        let format = state.get_file_format_factory(format).expect("both formats are built in");
-        // DataFusion expands patterns only in local paths.
-        let is_expanded = is_url(&self.name) && is_pattern(&self.name);
-        let paths = if is_expanded { names().collect() } else { vec![self.name.clone()] };
-        let urls = paths.iter().map(ListingTableUrl::parse).collect::<Result<_>>()?;
-        let config = ListingTableConfig::new_with_multi_paths(urls);
-        let with_options = |options: &HashMap<String, String>| -> Result<_> {
-            let options = ListingOptions::new(format.create(state, options)?);
-            Ok(config.clone().with_listing_options(options.with_file_extension(suffix)))
-        };
-        let config = with_options(&HashMap::new())?;
-        if schema.is_none() && format.get_ext() == "parquet" {
-            // The metadata identifies mixed columns. It is skipped by default, because that of two files can conflict.
-            let options = HashMap::from([("format.skip_metadata".to_owned(), "false".to_owned())]);
-            let inferred = with_options(&options)?.infer_schema(state).await;
-            schema = inferred.ok().and_then(|it| it.file_schema).map(|it| only_classes(&it));
-        }
-        if schema.is_none() {
-            schema =
-                config.clone().infer_schema(state).await?.file_schema.map(Arc::unwrap_or_clone);
-        }
-        let mut schema = schema.expect("the schema has been inferred");
-        if self.locations.len() > 1 {
-            // A column that is required in one file may be missing from another.
-            schema.fields =
-                schema.fields.iter().map(|it| (**it).clone().with_nullable(true)).collect();
-        }
-        let table = ListingTable::try_new(config.with_schema(Arc::new(schema)))?;
-        let zone = state.config_options().execution.time_zone.as_deref();
-        with_usual_types(Arc::new(table), zone).map(Some)
+        columnar::table(&self.name, &self.locations, state).await
     }
 
     /// Infers the schema with up to `streams` tasks, each of which reads at most `records_max` records.
@@ -210,33 +167,6 @@ impl Files {
     fn reading(&self, needs: Needs) -> Self {
         Self { options: ReadOptions { needs, ..self.options.clone() }, ..self.clone() }
     }
-}
-
-/// Removes the metadata of a schema and its columns, except the classes of text.
-fn only_classes(schema: &Schema) -> Schema {
-    let fields = schema.fields().iter().map(|it| Classes::of(it).own().mark((**it).clone()));
-    Schema::new(fields.collect::<Vec<_>>())
-}
-
-/// Applies [`in_zone`] if a zone is set, and replaces `LargeUtf8`, which stands for `jsonb`, with the usual type of text.
-fn with_usual_types(
-    table: Arc<dyn TableProvider>,
-    zone: Option<&str>,
-) -> Result<Arc<dyn TableProvider>> {
-    let usual = |own: &DataType| match (own, zone) {
-        (DataType::LargeUtf8, _) => Some(DataType::Utf8View),
-        (_, zone) => Some(in_zone(own, zone?)).filter(|it| it != own),
-    };
-    let schema = table.schema();
-    if schema.fields().iter().all(|it| usual(it.data_type()).is_none()) {
-        return Ok(table);
-    }
-    let columns = schema.fields().iter().map(|field| match usual(field.data_type()) {
-        Some(to) => cast(ident(field.name()), to).alias(field.name()),
-        None => ident(field.name()),
-    });
-    let scan = LogicalPlanBuilder::scan("file", provider_as_source(table), None)?;
-    Ok(Arc::new(ViewTable::new(scan.project(columns)?.build()?, None)))
 }
 
 #[async_trait]

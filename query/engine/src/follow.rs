@@ -7,6 +7,8 @@ use std::ops::Range;
 
 use datafusion::arrow::array::RecordBatch;
 use datafusion::arrow::datatypes::{Field, SchemaRef};
+use datafusion::common::tree_node::TreeNodeRecursion::{Continue, Stop};
+use datafusion::datasource::source_as_provider;
 use datafusion::logical_expr::LogicalPlan;
 use datafusion::sql::parser::Statement;
 use pyralog_client::ClientError;
@@ -17,6 +19,7 @@ use crate::found::ResolvedTable;
 use crate::log::Log;
 use crate::search::text::has_scores;
 use crate::session::{Session, Sink};
+use crate::table::RecordTable;
 use crate::usage::Extent;
 
 /// A sink that buffers a result in memory, such as the rows of one round.
@@ -47,7 +50,7 @@ fn check(plan: &LogicalPlan) -> Result<bool, Failure> {
         return Ok(true);
     }
     let failure = Failure::usage("only a query that filters and projects rows can be followed");
-    Err(failure.hint("remove GROUP BY, ORDER BY, LIMIT and joins"))
+    Err(failure.hint("remove GROUP BY, ORDER BY, LIMIT, joins and subqueries on the log"))
 }
 
 /// Returns whether new records only append rows to the result of a plan.
@@ -55,10 +58,21 @@ fn grows(plan: &LogicalPlan) -> bool {
     match plan {
         LogicalPlan::TableScan(_) => true,
         LogicalPlan::Projection(_) | LogicalPlan::Filter(_) | LogicalPlan::SubqueryAlias(_) => {
-            plan.inputs().iter().all(|input| grows(input))
+            !has_subquery_on_log(plan) && plan.inputs().iter().all(|input| grows(input))
         }
         _ => false,
     }
+}
+
+/// Returns whether an expression of a node reads the log. It would see only the records of one round.
+fn has_subquery_on_log(node: &LogicalPlan) -> bool {
+    let find = |node: &LogicalPlan| {
+        let LogicalPlan::TableScan(scan) = node else { return Ok(Continue) };
+        let table = source_as_provider(&scan.source);
+        let is_log = table.is_ok_and(|it| it.downcast_ref().is_some_and(RecordTable::is_log));
+        Ok(if is_log { Stop } else { Continue })
+    };
+    !matches!(node.apply_subqueries(|it| it.apply_with_subqueries(find)), Ok(Continue))
 }
 
 /// Rejects a change of a column's type. New columns and new nested fields only start a new result.

@@ -23,7 +23,7 @@ use datafusion::execution::{SpillFile, SpillWriter};
 use datafusion::logical_expr::LogicalPlan;
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{
-    Insert as Parsed, SetExpr, Statement as SqlStatement, TableObject,
+    Insert as Parsed, ObjectName, SetExpr, Statement as SqlStatement, TableObject,
 };
 use futures_util::TryStreamExt as _;
 use pyralog_client::{Client, Permission, Producer, ProducerConfig, Record, Timestamp};
@@ -62,7 +62,7 @@ impl Insert {
         };
         // Any additional clause, such as `ON CONFLICT`, makes the formatted statement differ. Logs support none of
         // them.
-        let names: Vec<String> = columns.iter().map(dotted).collect();
+        let names: Vec<String> = columns.iter().map(column_name).collect();
         let listed = columns.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
         let listed = if names.is_empty() { listed } else { format!("({listed}) ") };
         if insert.to_string() != format!("INSERT INTO {table} {listed}{query}") {
@@ -77,6 +77,12 @@ impl Insert {
         let query = Statement::Statement(Box::new(SqlStatement::Query(query.clone())));
         Ok(Some(Self { log: dotted(table), columns: names, query }))
     }
+}
+
+/// Returns the name of a listed column. A field keeps its case, also if it is `Value`.
+fn column_name(column: &ObjectName) -> String {
+    let lower = column.to_string().to_lowercase();
+    if lower.starts_with('_') && SYSTEM.contains(&&*lower) { lower } else { dotted(column) }
 }
 
 /// A sink that writes a result to a temporary file.

@@ -140,7 +140,7 @@ pub const QUOTIENT_FRACTION_DIGITS: i8 = 20;
 /// before the point.
 pub const INTERMEDIATE_FRACTION_DIGITS: i8 = 38;
 
-/// The places to which factors are rounded if their product has too many. That leaves 20 of 76 digits before the point.
+/// The places that a factor contributes to the type of a product. That leaves 20 of 76 digits before the point.
 pub const FACTOR_FRACTION_DIGITS: i8 = 28;
 
 /// The maximum number of column names in one statement that are resolved case-insensitively.

@@ -138,6 +138,8 @@ impl Moment {
     pub(crate) fn time(text: &str, result: &[RecordBatch], zone: &str) -> Result<Self, Failure> {
         let kind = DataType::Timestamp(TimeUnit::Microsecond, Some(zone.into()));
         let value = result.iter().find(|rows| rows.num_rows() == 1).map(|rows| rows.column(0));
+        // A computed offset would be read as microseconds.
+        let value = value.filter(|it| !it.data_type().is_numeric());
         let time = value.and_then(|value| cast(value, &kind).ok()).filter(|time| time.is_valid(0));
         let time = time.map(|time| time.as_primitive::<TimestampMicrosecondType>().value(0));
         // Arrow rejects a local time that the zone skips or repeats.

@@ -44,6 +44,13 @@ impl RqFold for ApplyTemplates {
     fn fold_expr_kind(&mut self, kind: ExprKind) -> Result<ExprKind, Error> {
         let (name, mut args) = match fold_expr_kind(self, kind)? {
             ExprKind::Operator { name, args } => (name, args),
+            // The compiler would print these quotes as if they were already escaped.
+            ExprKind::Literal(Literal::String(text) | Literal::RawString(text))
+                if text.contains("''") || text.contains("\\'") =>
+            {
+                let literal = format!("'{}'", text.replace('\'', "''"));
+                return Ok(ExprKind::SString(vec![InterpolateItem::String(literal)]));
+            }
             other => return Ok(other),
         };
         // The format `%f` means microseconds in PRQL, and nanoseconds in DataFusion.

@@ -95,7 +95,7 @@ pub(crate) use asof::ASOF_MARKER;
 pub(crate) use calls::separate_items;
 pub(crate) use chains::BalanceChains;
 pub(crate) use classes::{is_work_table, mark_table_columns, result_classes};
-pub(crate) use clauses::order_by_aggregates;
+pub(crate) use clauses::{bind_aliases, order_by_aggregates};
 pub(crate) use counted::count_copies;
 pub(crate) use differences::output_durations;
 pub(crate) use facts::{OpaqueExec, join_type};
@@ -106,7 +106,7 @@ pub(crate) use late_times::reject_late_times;
 pub(crate) use literals::compute_exactly;
 pub(crate) use local_times::ZonedStrings;
 pub(crate) use long_literals::LongLiterals;
-pub use numbers::scale_interval;
+pub use numbers::{TRUE_DIVIDE, scale_interval};
 pub(crate) use optimized::{correct_list, correct_optimized};
 pub(crate) use optimizer::optimizer_rules;
 pub(crate) use order::prefer_input_columns;
@@ -151,7 +151,12 @@ pub(crate) fn before_planning(statement: &mut Statement, state: &SessionState) -
 pub(crate) fn scalar_functions() -> impl Iterator<Item = ScalarUDF> {
     crate::json::functions::all()
         .chain([lossless(), asof::asof_marker(), crate::to_char::function()])
-        .chain([numbers::sign(), nvl::function(), arguments::named_has_all()])
+        .chain([
+            numbers::sign(),
+            numbers::true_divide(),
+            nvl::function(),
+            arguments::named_has_all(),
+        ])
         .chain(crate::search::text::functions())
         .chain(crate::parsers::functions())
 }

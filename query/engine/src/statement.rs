@@ -7,7 +7,7 @@ use datafusion::sql::parser::{CopyToSource, Statement};
 use datafusion::sql::sqlparser::ast::{
     AccessExpr, ExcludeSelectItem, Expr, Function, FunctionArg, FunctionArgExpr,
     FunctionArgumentList, FunctionArguments, Ident, ObjectName, Select, SelectItem,
-    Statement as SqlStatement, Subscript, TableFactor, Value, VisitorMut,
+    Statement as SqlStatement, Subscript, TableFactor, Value, ValueWithSpan, VisitMut, VisitorMut,
     WildcardAdditionalOptions,
 };
 use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan};
@@ -51,6 +51,39 @@ pub fn try_visit<V: VisitorMut>(
         Statement::CreateExternalTable(_) | Statement::Reset(_) => return Ok(()),
     };
     flow.break_value().map_or(Ok(()), Err)
+}
+
+/// Returns a literal that keeps its value if it is printed and parsed again, as in a cursor or a stored definition. A plain
+/// literal is printed as if `''` and `\'` were already escaped.
+#[must_use]
+pub fn string_literal(text: String) -> Value {
+    if text.contains("''") || text.contains("\\'") {
+        Value::EscapedStringLiteral(text)
+    } else {
+        Value::SingleQuotedString(text)
+    }
+}
+
+/// Applies [`string_literal`] to the strings of a syntax tree.
+pub fn make_printable(node: &mut impl VisitMut) {
+    let _flow = walk_mut(node, &mut PrintableStrings);
+}
+
+/// The visitor of [`make_printable`].
+pub(crate) struct PrintableStrings;
+
+impl VisitorMut for PrintableStrings {
+    type Break = ();
+
+    fn post_visit_value(&mut self, literal: &mut ValueWithSpan) -> ControlFlow<()> {
+        // The quotes of a national string are never escaped.
+        if let Value::SingleQuotedString(text) | Value::NationalStringLiteral(text) =
+            &mut literal.value
+        {
+            literal.value = string_literal(std::mem::take(text));
+        }
+        ControlFlow::Continue(())
+    }
 }
 
 /// Renames every unquoted occurrence of the column name `from` to `to`.

@@ -22,7 +22,7 @@ use crate::failure::{Failure, explain};
 use crate::limits::{OPERATORS_MAX, RELATIONS_MAX};
 use crate::moment::{self, NameAfterLog};
 use crate::rules::ASOF_MARKER;
-use crate::statement::{KEYSPACE_SCHEMA, name_refresh, visit};
+use crate::statement::{KEYSPACE_SCHEMA, PrintableStrings, make_printable, name_refresh, visit};
 
 /// Parses the statements of a text.
 ///
@@ -83,6 +83,10 @@ pub fn parse_statement(parser: &mut DFParser<'_>) -> DfResult<Statement> {
     let mut statement = parser.parse_statement()?;
     visit(&mut statement, &mut NameAfterLog);
     visit(&mut statement, &mut PreserveMeaning);
+    visit(&mut statement, &mut PrintableStrings);
+    if let Statement::CreateExternalTable(table) = &mut statement {
+        make_printable(&mut table.columns);
+    }
     visit(&mut statement, &mut crate::parsers::QuoteFieldsOfCalls);
     Ok(statement)
 }

@@ -54,6 +54,10 @@ impl RecordTable {
         let fields: Vec<_> = columns.iter().map(|column| Arc::clone(&column.field)).collect();
         Self { origin, columns, schema: Arc::new(Schema::new(fields)) }
     }
+
+    pub(crate) fn is_log(&self) -> bool {
+        self.origin.as_log().is_some()
+    }
 }
 
 #[async_trait]

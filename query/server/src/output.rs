@@ -16,7 +16,7 @@ use datafusion::arrow::ipc::writer::StreamWriter;
 use datafusion::arrow::json::writer::{LineDelimited, Writer as JsonWriter, WriterBuilder};
 use datafusion::parquet::arrow::ArrowWriter;
 use pyralog_engine::padded::Form;
-use pyralog_engine::{JsonEncoders, intervals_as_durations, parquet_properties};
+use pyralog_engine::{JsonEncoders, intervals_as_durations, parquet_properties, with_unique_names};
 
 use crate::limits::HELD_BYTES;
 use pyralog_engine::failure::{Failure, Status};
@@ -97,7 +97,7 @@ fn unwritable(error: &io::Error) -> Failure {
 
 fn for_parquet(rows: &RecordBatch) -> Result<RecordBatch, Failure> {
     let (schema, mut columns, _) = Form::Arrow.batch(rows)?.into_parts();
-    let mut fields = schema.fields().to_vec();
+    let mut fields = with_unique_names(&schema).fields().to_vec();
     for (field, column) in fields.iter_mut().zip(&mut columns) {
         *column = intervals_as_durations(column)?;
         Arc::make_mut(field).set_data_type(column.data_type().clone());
@@ -184,7 +184,10 @@ impl<W: Write> Sink for Printer<W> {
         }
         match &mut self.encoder {
             Some(Encoder::Table(table)) => table.write(rows)?,
-            Some(Encoder::Json(writer)) => writer.write(rows)?,
+            Some(Encoder::Json(writer)) => {
+                let schema = with_unique_names(rows.schema_ref());
+                writer.write(&RecordBatch::try_new(schema.into(), rows.columns().to_vec())?)?;
+            }
             Some(Encoder::Csv(writer)) => writer.write(rows)?,
             Some(Encoder::Document(document)) => document.write(rows)?,
             Some(Encoder::Postgres(messages)) => messages.write(rows)?,

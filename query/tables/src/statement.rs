@@ -6,7 +6,7 @@ use std::time::Duration;
 use datafusion::arrow::datatypes::SchemaRef;
 use datafusion::sql::parser::{DFParser, Statement as EngineStatement};
 use datafusion::sql::sqlparser::ast::{
-    CreateTable, Expr, Ident, ObjectName, ObjectType, SetExpr, Statement as Sql, Value,
+    CreateTable, Expr, Ident, ObjectName, ObjectType, SetExpr, Statement as Sql,
 };
 use datafusion::sql::sqlparser::dialect::PostgreSqlDialect;
 use datafusion::sql::sqlparser::keywords::Keyword;
@@ -14,6 +14,7 @@ use datafusion::sql::sqlparser::parser::{Parser, ParserError};
 use datafusion::sql::sqlparser::tokenizer::Token;
 use pyralog_engine::failure::Failure;
 use pyralog_engine::session::{parse as parse_sql, parse_statement, parse_with};
+use pyralog_engine::statement::string_literal;
 use pyralog_engine::walk::visit_expressions;
 use pyralog_rdf::Request;
 
@@ -506,7 +507,7 @@ fn create_model(parser: &mut Parser<'_>, mut model: Model) -> Parsed<Command> {
     } else if words(parser, "XML") {
         format!("{id}, doc XML NOT NULL")
     } else if words(parser, "SCHEMA") {
-        let schema = Value::SingleQuotedString(parser.parse_literal_string()?);
+        let schema = string_literal(parser.parse_literal_string()?);
         let constraint = quoted(&format!("{}_schema", last_name(&table)));
         format!(
             "{id}, doc JSON NOT NULL CONSTRAINT {constraint} CHECK (json_matches_schema({schema}, doc))"

@@ -36,7 +36,7 @@ use pyralog_engine::error::external;
 use pyralog_engine::session::{Rewrites, Session, StatementRewrite};
 use pyralog_engine::statement::{arguments, call, visit};
 use pyralog_engine::tensors::Budget;
-use pyralog_engine::{ExpandRowComparisons, ExpandRowTests};
+use pyralog_engine::{ExpandRowComparisons, ExpandRowTests, TRUE_DIVIDE};
 use serde::{Deserialize, Serialize};
 
 use crate::column_type::ColumnType;
@@ -79,6 +79,8 @@ enum Request {
     Sign,
     /// Applies `div` to the operands of an equality.
     Quotient,
+    /// Converts an integer to `numeric`.
+    Fractional,
     /// Applies `age` to the operands of an equality.
     Age,
     /// Types the operands of `SUBSTRING`, which unlike `substr` also takes a pattern.
@@ -267,7 +269,7 @@ impl Marker<'_> {
             unmark_frame(window);
         }
         let name = last_name(&function.name);
-        if !["date", "timezone", "mod", "sign", "div", "age"].contains(&&*name) {
+        if !["date", "timezone", "mod", "sign", "div", "age", TRUE_DIVIDE].contains(&&*name) {
             return None;
         }
         let mut values: Vec<_> = arguments(function).into_iter().flatten().cloned().collect();
@@ -279,6 +281,10 @@ impl Marker<'_> {
             }
             ("sign", [value]) => (Request::Sign, take(value)),
             ("div", [left, right]) => (Request::Quotient, pair(left, right)),
+            (TRUE_DIVIDE, [left, right]) => {
+                self.wrap(left, &Request::Fractional);
+                (Request::Operands, binary(take(left), BinaryOperator::Divide, take(right)))
+            }
             ("age", [end, start]) => (Request::Age, pair(end, start)),
             ("age", [start]) => {
                 let mut today = self.now.clone();
@@ -436,6 +442,10 @@ impl Typer<'_> {
             (Request::Negative, value) => self.negate(value),
             (Request::Sign, value) => self.sign(value),
             (Request::Quotient, Logical::BinaryExpr(it)) => self.quotient(*it.left, *it.right),
+            (Request::Fractional, value) => match self.type_of(&value) {
+                Some(it) if it.is_integer() => self.coerce(value, ColumnType::PlainNumeric),
+                _ => Ok(value),
+            },
             (Request::Age, Logical::BinaryExpr(it)) => self.age(*it.left, *it.right),
             (Request::Substring, Logical::ScalarFunction(call)) => {
                 let matched = self.matched_text(&call.args)?;

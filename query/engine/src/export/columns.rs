@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use datafusion::arrow::datatypes::{DataType, IntervalUnit, TimeUnit};
+use datafusion::arrow::datatypes::{DataType, Field, IntervalUnit, Schema, TimeUnit};
 use datafusion::common::Result;
 use datafusion::datasource::file_format::csv::CsvFormatFactory;
 use datafusion::datasource::file_format::format_as_file_type;
@@ -30,16 +30,30 @@ const KEY_SUFFIX: &str = "__pyralog";
 const NULL_KEY: &str = "__pyralog_null";
 
 /// Appends its position to a column whose name is repeated, as after a join. A reader would see only one of them.
-pub(super) fn rename_repeated(copy: &mut CopyTo) -> Result<()> {
-    let (schema, mut seen) = (Arc::clone(copy.input.schema()), BTreeSet::new());
-    let columns = schema.iter().zip(1..).map(|(column @ (_, field), position)| {
-        if seen.insert(field.name()) {
-            return column.into();
+#[must_use]
+pub fn with_unique_names(schema: &Schema) -> Schema {
+    let mut seen = BTreeSet::new();
+    let fields = schema.fields().iter().zip(1..).map(|(field, position)| {
+        let mut name = field.name().clone();
+        let is_of_other =
+            |name: &String| name != field.name() && schema.fields().find(name).is_some();
+        while is_of_other(&name) || !seen.insert(name.clone()) {
+            name = format!("{name}_{position}");
         }
-        Expr::from(column).alias(format!("{}_{position}", field.name()))
+        Field::clone(field).with_name(name)
     });
-    let columns: Vec<_> = columns.collect();
-    if seen.len() < columns.len() { project(copy, columns) } else { Ok(()) }
+    Schema::new_with_metadata(fields.collect::<Vec<_>>(), schema.metadata().clone())
+}
+
+/// Gives the columns of a `COPY` [unique names](with_unique_names).
+pub(super) fn rename_repeated(copy: &mut CopyTo) -> Result<()> {
+    let schema = Arc::clone(copy.input.schema());
+    let unique = with_unique_names(schema.as_arrow());
+    if unique == *schema.as_arrow() {
+        return Ok(());
+    }
+    let columns = schema.iter().zip(unique.fields());
+    project(copy, columns.map(|(column, field)| Expr::from(column).alias(field.name())).collect())
 }
 
 /// Makes a `COPY` partition by texts that are never null. [`partition_directory`] gives the directories their names.

@@ -142,6 +142,16 @@ impl<'a> Sample<'a> {
             let is_remark = |row: &Row<'_>| is_comment(row) && row.cells.len() != self.width;
             return if titles.iter().all(is_remark) { index } else { 0 };
         }
+        // The values of a single column such as `sizes` can be lists such as `S|M`, which no writer quotes.
+        let name = &titles[0].cells[0];
+        let is_column_name = match self.syntax.delimiter {
+            b'|' => !name.contains(' '),
+            b';' => name.chars().all(|it| it.is_lowercase() || it == '_'),
+            _ => false,
+        };
+        if is_column_name && titles.iter().all(|row| row.cells.len() == 1) {
+            return 0;
+        }
         let is_set_apart = last.filled() == 0 || is_comment(last);
         let are_short = titles.iter().all(|row| 2 * row.filled() <= self.width || is_comment(row));
         let data_rows = || data.iter().filter(|row| row.filled() > 0);

@@ -18,8 +18,9 @@ use futures_util::stream::BoxStream;
 use futures_util::{StreamExt as _, TryStreamExt as _};
 use glob::{MatchOptions, Pattern};
 use object_store::path::Path as ObjectPath;
-use object_store::{ObjectStore, ObjectStoreExt as _};
+use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt as _};
 use pyralog_text::Stream;
+use url::Url;
 
 use crate::bridge::{block_on, blocking};
 use crate::error::external;
@@ -52,6 +53,12 @@ impl FileLocation {
         Ok(Self::Remote { store, path, url: name.trim_end_matches('/').to_owned() })
     }
 
+    /// Returns the location of a file that a store has listed.
+    pub(super) fn listed(store: &Arc<dyn ObjectStore>, file: &ObjectMeta) -> Self {
+        let path = file.location.clone();
+        Self::Remote { store: Arc::clone(store), url: format!("/{path}"), path }
+    }
+
     /// Returns the location of a relative path in this directory.
     pub(crate) fn join(&self, name: &str) -> Result<Self> {
         Ok(match self {
@@ -62,6 +69,19 @@ impl FileLocation {
                 url: format!("{url}/{name}"),
             },
         })
+    }
+
+    /// Returns the URL of an existing file. No character of its name is a wildcard or an escape.
+    pub(super) fn url(&self) -> Result<ListingTableUrl> {
+        let url = match self {
+            Self::Local(path) => Url::from_file_path(path.canonicalize()?).expect("it is absolute"),
+            Self::Remote { path, url, .. } => {
+                let mut url = Url::parse(url).and_then(|it| it.join("/")).map_err(external)?;
+                url.set_path(&path.as_ref().replace('%', "%25"));
+                url
+            }
+        };
+        ListingTableUrl::try_new(url, None)
     }
 
     /// Returns the names of the directories in this one, except the hidden ones of an unfinished `COPY`.
@@ -199,12 +219,14 @@ pub(super) fn is_pattern(name: &str) -> bool {
 
 /// Returns the files that a name refers to, sorted by name. There is at least one.
 pub(super) async fn find(name: &str, runtime: &RuntimeEnv) -> Result<Vec<FileLocation>> {
-    let found = if is_url(name) {
+    let mut found: Vec<_> = if is_url(name) {
         find_remote(name, runtime).await?
     } else {
         let name = name.to_owned();
         blocking(move || find_local(&name)).await?.into_iter().map(FileLocation::Local).collect()
     };
+    // A pattern can match the files of an unfinished `COPY`.
+    found.retain(|it| !is_pattern(name) || !it.to_string().contains(STAGING_PREFIX));
     if found.is_empty() {
         let message = format!("there is no file {name}");
         return Err(io::Error::new(io::ErrorKind::NotFound, message).into());

@@ -9,6 +9,7 @@ use datafusion::arrow::datatypes::{DataType, Field, FieldRef};
 use datafusion::arrow::json::writer::make_encoder;
 use datafusion::common::{Column, DFSchema, Result, TableReference, exec_datafusion_err, plan_err};
 use datafusion::functions::core::expr_fn::get_field;
+use datafusion::functions_nested::expr_fn::{array_element, map_extract};
 use datafusion::logical_expr::planner::{
     ExprPlanner, PlannerResult, RawBinaryExpr, RawFieldAccessExpr,
 };
@@ -206,7 +207,10 @@ impl JsonFunction {
                     "invalid JSON path {part}\na path has names and positions, as in $.a.\"b.c\"[0]"
                 )
             })?,
-            None if is_index => {
+            None if is_index
+                || self.name == "json_extract_path_text"
+                    && value.trim_ascii_start().starts_with(b"[") =>
+            {
                 return Ok(part.parse().ok().and_then(|it| select(value, &Step::Index(it))));
             }
             None => return Ok(select(value, &Step::Name(part))),
@@ -315,6 +319,14 @@ impl ExprPlanner for JsonPlanner {
                 if access.expr.get_type(schema).is_ok_and(|it| it.is_string()) =>
             {
                 PlannerResult::Planned(call("json_get", access.expr, lit(name.clone())))
+            }
+            // The planner's lookup needs a constant key, and panics on a nested one.
+            GetFieldAccess::ListIndex { key }
+                if key.as_literal().is_none()
+                    && matches!(access.expr.get_type(schema), Ok(DataType::Map(..))) =>
+            {
+                let values = map_extract(access.expr, (**key).clone());
+                PlannerResult::Planned(array_element(values, lit(1_i64)))
             }
             _ => PlannerResult::Original(access),
         })

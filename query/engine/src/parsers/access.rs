@@ -28,6 +28,10 @@ pub(super) const FIELDS: [(&str, FieldType); 13] = [
 pub(super) fn parse(mut rest: &str) -> Option<ParsedFields<'_>> {
     let (client, identity) = (take_word(&mut rest)?, take_word(&mut rest)?);
     let (user, rest) = rest.split_once(" [")?;
+    // A name can have spaces, but a `-` in it shows that the format has more leading fields.
+    if user != "-" && user.split(' ').any(|it| it == "-") {
+        return None;
+    }
     let (time, mut rest) = rest.split_once("] ")?;
     let time = DateTime::parse_from_str(time, "%d/%b/%Y:%H:%M:%S%.f %z").ok()?;
     let request = take_quoted(&mut rest)?;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use datafusion::arrow::array::AsArray as _;
 use datafusion::arrow::compute;
-use datafusion::arrow::datatypes::DataType;
+use datafusion::arrow::datatypes::{DataType, Float64Type};
 use datafusion::common::{DFSchema, Result, ScalarValue, exec_err, plan_err};
 use datafusion::functions::core::expr_fn::coalesce;
 use datafusion::functions::datetime::date_bin;
@@ -33,7 +33,7 @@ pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
     let schema = input_schema(&node);
     rewrite_expressions(node, |mut expr| {
         aggregates::correct_arguments(&mut expr)?;
-        correct_arguments(&mut expr)?;
+        correct_arguments(&mut expr, &schema)?;
         frame_by_groups(&mut expr, &schema);
         correct_result(expr, &schema)
     })
@@ -53,7 +53,7 @@ fn frame_by_groups(expr: &mut Expr, schema: &DFSchema) {
     }
 }
 
-fn correct_arguments(expr: &mut Expr) -> Result<()> {
+fn correct_arguments(expr: &mut Expr, schema: &DFSchema) -> Result<()> {
     let Expr::ScalarFunction(call) = expr else { return Ok(()) };
     match (call.func.name(), &mut call.args[..]) {
         // A negative length in a column would panic.
@@ -70,6 +70,16 @@ fn correct_arguments(expr: &mut Expr) -> Result<()> {
             return plan_err!(
                 "the order of array_sort must be a constant\nuse CASE to choose between two calls"
             );
+        }
+        // Adding a dimension to a list whose elements cannot be null would panic.
+        ("array_concat", lists) => {
+            for list in lists {
+                if let Ok(DataType::List(item)) = list.get_type(schema)
+                    && !item.is_nullable()
+                {
+                    *list = cast(list.clone(), DataType::new_list(item.data_type().clone(), true));
+                }
+            }
         }
         ("array_resize", [_, size, ..]) => {
             *size = when(size.clone().is_null(), lit(0_i64))
@@ -139,7 +149,7 @@ fn correct_result(expr: Expr, schema: &DFSchema) -> Result<Expr> {
         ("cosine_distance", [a, b]) if is_built_in => {
             let product = inner_product_udf().call(call.args.clone());
             let undefined = checked_distance(&product, a, b) * lit(f64::NAN);
-            Ok(coalesce(vec![expr, undefined]))
+            Ok(coalesce(vec![clamped_cosine(expr), undefined]))
         }
         ("regexp_like", [_, _, flags]) => when(flags.clone().is_not_null(), expr).end(),
         ("decode", [text, format]) if text.get_type(schema).is_ok_and(|it| it.is_string()) => {
@@ -159,7 +169,10 @@ fn correct_result(expr: Expr, schema: &DFSchema) -> Result<Expr> {
         ("map_extract", [map, key])
             if let Ok(DataType::List(item)) = map_keys(map.clone()).get_type(schema) =>
         {
-            let key = cast(key.clone(), item.data_type().clone());
+            // A cast would round 1.5 to an integer key.
+            let is_number = item.data_type().is_integer() && key.get_type(schema)?.is_numeric();
+            let key =
+                if is_number { key.clone() } else { cast(key.clone(), item.data_type().clone()) };
             when(array_has(map_keys(map.clone()), key), expr.clone())
                 .when(map.clone().is_not_null(), array_pop_back(expr.clone()))
                 .end()
@@ -174,6 +187,16 @@ fn correct_result(expr: Expr, schema: &DFSchema) -> Result<Expr> {
         }
         _ => Ok(expr),
     }
+}
+
+/// Keeps a rounding error from taking a cosine distance out of its range.
+fn clamped_cosine(distance: Expr) -> Expr {
+    let clamp = conversion("clamp_cosine", [DataType::Float64, DataType::Float64], |all| {
+        Ok(Arc::new(
+            all.as_primitive::<Float64Type>().unary::<_, Float64Type>(|it| it.clamp(0.0, 2.0)),
+        ))
+    });
+    clamp.call(vec![distance])
 }
 
 /// Makes a distance fail if it is null although both lists are not.

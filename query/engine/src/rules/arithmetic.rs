@@ -27,11 +27,14 @@ use datafusion::sql::sqlparser::ast::{
 
 use super::as_text;
 use super::differences::{as_interval, convert_operands};
-use super::numbers::{allow_negative_difference, scaled_interval};
+use super::numbers::{
+    TRUE_DIVIDE, allow_negative_difference, keep_fraction, scaled_interval, signed,
+};
 use super::quotients::{decimal_scale, dividend, wide_decimal, with_scale};
 use super::rounding::check_fits_double;
 use crate::limits::{FACTOR_FRACTION_DIGITS, QUOTIENT_FRACTION_DIGITS};
 use crate::mixed::{fraction_digits, without_exponent};
+use crate::statement::arguments;
 
 /// The operator that marks a cast to `NUMERIC` without a precision. Its right operand is unused.
 const PLAIN_NUMERIC: &str = "$numeric";
@@ -51,7 +54,7 @@ const NARROWED: &str = "$narrowed";
 /// The operator that marks the operand of a cast to text.
 const AS_TEXT: &str = "$text";
 
-/// The operator that marks an operand that must be an interval if it is a difference of timestamps.
+/// The operator that marks an operand that must be an interval if it is a difference of timestamps, and must have a sign.
 const AS_INTERVAL: &str = "$interval";
 
 /// Keeps a literal that is cast to a decimal from becoming a double first, and marks expressions for [`ExactArithmetic`].
@@ -65,6 +68,14 @@ impl VisitorMut for MarkExactCasts {
             BigInt, Decimal, Int, Int2, Int4, Int8, Integer, Numeric, SmallInt, TinyInt,
         };
         mark_times(expr);
+        if let ast::Expr::Function(call) = expr
+            && call.name.to_string().eq_ignore_ascii_case(TRUE_DIVIDE)
+            && let Some(&[left, right]) = arguments(call).as_deref()
+        {
+            let [left, right] = [left, right].map(|it| Box::new(it.clone()));
+            *expr =
+                ast::Expr::BinaryOp { left, op: BinaryOperator::Custom(TRUE_DIVIDE.into()), right };
+        }
         if let ast::Expr::Floor { expr: value, .. } | ast::Expr::Ceil { expr: value, .. } = expr {
             mark(value, TRUNCATED);
         }
@@ -186,6 +197,7 @@ impl ExprPlanner for ExactArithmetic {
         mut expr: RawBinaryExpr,
         schema: &DFSchema,
     ) -> Result<PlannerResult<RawBinaryExpr>> {
+        keep_fraction(&mut expr, schema);
         if let Some(interval) = scaled_interval(&expr, schema) {
             return Ok(PlannerResult::Planned(interval));
         }
@@ -197,7 +209,7 @@ impl ExprPlanner for ExactArithmetic {
                 return Ok(PlannerResult::Planned(expr.left));
             }
             BinaryOperator::Custom(name) if name == AS_INTERVAL => {
-                return Ok(PlannerResult::Planned(as_interval(expr.left, schema)));
+                return Ok(PlannerResult::Planned(signed(as_interval(expr.left, schema), schema)));
             }
             BinaryOperator::Custom(name) if name == PLAIN_NUMERIC => {
                 return Ok(PlannerResult::Planned(exact_cast(
@@ -231,9 +243,7 @@ impl ExprPlanner for ExactArithmetic {
                     // Such a product would leave little room before the point.
                     && left.saturating_add(right) > 2 * DECIMAL_DEFAULT_SCALE
                 {
-                    let fit =
-                        |it, scale: i8| cast(it, wide_decimal(scale.min(FACTOR_FRACTION_DIGITS)));
-                    let product = fit(expr.left, left) * fit(expr.right, right);
+                    let product = factor(expr.left, left) * factor(expr.right, right);
                     return Ok(PlannerResult::Planned(narrowed(product, schema)));
                 }
             }
@@ -242,6 +252,15 @@ impl ExprPlanner for ExactArithmetic {
             _ => {}
         }
         Ok(PlannerResult::Original(expr))
+    }
+}
+
+/// Limits the places that a factor contributes to the type of a product. The product is still computed from all of them.
+fn factor(value: Expr, places: i8) -> Expr {
+    if places > FACTOR_FRACTION_DIGITS {
+        cast(Step::Unrounded.of(value), wide_decimal(FACTOR_FRACTION_DIGITS))
+    } else {
+        cast(value, wide_decimal(places))
     }
 }
 
@@ -341,8 +360,11 @@ fn exact_cast(mut converted: Expr, schema: &DFSchema) -> Expr {
     converted
 }
 
+/// Returns whether a value has a quotient, or a product that also has more places than its type.
 pub(super) fn has_quotient(value: &Expr) -> bool {
-    value.exists(|it| Ok(Step::Precise.argument(it).is_some())).unwrap_or(false)
+    let is_marked =
+        |it: &Expr| Step::Precise.argument(it).or(Step::Unrounded.argument(it)).is_some();
+    value.exists(|it| Ok(is_marked(it))).unwrap_or(false)
 }
 
 /// Makes a cast to `NUMERIC` keep all digits of a decimal or a literal, and a `CAST` fail if it would round other text.
@@ -387,6 +409,8 @@ pub(super) enum Step {
     RoundText,
     /// Returns its argument. It marks a quotient, or a cast of one, for [`super::quotients`].
     Precise,
+    /// Returns its argument, which is then treated like a quotient: only the end of its expression is rounded.
+    Unrounded,
 }
 
 impl Step {
@@ -407,6 +431,7 @@ impl Step {
             Self::FitsDouble => "fits_double",
             Self::RoundText => "round_text",
             Self::Precise => "precise",
+            Self::Unrounded => "unrounded",
         }
     }
 }
@@ -429,7 +454,7 @@ impl ScalarUDFImpl for StepFunction {
 
     fn return_type(&self, arguments: &[DataType]) -> Result<DataType> {
         Ok(match self.0 {
-            Step::Precise | Step::FitsDouble => arguments[0].clone(),
+            Step::Precise | Step::Unrounded | Step::FitsDouble => arguments[0].clone(),
             _ => DataType::Utf8View,
         })
     }
@@ -438,7 +463,7 @@ impl ScalarUDFImpl for StepFunction {
         if self.0 == Step::FitsDouble {
             check_fits_double(&call.args[0].to_array(1)?)?;
         }
-        if matches!(self.0, Step::Precise | Step::FitsDouble) {
+        if matches!(self.0, Step::Precise | Step::Unrounded | Step::FitsDouble) {
             return Ok(call.args[0].clone());
         }
         let all = call.args[0].cast_to(&DataType::Utf8View, None)?.into_array(call.number_rows)?;

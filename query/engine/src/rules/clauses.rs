@@ -13,7 +13,7 @@ use datafusion::sql::sqlparser::ast::{
 };
 
 use super::calls::bare;
-use super::selects::{each_select, quoted};
+use super::selects::{column_name, each_select, quoted};
 use super::with::VOLATILE_FUNCTIONS;
 use crate::statement::arguments;
 use crate::walk::visit_expressions;
@@ -223,6 +223,33 @@ fn order_by_position(query: &mut Query) {
             }
         }
     }
+}
+
+/// Gives each key of `ORDER BY` and `DISTINCT ON` that is an alias its exact name. The key could otherwise be resolved as an input column
+/// whose name differs from that alias only in case.
+pub(crate) fn bind_aliases(statement: &mut Statement) {
+    each_select(statement, |select, order| {
+        let mut keys = Vec::new();
+        if let Some(OrderBy { kind: OrderByKind::Expressions(all), .. }) = order {
+            keys.extend(all.iter_mut().map(|it| &mut it.expr));
+        }
+        if let Some(Distinct::On(all)) = &mut select.distinct {
+            keys.extend(all);
+        }
+        for key in keys {
+            let Expr::Identifier(name @ Ident { quote_style: None, .. }) = key else { continue };
+            let outputs = select.projection.iter().filter_map(|item| match item {
+                SelectItem::ExprWithAlias { alias, .. } => Some((alias, true)),
+                SelectItem::UnnamedExpr(value) => Some((column_name(value)?, false)),
+                _ => None,
+            });
+            let closest =
+                outputs.filter(|it| is_same(it.0, name)).min_by_key(|it| it.0.value != name.value);
+            if let Some((alias, true)) = closest {
+                *name = quoted(&alias.value);
+            }
+        }
+    });
 }
 
 /// Replaces the position of an item such as `sum(n) + 1` or `key::text` with that expression. The planner finds its position only if it has an alias.

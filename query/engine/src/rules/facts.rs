@@ -9,7 +9,7 @@ use datafusion::common::{JoinType, Result};
 use datafusion::execution::{SendableRecordBatchStream, TaskContext};
 use datafusion::physical_expr::expressions::{Column, Literal};
 use datafusion::physical_expr::{EquivalenceProperties, PhysicalExpr};
-use datafusion::physical_plan::aggregates::AggregateExec;
+use datafusion::physical_plan::aggregates::{AggregateExec, AggregateMode};
 use datafusion::physical_plan::joins::{HashJoinExec, NestedLoopJoinExec, SortMergeJoinExec};
 use datafusion::physical_plan::sorts::sort::SortExec;
 use datafusion::physical_plan::union::UnionExec;
@@ -43,6 +43,14 @@ pub(super) fn hide_false_facts(node: Plan) -> Result<Transformed<Plan>> {
 }
 
 fn misleads(node: &Plan, input: &Plan, is_left: bool) -> Result<bool> {
+    // The key of a grouping counts as unique at its position, even after a projection has put another column there. Rows that are
+    // sorted by that column would count as sorted by all further keys.
+    if needs_order(node)
+        && input.exists(|it| Ok(it.is::<AggregateExec>()))?
+        && may_be_sorted(input)?
+    {
+        return Ok(true);
+    }
     // Keys that are constant or equal would be left out of a sort, but a later rule can lose these facts.
     if node.is::<SortExec>() && node.fetch().is_some() {
         // Plain facts stay, so that the sort's dynamic filter can skip row groups. That filter finds its column by name.
@@ -59,10 +67,27 @@ fn misleads(node: &Plan, input: &Plan, is_left: bool) -> Result<bool> {
         return Ok(true);
     }
     // The order of the build side would count as a further sort key, but it starts again for each probe row.
-    let may_be_sorted = |it: &Plan| {
-        it.output_ordering().is_some() || it.required_input_ordering().iter().any(Option::is_some)
-    };
-    Ok(is_left && node.is::<HashJoinExec>() && input.exists(|it| Ok(may_be_sorted(it)))?)
+    Ok(is_left && node.is::<HashJoinExec>() && may_be_sorted(input)?)
+}
+
+fn may_be_sorted(plan: &Plan) -> Result<bool> {
+    plan.exists(|it| {
+        Ok(it.output_ordering().is_some()
+            || it.required_input_ordering().iter().any(Option::is_some))
+    })
+}
+
+/// Returns whether the result of a node depends on a sort of its input.
+fn needs_order(node: &Plan) -> bool {
+    match node.downcast_ref::<AggregateExec>() {
+        Some(it) => {
+            *it.mode() == AggregateMode::Partial
+                && it.aggr_expr().iter().any(|it| !it.order_bys().is_empty())
+        }
+        None => {
+            node.is::<SortExec>() || node.is::<WindowAggExec>() || node.is::<BoundedWindowAggExec>()
+        }
+    }
 }
 
 fn has_equal_names(node: &Plan) -> bool {

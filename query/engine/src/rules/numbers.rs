@@ -1,4 +1,4 @@
-//! Adds `sign`, negative differences of ranks, and the product and the quotient of an interval and a number, which `DataFusion` lacks.
+//! Adds `sign`, `true_divide`, negative ranks, and the product and the quotient of an interval and a number, which `DataFusion` lacks.
 
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use datafusion::arrow::datatypes::{
 use datafusion::common::{DFSchema, Result, exec_datafusion_err, exec_err};
 use datafusion::logical_expr::planner::RawBinaryExpr;
 use datafusion::logical_expr::{
-    Expr, ExprSchemable as _, Operator, ScalarUDF, Signature, Volatility, cast,
+    Expr, ExprSchemable as _, Operator, ScalarUDF, Signature, Volatility, cast, lit,
 };
 use datafusion::sql::sqlparser::ast::BinaryOperator;
 
@@ -18,6 +18,16 @@ use crate::function::{conversion, scalar_function};
 
 pub(super) const INTERVAL: DataType = DataType::Interval(IntervalUnit::MonthDayNano);
 
+/// The function that is `/`, except that a quotient of integers keeps its fraction. It is planned as an operator with this name.
+pub const TRUE_DIVIDE: &str = "true_divide";
+
+/// Returns the function that gives a call of [`TRUE_DIVIDE`] its column name.
+pub(crate) fn true_divide() -> ScalarUDF {
+    scalar_function(TRUE_DIVIDE, Signature::any(2, Volatility::Immutable), None, |_| {
+        exec_err!("{TRUE_DIVIDE} is not available here")
+    })
+}
+
 pub(crate) fn sign() -> ScalarUDF {
     conversion("sign", [DataType::Float64, DataType::Int64], |values| {
         let sign = |it: f64| i64::from(it > 0.0) - i64::from(it < 0.0);
@@ -25,11 +35,31 @@ pub(crate) fn sign() -> ScalarUDF {
     })
 }
 
+/// Replaces the operator [`TRUE_DIVIDE`] with `/`.
+pub(super) fn keep_fraction(expr: &mut RawBinaryExpr, schema: &DFSchema) {
+    let is_integer = |it: &Expr| it.get_type(schema).is_ok_and(|it| it.is_integer());
+    if matches!(&expr.op, BinaryOperator::Custom(name) if name == TRUE_DIVIDE) {
+        expr.op = BinaryOperator::Divide;
+        if is_integer(&expr.right) && is_integer(&expr.left) {
+            expr.left = std::mem::take(&mut expr.left) * lit(1.0);
+        }
+    }
+}
+
 /// Gives a difference of unsigned integers, such as two ranks, the type that it has with a signed operand.
 pub(super) fn allow_negative_difference(expr: &mut RawBinaryExpr, schema: &DFSchema) {
-    let is_unsigned = |it: &Expr| matches!(it.get_type(schema), Ok(DataType::UInt64));
-    if expr.op == BinaryOperator::Minus && is_unsigned(&expr.right) && is_unsigned(&expr.left) {
-        expr.left = cast(std::mem::take(&mut expr.left), DataType::Decimal128(20, 0));
+    if expr.op == BinaryOperator::Minus
+        && matches!(expr.right.get_type(schema), Ok(DataType::UInt64))
+    {
+        expr.left = signed(std::mem::take(&mut expr.left), schema);
+    }
+}
+
+/// Casts an unsigned integer of 64 bits to a decimal.
+pub(super) fn signed(value: Expr, schema: &DFSchema) -> Expr {
+    match value.get_type(schema) {
+        Ok(DataType::UInt64) => cast(value, DataType::Decimal128(20, 0)),
+        _ => value,
     }
 }
 

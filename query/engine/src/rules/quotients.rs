@@ -39,6 +39,9 @@ impl Quotients<'_> {
                 _ => Ok(self.intermediate(value).unwrap_or_else(|| value.clone())),
             };
         }
+        if let Some(value) = Step::Unrounded.argument(&expr) {
+            return Ok(self.formula(value).rounded(value.get_type(self.0)?));
+        }
         match &mut expr {
             Expr::BinaryExpr(it)
                 if matches!(it.op, Plus | Minus | Multiply | Modulo)
@@ -98,10 +101,12 @@ impl Quotients<'_> {
         if self.scale(expr).is_none() {
             return Ok(expr.clone());
         }
-        let [left, right] = [&operation.left, &operation.right].map(|it| {
-            Formula::of(it).unwrap_or_else(|| Formula::operand(self.uncoerced(it).clone()))
-        });
+        let [left, right] = [&operation.left, &operation.right].map(|it| self.formula(it));
         Ok(left.binary(operation.op, right).rounded(expr.get_type(self.0)?))
+    }
+
+    fn formula(&self, value: &Expr) -> Formula {
+        Formula::of(value).unwrap_or_else(|| Formula::operand(self.uncoerced(value).clone()))
     }
 
     /// Makes a comparison use the unrounded values of its operands, unless a column or subquery may be a rounded copy of one.

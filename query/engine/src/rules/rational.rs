@@ -230,6 +230,6 @@ fn narrow(number: &BigInt) -> Result<i256> {
     let value = value.map(|()| i256::from_le_bytes(bytes));
     let fits =
         |it: &i256| Decimal256Type::is_valid_decimal_precision(*it, Decimal256Type::MAX_PRECISION);
-    let error = || ArrowError::ArithmeticOverflow("an expression with a quotient".to_owned());
+    let error = || ArrowError::ArithmeticOverflow("an expression of decimals".to_owned());
     Ok(value.filter(fits).ok_or_else(error)?)
 }

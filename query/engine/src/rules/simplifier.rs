@@ -2,17 +2,18 @@
 
 use std::sync::Arc;
 
-use datafusion::arrow::array::ArrayRef;
-use datafusion::arrow::compute::is_not_null;
+use datafusion::arrow::array::{ArrayRef, AsArray as _};
 use datafusion::arrow::compute::kernels::zip::zip;
+use datafusion::arrow::compute::{and_kleene, is_not_null};
 use datafusion::arrow::datatypes::{DataType, TimeUnit};
 use datafusion::common::tree_node::TreeNode as _;
 use datafusion::common::{DFSchema, Result, ScalarValue};
-use datafusion::logical_expr::expr::{Case, InList, InSubquery, ScalarFunction};
+use datafusion::logical_expr::expr::{Between, Case, InList, InSubquery, ScalarFunction};
 use datafusion::logical_expr::{
     BinaryExpr, Cast, Expr, ExprSchemable as _, LogicalPlan, Operator, Signature, TryCast,
     Volatility, binary_expr, lit,
 };
+use datafusion::physical_expr_common::datum::apply_cmp;
 
 use super::floats::normalize_zero;
 use super::{compared_operands, constant, input_schema, project_rows, rewrite_expressions};
@@ -55,6 +56,7 @@ pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
                 protect_order(value, field.data_type(), &schema);
             }
             Expr::BinaryExpr(binary) => protect_operands(binary, &schema),
+            Expr::Between(it) if it.expr.is_volatile() => return Ok(evaluated_once(it.clone())),
             Expr::Between(between) => protect_cast(&mut between.expr, &schema),
             Expr::Case(case) => protect_guards(case, &schema),
             Expr::InList(list) => return Ok(protect_list(list, &schema).unwrap_or(expr)),
@@ -166,6 +168,21 @@ fn protect_choice(call: &mut ScalarFunction) {
         };
         call.func = scalar_function("first_valid", signature, None, first_valid).into();
     }
+}
+
+/// Keeps `BETWEEN` from becoming two comparisons, each with its own call of `random()`.
+fn evaluated_once(Between { expr, negated, low, high }: Between) -> Expr {
+    let signature = Signature::any(3, Volatility::Immutable);
+    let between = scalar_function("between", signature, Some(DataType::Boolean), |it| {
+        let compare = |op, bound: &ArrayRef| {
+            apply_cmp(op, &Arc::clone(&it[0]).into(), &Arc::clone(bound).into())?
+                .into_array(bound.len())
+        };
+        let (above, below) = (compare(Operator::GtEq, &it[1])?, compare(Operator::LtEq, &it[2])?);
+        Ok(Arc::new(and_kleene(above.as_boolean(), below.as_boolean())?))
+    });
+    let is_between = between.call(vec![*expr, *low, *high]);
+    if negated { !is_between } else { is_between }
 }
 
 fn protect_operands(BinaryExpr { left, op, right }: &mut BinaryExpr, schema: &DFSchema) {

@@ -10,6 +10,7 @@ use datafusion::prelude::{SessionConfig, SessionContext};
 
 use super::{CATALOG, SCHEMA};
 use crate::computed::ComputedValues;
+use crate::file::ExternalTables;
 use crate::joins::with_join_estimates;
 use crate::json::functions::JsonPlanner;
 use crate::rules;
@@ -40,6 +41,8 @@ pub(super) fn new(settings: &Settings) -> Result<SessionContext> {
     let runtime = RuntimeEnvBuilder::new()
         .with_disk_manager_builder(DiskManager::builder().with_temp_file_factory(files))
         .with_memory_limit(settings.memory, 1.0)
+        // A cached listing of a directory would never show new files.
+        .with_object_list_cache_limit(0)
         .with_object_store_registry(Arc::new(Stores::default()))
         .build_arc()?;
     options.extensions.insert(ComputedValues::new(settings, Arc::clone(&runtime.memory_pool)));
@@ -54,7 +57,9 @@ pub(super) fn new(settings: &Settings) -> Result<SessionContext> {
         ])
         .with_config(config)
         .with_runtime_env(runtime)
-        .with_default_features();
+        .with_default_features()
+        .with_table_factory("CSV".to_owned(), Arc::new(ExternalTables))
+        .with_table_factory("PARQUET".to_owned(), Arc::new(ExternalTables));
     let planners = state.expr_planners().get_or_insert_default();
     planners.splice(..0, [Arc::new(rules::TimeLimitedOperators) as _, Arc::new(JsonPlanner) as _]);
     planners.push(Arc::new(rules::CorrectAggregates));

@@ -86,6 +86,7 @@ impl<'a> Pitfalls<'a> {
     /// Fails if rows are sorted by the equality of embeddings in ascending order. Only a search for the nearest rows has that form.
     pub(super) fn check(&self, plan: &LogicalPlan, warn: impl Fn(String)) -> Result<()> {
         let check = |expr: &Expr, node: &LogicalPlan| {
+            check_outer_name(expr, node)?;
             if let Some(warning) = self.warning(expr, node) {
                 warn(warning.to_owned());
             } else if self.has_spaceship
@@ -237,4 +238,22 @@ fn source(column: &Column, node: &LogicalPlan) -> Option<Expr> {
         LogicalPlan::SubqueryAlias(it) => it.input.schema().qualified_field(at).into(),
         _ => column.clone().into(),
     })
+}
+
+/// Rejects an outer column that is compared with itself or is all that a subquery selects, if that subquery has a column whose
+/// name differs only in case. The exact name has precedence, but is not what `id IN (SELECT id FROM t)` means.
+fn check_outer_name(expr: &Expr, node: &LogicalPlan) -> Result<()> {
+    let value = match (expr, node) {
+        (Expr::BinaryExpr(it), _) if it.op == Operator::Eq && it.left == it.right => &*it.left,
+        (_, LogicalPlan::Projection(it)) if it.expr.len() == 1 => &it.expr[0],
+        _ => return Ok(()),
+    };
+    let Expr::OuterReferenceColumn(_, Column { name, .. }) = value else { return Ok(()) };
+    let mut own = node.inputs().into_iter().flat_map(|it| it.schema().fields()).map(|it| it.name());
+    match own.find(|it| *it != name && it.eq_ignore_ascii_case(name)) {
+        Some(own) => plan_err!(
+            "`{name}` is a column of the outer query\nwrite \"{own}\" for that of the subquery"
+        ),
+        None => Ok(()),
+    }
 }

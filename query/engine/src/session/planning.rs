@@ -16,6 +16,7 @@ use super::time_zone::{self, IMPLIED_ZONE};
 use super::{Session, StatementRewrite};
 use crate::bridge::check_time_limit;
 use crate::failure::explain;
+use crate::file::check_files;
 use crate::file::zarr::push_down_slices;
 use crate::limits::NAMES_MAX;
 use crate::rules;
@@ -41,6 +42,7 @@ impl Session {
         }
         let plan = rules::ZonedTables(self.time_zone()).convert_inserted(plan);
         pitfalls.check(&plan, |it| self.warn(it))?;
+        Box::pin(check_files(&plan, &self.context, |it| self.warn(it))).await?;
         push_down_slices(plan)
     }
 
@@ -67,6 +69,9 @@ impl Session {
         rewrite: Option<&StatementRewrite>,
     ) -> Result<LogicalPlan> {
         let is_on_tables = matches!(rewrite, Some(StatementRewrite(Some(_))));
+        if !is_on_tables {
+            rules::bind_aliases(&mut statement);
+        }
         let written = (!is_on_tables && is_query(&statement)).then(|| statement.clone());
         rules::before_planning(&mut statement, &state)?;
         if !is_on_tables {

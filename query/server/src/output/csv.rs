@@ -62,7 +62,7 @@ impl Csv {
             line.clear();
             for (index, (column, is_text, texts)) in columns.iter_mut().enumerate() {
                 line.push_str(if index == 0 { "" } else { "," });
-                if column.is_null(row) {
+                if column.is_null(row) || column.data_type().is_null() {
                     continue;
                 }
                 value.clear();

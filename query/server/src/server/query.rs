@@ -302,8 +302,9 @@ impl Query {
             _ => user.session()?,
         };
         session.report_warnings_to(self.session.warnings.clone());
+        self.session.apply_variables(&mut session)?;
         if let Some(statement) = &self.statement {
-            self.session.apply_to(&mut session, statement).await?;
+            self.session.apply_views(&mut session, statement).await?;
             actors::register_table(&session, statement, user, mode).await?;
         }
         pyralog_tables::install(&session)?;

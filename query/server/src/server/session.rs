@@ -16,6 +16,7 @@ use datafusion::sql::sqlparser::ast::{
 };
 use datafusion::sql::sqlparser::dialect::PostgreSqlDialect;
 use datafusion::sql::sqlparser::parser::Parser;
+use pyralog_engine::statement::make_printable;
 use pyralog_engine::walk::visit_relations;
 use pyralog_tables::{Connection, Interface, Isolation};
 use tokio::sync::Mutex;
@@ -283,20 +284,28 @@ impl ConnectionSession {
         self.set(&name, value.as_deref(), scope).map(|()| true)
     }
 
-    /// Gives a new engine session the variables and the views of the connection.
+    /// Gives a new engine session the variables of the connection.
     ///
     /// # Errors
-    /// Fails if the engine rejects the time zone, or if the statement uses views too often.
-    pub(super) async fn apply_to(
-        &self,
-        session: &mut Session,
-        statement: &Statement,
-    ) -> Result<(), Failure> {
+    /// Fails if the engine rejects the time zone.
+    pub(super) fn apply_variables(&self, session: &mut Session) -> Result<(), Failure> {
         let variables = self.variables.read(Clone::clone);
         if self.is_postgres || variables.session.contains_key(&TIME_ZONE.to_lowercase()) {
             session.set_time_zone(&variables.time_zone())?;
         }
         variables.search().apply_to(session.context());
+        Ok(())
+    }
+
+    /// Gives a new engine session the views of the connection.
+    ///
+    /// # Errors
+    /// Fails if the statement uses views too often.
+    pub(super) async fn apply_views(
+        &self,
+        session: &mut Session,
+        statement: &Statement,
+    ) -> Result<(), Failure> {
         let views = self.views.lock().await.clone();
         check_expansion(&views, statement)?;
         *session.views_mut() = views;
@@ -356,6 +365,7 @@ pub(super) fn parse_command(sql: &str) -> Option<Sql> {
         _ => sql,
     };
     let mut statements = Parser::parse_sql(&PostgreSqlDialect {}, sql).ok()?;
+    make_printable(&mut statements);
     statements.pop().filter(|_| statements.is_empty())
 }
 

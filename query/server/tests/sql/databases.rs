@@ -491,3 +491,38 @@ fn an_index_cannot_depend_on_the_time_zone() {
     }
     shop.run("CREATE INDEX ON t (z); CREATE UNIQUE INDEX ON t (s) WHERE z IS NULL").unwrap();
 }
+
+#[test]
+fn a_table_keeps_its_name_while_it_has_a_change_feed() {
+    let shop = Shop::new("USE shop; CREATE TABLE t (n INT); CREATE CHANGEFEED FOR t");
+    assert!(shop.run("ALTER TABLE t RENAME TO u").unwrap_err().contains("has a change feed"));
+    shop.run(
+        "BEGIN; DROP CHANGEFEED FOR t; ALTER TABLE t RENAME TO u; CREATE CHANGEFEED FOR u; COMMIT",
+    )
+    .unwrap();
+}
+
+#[test]
+fn statements_that_would_misread_a_log_are_rejected() {
+    let shop = Shop::new("");
+    shop.served.fill("l", 1, []);
+    shop.check("INSERT INTO l (_KEY, n) VALUES ('k', 1); SELECT _key FROM l", "_key\nk\n");
+    assert!(shop.run("SELECT n FROM l AS OF (2 - 1)").unwrap_err().contains("not a valid time"));
+    let mut command = shop.command("SELECT n FROM l WHERE n > (SELECT avg(n) FROM l)");
+    let errors = command.arg("--follow").output().unwrap().stderr;
+    assert!(String::from_utf8(errors).unwrap().contains("can be followed"));
+}
+
+#[test]
+fn stored_definitions_keep_the_quotes_of_their_strings() {
+    let (shop, text) = (Shop::new(""), r"'a''''b\''c'");
+    shop.served.fill("l", 1, ["{}"]);
+    for (name, definition) in [
+        ("t", format!("TABLE t (n INT, s TEXT DEFAULT {text}); INSERT INTO t (n) VALUES (1)")),
+        ("v", format!("MATERIALIZED VIEW v AS SELECT max({text}) AS s FROM l")),
+        ("d", format!("TABLE d FROM LOG l (s TEXT AS ({text}))")),
+    ] {
+        shop.run(&format!("CREATE {definition}")).unwrap();
+        shop.check(&format!("SELECT s FROM {name}"), "s\na''b\\'c\n");
+    }
+}

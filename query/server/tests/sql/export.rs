@@ -277,3 +277,9 @@ fn a_null_struct_in_a_file_has_null_fields() {
         assert_eq!(local.csv(&sql), "n\n1\n", "{file}");
     }
 }
+
+#[test]
+fn json_output_has_no_repeated_keys() {
+    let sql = "SELECT * FROM (SELECT 1 AS id) a, (SELECT 2 AS id, 3 AS id_2) b";
+    assert_eq!(Local::new().query(sql, Format::Json), "{\"id\":1,\"id_2_2\":2,\"id_2\":3}\n");
+}

@@ -321,3 +321,69 @@ fn a_number_keeps_the_digits_that_a_double_lacks() {
         );
     }
 }
+
+#[test]
+fn directories_and_patterns_select_their_current_parquet_files() {
+    let mut local = Local::new();
+    let sum =
+        |local: &mut Local, name: &str| local.csv(&format!("SELECT sum(n) AS n FROM '@/{name}'"));
+    for (n, file, total) in [(1, "a", 1), (2, "[b]", 3), (4, "sub/c", 3), (8, "year=1/d", 11)] {
+        local.csv(&format!("COPY (SELECT {n} AS n) TO '@/new.parquet'"));
+        let path = local.path(&format!("d/{file}.parquet"));
+        std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+        std::fs::rename(local.path("new.parquet"), path).unwrap();
+        assert_eq!(sum(&mut local, "d/"), format!("n\n{total}\n"));
+    }
+    assert_eq!(sum(&mut local, "d/*.parquet"), "n\n3\n");
+    assert_eq!(sum(&mut local, "d/**/*.parquet"), "n\n15\n");
+    std::fs::copy(local.path("d/a.parquet"), local.path("d/.old.parquet")).unwrap();
+    assert_eq!(sum(&mut local, "d/"), "n\n11\n");
+}
+
+#[test]
+fn a_single_column_of_lists_keeps_its_rows() {
+    let mut local = Local::new();
+    for text in ["Genres\n\"\"\nA|B\nC|D\n", "sizes\nS;M\n38;40\n42;44\n"] {
+        local.write("t.csv", text);
+        assert_eq!(local.csv("SELECT count(*) AS n FROM '@/t.csv'"), "n\n3\n", "{text}");
+    }
+}
+
+#[test]
+fn names_that_differ_in_case_do_not_capture_each_other() {
+    let mut local = Local::new();
+    local.write("a.csv", "Amount\n-9\n5\n");
+    local.write("b.csv", "amount\n1\n");
+    for key in ["amount", "Amount", "AMOUNT"] {
+        let sql = format!("SELECT abs(amount) AS amount FROM '@/a.csv' ORDER BY {key}");
+        assert_eq!(local.csv(&sql), "amount\n5\n9\n");
+    }
+    for test in [
+        "amount IN (SELECT amount FROM '@/a.csv')",
+        "EXISTS (SELECT 1 FROM '@/a.csv' WHERE amount = b.amount)",
+    ] {
+        let error = local.csv(&format!("SELECT * FROM '@/b.csv' b WHERE {test}"));
+        assert!(error.contains("of the outer query"), "{error}");
+    }
+}
+
+#[test]
+fn the_files_of_a_table_cannot_change_the_meaning_of_a_column() {
+    let mut local = Local::new();
+    for (format, later, problem) in [
+        ("csv", "2 AS b, 1 AS a", "same order"),
+        ("arrow", "2 AS b, 1 AS a", "same order"),
+        ("parquet", "1.9 AS a, '' AS b", "changed the type of `a`"),
+    ] {
+        let create = format!(
+            "COPY (SELECT 1 AS a, '007' AS b) TO '@/{format}/1.{format}';
+             CREATE OR REPLACE EXTERNAL TABLE t STORED AS {format} LOCATION '@/{format}/'; SELECT * FROM t"
+        );
+        assert_eq!(local.csv(&create), "a,b\n1,007\n");
+        let error = local
+            .csv(&format!("COPY (SELECT {later}) TO '@/{format}/2.{format}'; SELECT * FROM t"));
+        assert!(error.contains(problem), "{error}");
+    }
+    let sql = "COPY (SELECT '' AS b, 1 AS a) TO '@/arrow/2.arrow'; SELECT a FROM '@/arrow/*.arrow'";
+    assert!(local.csv(sql).contains("same order"));
+}

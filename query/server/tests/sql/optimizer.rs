@@ -416,3 +416,56 @@ fn a_sorted_subquery_stays_in_order_across_batches() {
     let rows: Vec<_> = (101..=300).rev().map(|it| it.to_string()).collect();
     check("SET datafusion.execution.batch_size = 2", &[(sql, &rows.join(" "))]);
 }
+
+#[test]
+fn only_the_key_of_a_grouping_counts_as_unique() {
+    let sql = "SELECT * FROM (
+            SELECT c AS a, b, min(2) OVER (PARTITION BY b ORDER BY a RANGE BETWEEN CURRENT ROW AND UNBOUNDED FOLLOWING) AS c
+            FROM (SELECT sum(i) AS a, count(i) AS b, i % 3 AS c FROM range(8) r(i) GROUP BY 3))
+        WHERE a <> 0 ORDER BY b, c NULLS FIRST, a NULLS FIRST LIMIT 4 OFFSET 1";
+    check(NULLS, &[(sql, "1,3,2")]);
+    check(
+        "CREATE VIEW g AS SELECT count(*) AS n, i AS k FROM range(4) r(i) GROUP BY i ORDER BY n LIMIT 9",
+        &[
+            ("SELECT * FROM g ORDER BY n, k DESC", "1,3 1,2 1,1 1,0"),
+            ("SELECT string_agg(k::text, '' ORDER BY n, k DESC) FROM g", "3210"),
+            ("SELECT row_number() OVER (ORDER BY n, k DESC) FROM g ORDER BY k", "4 3 2 1"),
+        ],
+    );
+}
+
+#[test]
+fn between_evaluates_its_operand_once() {
+    let sql = "SELECT count(*) FROM range(1000) WHERE random() BETWEEN 0.6 AND 0.4";
+    check(NULLS, &[(sql, "0"), (&sql.replace("BETWEEN", "NOT BETWEEN"), "1000")]);
+}
+
+#[test]
+fn a_product_uses_all_places_of_its_factors() {
+    let setup = "CREATE VIEW t AS SELECT '1.000000000000000001'::decimal(38, 18) + value AS v FROM range(1)";
+    let sql = "SELECT v * v * 1000000000000::decimal(13, 0) FROM t";
+    check(setup, &[(sql, "1000000000000.0000020000000000000000010000")]);
+}
+
+#[test]
+fn unusual_operands_have_results() {
+    check(
+        NULLS,
+        &[
+            ("SELECT map([[1], [2]], [3, 4])[[2]]", "4"),
+            ("SELECT id, map([2, 3], [7, 8])[id] FROM t", "1, 2,7 3,8 4,"),
+            (
+                "SELECT cardinality(array_concat(arrow_cast([1], 'List(non-null Int64)'), [[2]]))",
+                "2",
+            ),
+            ("SELECT cosine_distance([1.0, 1.0, 1.0], [1.0, 1.0, 1.0])", "0.0"),
+            (r#"SELECT json_extract_path_text('{"a": ["x"]}', 'a', '0'), NULL"#, "x,"),
+            (
+                r#"SELECT parse_access_log('host:80 ::1 - - [01/Mar/2026:10:00:00 +0100] "GET /" 200 1') IS NULL"#,
+                "true",
+            ),
+            ("SELECT count(map([2, 3], [7, 8])[id + 0.5]) FROM t", "0"),
+            ("SELECT -rank() OVER (ORDER BY id) FROM t", "-1 -2 -3 -4"),
+        ],
+    );
+}

@@ -10,6 +10,7 @@ fn expressions_have_their_prql_meaning() {
     local.write("a.csv", "n,x,s,t\n-7,2.5,a_c,2026-03-01T10:20:30.026490Z\n");
     for (expression, expected) in [
         ("n / 2", "-3.5"),
+        (r#""a''b" | text.length"#, "4"),
         ("n // 2", "-3"),
         ("x // 0.7", "3"),
         ("9007199254740993 // 1", "9007199254740993"),

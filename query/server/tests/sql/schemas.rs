@@ -278,3 +278,29 @@ fn migrations_are_classified_and_only_those_without_loss_roll_back() {
         assert_eq!(run(client, all).await, before);
     });
 }
+
+#[test]
+fn cursors_and_migrations_keep_the_quotes_of_their_strings() {
+    with_server(async |client, _, _| {
+        let (literal, text) = (r"'a''''b\'', 42 --'", r"a''b\', 42 --");
+        let sql = format!(
+            "CREATE TABLE t (id INT PRIMARY KEY); CREATE SCHEMA CATEGORY s AS (OBJECT t);
+             MIGRATE SCHEMA s USING (ADD COLUMN t.note TEXT DEFAULT {literal}); INSERT INTO t (id) VALUES (1)"
+        );
+        run(client, &sql).await.unwrap();
+        let sql =
+            format!("BEGIN; DECLARE c CURSOR FOR SELECT note, {literal} FROM t; FETCH ALL FROM c");
+        assert_eq!(run(client, &sql).await.unwrap(), [format!("{text},{text}")]);
+    });
+}
+
+#[test]
+fn a_migration_uses_the_time_zone_of_its_session() {
+    with_server(async |client, _, _| {
+        let sql = "CREATE TABLE t (id INT PRIMARY KEY, ts TIMESTAMP); CREATE SCHEMA CATEGORY s AS (OBJECT t);
+            INSERT INTO t VALUES (1, '2026-01-01 12:00'); SET TIME ZONE 'Europe/Berlin'";
+        run(client, sql).await.unwrap();
+        run(client, "MIGRATE SCHEMA s USING (CAST t.ts TO timestamptz)").await.unwrap();
+        assert_eq!(run(client, "SELECT ts FROM t").await.unwrap(), ["2026-01-01 12:00:00+01"]);
+    });
+}

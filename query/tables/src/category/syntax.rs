@@ -5,6 +5,7 @@ use datafusion::sql::sqlparser::ast::{Expr, Statement as Sql};
 use datafusion::sql::sqlparser::parser::{Parser, ParserError};
 use datafusion::sql::sqlparser::tokenizer::Token;
 use pyralog_engine::session::parse_statement;
+use pyralog_engine::statement::make_printable;
 
 use super::{Equation, path_text};
 use crate::ddl::migrate::{Parts, Step};
@@ -213,7 +214,8 @@ fn step(parser: &mut Parser<'_>) -> Parsed<Step> {
     let separator =
         |parser: &mut Parser<'_>| expect(parser, "BY").and_then(|()| parser.parse_literal_string());
     Ok(if words(parser, "ADD COLUMN") {
-        let (table, definition) = (table(parser)?, parser.parse_column_def()?);
+        let (table, mut definition) = (table(parser)?, parser.parse_column_def()?);
+        make_printable(&mut definition);
         Step::AddColumn {
             table,
             column: name(&definition.name),

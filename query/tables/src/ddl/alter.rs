@@ -269,6 +269,11 @@ impl Ddl<'_> {
     }
 
     fn rename_table(&mut self, old: &Table, name: &str) -> Result<Arc<Table>> {
+        // A reader that selects events by the name of their table would miss some.
+        if old.feed.is_some() {
+            return Err(unsupported("renaming a table that has a change feed")
+                .hint("drop the change feed, and create a new one in the same transaction"));
+        }
         self.rename_object(&old.name, name)?;
         self.transaction.remove_table(&old.name)?;
         self.transaction.save_table(Table { name: name.to_owned(), ..old.clone() })?;

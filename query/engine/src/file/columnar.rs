@@ -1,0 +1,136 @@
+//! Parquet and Arrow files as tables. `DataFusion` reads them, but we select the files, because it has other rules for patterns
+//! and hidden files.
+
+use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
+
+use datafusion::arrow::datatypes::{DataType, Schema};
+use datafusion::common::{Result, exec_err};
+use datafusion::datasource::listing::{
+    ListingOptions, ListingTable, ListingTableConfig, ListingTableUrl,
+};
+use datafusion::datasource::{TableProvider, ViewTable, provider_as_source};
+use datafusion::execution::SessionState;
+use datafusion::logical_expr::{LogicalPlanBuilder, cast, ident};
+use futures_util::TryStreamExt as _;
+use futures_util::future::try_join_all;
+use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt as _};
+
+use super::location::{FileLocation, is_pattern};
+use super::{BINARY, extension};
+use crate::mixed::Classes;
+use crate::rules::in_zone;
+use crate::stores::is_url;
+
+/// Returns the table of the files that have the format of the first Parquet or Arrow file, if there is one.
+pub(super) async fn table(
+    name: &str,
+    files: &[FileLocation],
+    state: &SessionState,
+) -> Result<Option<Arc<dyn TableProvider>>> {
+    let Some(format) = files.iter().find_map(format_of) else { return Ok(None) };
+    let files: Vec<_> = files.iter().filter(|it| format_of(it) == Some(format)).collect();
+    let listing = Listing::new(name, &files, state).await?;
+    let (store, objects) = (&listing.store, &listing.objects);
+    if objects.is_empty() {
+        return exec_err!("{name} is empty");
+    }
+    let factory = state.get_file_format_factory(format).expect("both formats are built in");
+    let reader = factory.create(state, &HashMap::new())?;
+    let schema = if format == "parquet" {
+        // The metadata identifies mixed columns. It is skipped by default, because that of two files can conflict.
+        let options = HashMap::from([("format.skip_metadata".to_owned(), "false".to_owned())]);
+        let inferred = factory.create(state, &options)?.infer_schema(state, store, objects).await;
+        inferred.ok().map(|it| only_classes(&it))
+    } else {
+        merged_footers(&files).await?
+    };
+    let mut schema = match schema {
+        Some(schema) => schema,
+        None => Arc::unwrap_or_clone(reader.infer_schema(state, store, objects).await?),
+    };
+    if files.len() > 1 {
+        // A column that is required in one file may be missing from another.
+        schema.fields = schema.fields.iter().map(|it| (**it).clone().with_nullable(true)).collect();
+    }
+    let config = ListingTableConfig::new_with_multi_paths(listing.urls)
+        .with_listing_options(ListingOptions::new(reader).with_file_extension(listing.suffix))
+        .with_schema(Arc::new(schema));
+    let zone = state.config_options().execution.time_zone.as_deref();
+    with_usual_types(Arc::new(ListingTable::try_new(config)?), zone).map(Some)
+}
+
+/// The URLs and the suffix with which `DataFusion` finds exactly the files of a table.
+struct Listing {
+    urls: Vec<ListingTableUrl>,
+    suffix: String,
+    store: Arc<dyn ObjectStore>,
+    /// The files that are not empty.
+    objects: Vec<ObjectMeta>,
+}
+
+impl Listing {
+    async fn new(name: &str, files: &[&FileLocation], state: &SessionState) -> Result<Self> {
+        let mut urls = files.iter().map(|it| it.url()).collect::<Result<Vec<_>>>()?;
+        let store = state.runtime_env().object_store(&urls[0])?;
+        let (mut suffix, mut objects) = (extension(&files[0].to_string()), Vec::new());
+        // The URL of a remote directory saves two requests for each file.
+        let is_remote = is_url(name) && !is_pattern(name);
+        let directory = is_remote.then(|| ListingTableUrl::parse(name)).transpose()?;
+        if let Some(it) = &directory {
+            objects = it.list_all_files(state, &*store, &suffix).await?.try_collect().await?;
+        }
+        let listed: BTreeSet<_> = objects.iter().map(|it: &ObjectMeta| &it.location).collect();
+        if listed == urls.iter().map(ListingTableUrl::prefix).collect() {
+            urls = Vec::from_iter(directory);
+        } else {
+            suffix.clear();
+            objects = try_join_all(urls.iter().map(|it| store.head(it.prefix()))).await?;
+        }
+        objects.retain(|it| it.size > 0);
+        Ok(Self { urls, suffix, store, objects })
+    }
+}
+
+fn format_of(file: &FileLocation) -> Option<&'static str> {
+    let extension = extension(&file.to_string());
+    let format = if extension.starts_with("parq") { "parquet" } else { "arrow" };
+    BINARY.contains(&&*extension).then_some(format)
+}
+
+/// Returns the common schema of Arrow files, if all are remote and have a footer.
+async fn merged_footers(files: &[&FileLocation]) -> Result<Option<Schema>> {
+    let mut merged = Schema::empty();
+    for file in files {
+        let Some(schema) = file.arrow_schema().await? else { return Ok(None) };
+        merged = Schema::try_merge([merged, schema])?;
+    }
+    Ok(Some(merged))
+}
+
+/// Removes the metadata of a schema and its columns, except the classes of text.
+fn only_classes(schema: &Schema) -> Schema {
+    let fields = schema.fields().iter().map(|it| Classes::of(it).own().mark((**it).clone()));
+    Schema::new(fields.collect::<Vec<_>>())
+}
+
+/// Applies [`in_zone`] if a zone is set, and replaces `LargeUtf8`, which stands for `jsonb`, with the usual type of text.
+fn with_usual_types(
+    table: Arc<dyn TableProvider>,
+    zone: Option<&str>,
+) -> Result<Arc<dyn TableProvider>> {
+    let usual = |own: &DataType| match (own, zone) {
+        (DataType::LargeUtf8, _) => Some(DataType::Utf8View),
+        (_, zone) => Some(in_zone(own, zone?)).filter(|it| it != own),
+    };
+    let schema = table.schema();
+    if schema.fields().iter().all(|it| usual(it.data_type()).is_none()) {
+        return Ok(table);
+    }
+    let columns = schema.fields().iter().map(|field| match usual(field.data_type()) {
+        Some(to) => cast(ident(field.name()), to).alias(field.name()),
+        None => ident(field.name()),
+    });
+    let scan = LogicalPlanBuilder::scan("file", provider_as_source(table), None)?;
+    Ok(Arc::new(ViewTable::new(scan.project(columns)?.build()?, None)))
+}
