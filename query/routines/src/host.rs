@@ -11,10 +11,12 @@ use pyralog_engine::failure::{Failure, Status};
 use pyralog_engine::prql;
 use pyralog_engine::session::{Session, Sink};
 use pyralog_engine::settings::Settings;
+use pyralog_engine::statement::visit;
 use pyralog_tables::{Command, Connection, Statement, parse};
 use tokio::runtime::Handle;
 use tokio::time::sleep;
 
+use crate::division::DivideParameters;
 use crate::limits::{ARGUMENTS_BYTES_MAX, CANCELLATION_PAUSE, TRANSACTION_ATTEMPTS_MAX};
 use crate::values::{self, failure, host_error, located};
 
@@ -137,7 +139,10 @@ impl DatabaseHost {
                 });
                 let values = values.collect::<Result<Vec<_>, Failure>>()?;
                 self.session.bind(match &mut statement {
-                    Statement::Sql(sql) => prepare_json(sql, &values)?,
+                    Statement::Sql(sql) => {
+                        visit(sql, &mut DivideParameters(&values));
+                        prepare_json(sql, &values)?
+                    }
                     Statement::Command(_) if values.is_empty() => Vec::new(),
                     Statement::Command(_) => {
                         return Err(Failure::usage("this statement cannot have parameters"));

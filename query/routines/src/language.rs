@@ -127,6 +127,7 @@ impl Sandbox {
             }
             for (name, function) in changes.triggers.iter().zip(&functions) {
                 let result = task.call(function, rows.clone(), self).and_then(unless_error);
+                let result = result.and_then(|it| self.realize(&mut task, program, it));
                 result.map_err(|error| self.explain(error).within(&name.in_sql()))?;
             }
         }

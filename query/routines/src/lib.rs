@@ -12,6 +12,8 @@
 pub mod limits;
 
 mod background;
+mod dead_letters;
+mod division;
 mod host;
 mod language;
 mod program;

@@ -39,5 +39,8 @@ pub const STATE_BYTES_MAX: usize = 16 << 20;
 /// The bytes of the values of one statement, as much as one append. A program can repeat a value for free, but a plan copies each.
 pub const ARGUMENTS_BYTES_MAX: usize = 16 << 20;
 
-/// The headers that a dead letter keeps. Every log accepts one more, which holds the error.
-pub const DEAD_LETTER_HEADERS_MAX: usize = 63;
+/// The headers that a dead letter keeps. Every log accepts two more, which hold its source and the error.
+pub const DEAD_LETTER_HEADERS_MAX: usize = 62;
+
+/// The dead letters of an actor. Their sources take about 50 bytes each, or 250 MB in all, until the replay has passed them.
+pub const ACTOR_DEAD_LETTERS_MAX: usize = 5_000_000;

@@ -4,9 +4,9 @@
 //! producer fences every earlier instance. The lease only keeps the other servers from competing.
 //!
 //! An actor is a transform with a state for each partition. Its function is deterministic, so a new instance restores the state by
-//! replaying the records below the committed offsets and discarding their output.
+//! replaying the records below the committed offsets and discarding their output. It skips the [dead letters](crate::dead_letters).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 
 use pyralog_batuta::{Error, ErrorKind, Host, Limits, Meter, Task, Value};
@@ -19,18 +19,16 @@ use pyralog_tables::module::{Routine, RoutineKind, StreamLogs};
 use tokio::task::yield_now;
 use tokio::time::{Instant, timeout};
 
+use crate::dead_letters::{DeadLetters, Source};
 use crate::limits::{
-    DEAD_LETTER_HEADERS_MAX, EMITTED_BYTES_MAX, LEASE_TTL, STATE_BYTES_MAX, STREAM_LINGER,
-    STREAM_TRANSACTION_TIME, VALUE_BYTES_MAX,
+    EMITTED_BYTES_MAX, LEASE_TTL, STATE_BYTES_MAX, STREAM_LINGER, STREAM_TRANSACTION_TIME,
+    VALUE_BYTES_MAX,
 };
 use crate::program::Program;
 use crate::values::{failure, host_error, reason, unless_error};
 
 /// The host function that adds a record to the output.
 pub(crate) const EMIT: &str = "emit";
-
-/// The header of a dead letter that holds the error message.
-const ERROR_HEADER: &str = "pyralog.error";
 
 /// The function of a routine, and its states.
 struct Processor {
@@ -52,6 +50,9 @@ struct Output {
 /// The only instance of a routine that can commit.
 struct Instance<'a> {
     logs: &'a StreamLogs,
+    dead_letters: Option<DeadLetters<'a>>,
+    /// The dead letters of earlier instances of an actor.
+    skipped: BTreeSet<Source>,
     processor: Processor,
     /// Whether a tombstone without output deletes its key in the output, which is the case for a transform into a compacted log.
     forwards_tombstones: bool,
@@ -80,15 +81,7 @@ pub(crate) async fn run(
         states: BTreeMap::new(),
         output: Output::default(),
     };
-    let input = client.describe_log(&logs.from).await?.config;
-    // After a crash, a log that is not synced reuses the offsets of the records that it has lost.
-    if input.durability != Durability::Synced || is_actor && input.compaction.is_on {
-        let text = "must be synced, and the log of an actor must not be compacted";
-        return Err(Failure::usage(format!("the log `{}` {text}", logs.from)));
-    }
-    for log in logs.outputs() {
-        client.metadata(log).await?;
-    }
+    check_logs(client, routine, logs).await?;
     let forwards_tombstones =
         !is_actor && client.describe_log(&logs.to).await?.config.compaction.is_on;
     let lease = acquire_lease(client, id).await?;
@@ -97,6 +90,13 @@ pub(crate) async fn run(
     let group = Box::pin(client.join_group(id, &logs.from)).await?;
     let mut resumed: BTreeMap<_, _> = group.positions().into_iter().collect();
     resumed.retain(|it, _| partition.is_none_or(|own| own == *it));
+    let dead_letters = logs.errors.as_deref().map(|log| DeadLetters { id, log });
+    let skipped = match dead_letters.as_ref().filter(|_| is_actor) {
+        Some(it) => {
+            it.sources(client, &resumed).await.map_err(|it| it.within("the dead letter log"))?
+        }
+        None => BTreeSet::new(),
+    };
     let starts = resumed.iter().filter(|_| !is_actor);
     let starts = starts.map(|(partition, next)| (*partition, StartFrom::Offset(*next)));
     // An actor fails if it cannot replay its first record.
@@ -107,8 +107,17 @@ pub(crate) async fn run(
         ..ConsumerConfig::default()
     };
     let consumer = Box::pin(client.consumer_at(&logs.from, starts, config)).await?;
-    let mut instance =
-        Instance { logs, processor, forwards_tombstones, producer, group, resumed, open: None };
+    let mut instance = Instance {
+        logs,
+        dead_letters,
+        skipped,
+        processor,
+        forwards_tombstones,
+        producer,
+        group,
+        resumed,
+        open: None,
+    };
     let Err(cause) = tokio::select! {
         ended = Box::pin(instance.consume(consumer)) => ended,
         () = lease.lost() => Err(taken_over()),
@@ -116,6 +125,23 @@ pub(crate) async fn run(
     // An open transaction would block the readers of the output. If the call fails, the next instance ends the transaction.
     instance.producer.abort().await.ok();
     Err(cause)
+}
+
+/// Checks that the logs exist, and that those which the routine reads keep their records.
+async fn check_logs(client: &Client, routine: &Routine, logs: &StreamLogs) -> Result<(), Failure> {
+    let is_actor = matches!(routine.kind, RoutineKind::Actor(_));
+    for log in logs.errors.iter().filter(|_| is_actor).chain([&logs.from]) {
+        let config = client.describe_log(log).await?.config;
+        // After a crash, a log that is not synced reuses the offsets of the records that it has lost.
+        if config.durability != Durability::Synced || is_actor && config.compaction.is_on {
+            let text = "must be synced, and the log of an actor must not be compacted";
+            return Err(Failure::usage(format!("the log `{log}` {text}")));
+        }
+    }
+    for log in logs.outputs() {
+        client.metadata(log).await?;
+    }
+    Ok(())
 }
 
 pub(crate) async fn acquire_lease(client: &Client, id: &str) -> Result<Lease, Failure> {
@@ -159,10 +185,14 @@ impl Instance<'_> {
         let partition = batch.partition();
         let resumed = self.resumed.get(&partition).copied().unwrap_or(Offset::ZERO);
         for record in batch.records() {
+            if self.skipped.remove(&Source::new(partition, &record)) {
+                continue;
+            }
             let error = self.processor.handle(partition, &record).err();
-            // The errors that depend on the host or its load would differ in a replay, so they never skip a record.
+            // A record in the state of an earlier instance must stay in it. An error that depends on the load may not recur.
             let is_dead_letter = |error: &Error| {
-                self.logs.errors.is_some()
+                self.dead_letters.is_some()
+                    && record.offset >= resumed
                     && !matches!(error.kind(), ErrorKind::Time | ErrorKind::Memory)
             };
             if let Some(error) = error.as_ref().filter(|it| !is_dead_letter(it)) {
@@ -191,12 +221,9 @@ impl Instance<'_> {
         let FetchedRecord { key, value, create_time, .. } = *input;
         let record = Record { key, value, create_time: Some(create_time), ..Record::new(&[]) };
         let record = record.with_headers(&headers);
-        if let (Some(error), Some(log)) = (error, &self.logs.errors) {
-            let message = format!("{:.1000}", failure(error).message());
-            let headers = headers.iter().copied().take(DEAD_LETTER_HEADERS_MAX);
-            let headers: Vec<_> =
-                headers.chain([(ERROR_HEADER, Some(message.as_bytes()))]).collect();
-            self.producer.send(log, record.with_headers(&headers)).await?;
+        if let (Some(error), Some(log)) = (error, &self.dead_letters) {
+            let source = Source::new(partition, input);
+            log.send(&mut self.producer, record, source, &failure(error)).await?;
         } else if self.forwards_tombstones
             && key.is_some()
             && value.is_none()

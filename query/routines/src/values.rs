@@ -44,7 +44,13 @@ pub(crate) fn column(field: &FieldRef, array: &dyn Array, meter: &mut Meter) -> 
         }
         if data_type.is_floating() {
             // NaN and the infinities are strings.
-            return Ok(text.trim_matches('"').parse().unwrap_or(f64::NAN).into());
+            let digits = text.trim_matches('"');
+            let float = match data_type {
+                // The double with the same digits is another number, and would not find its row.
+                DataType::Float32 => digits.parse::<f32>().map(f64::from),
+                _ => digits.parse(),
+            };
+            return Ok(float.unwrap_or(f64::NAN).into());
         }
         Ok(match Value::from_json(&text, meter)? {
             Value::String(text) if is_document => match Value::from_json(&text, meter) {

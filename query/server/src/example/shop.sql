@@ -118,7 +118,7 @@ SPARQL ontology $$
     }
 $$;
 
--- `CALL checkout(1, '{"p2": 2}')` places an order. Setting the status of an order to `returned` puts its items back in stock.
+-- `CALL checkout(1, '{"p2": 2}')` places an order. The items of an order are back in stock while its status is `returned`.
 CREATE MODULE sales AS $$
 (defn one [query] (first (execute query)))
 
@@ -143,9 +143,11 @@ CREATE MODULE sales AS $$
     (one (from :order_items (where (= :order_id id)) (aggregate {:order (max :order_id) :total (sum (* :quantity :price))})))))
 
 (deftrigger restock {:on :orders :when [:update]} [old new]
-  (when (and (= "returned" (:status new)) (not= "returned" (:status old)))
-    (doseq [item (execute (from :order_items (where (= :order_id (:id new)))))]
-      (? (add-stock (:product_id item) (:quantity item))))))
+  (let [returns #(if (= "returned" (:status %)) 1 0)
+        change (- (returns new) (returns old))]
+    (when-not (zero? change)
+      (doseq [item (execute (from :order_items (where (= :order_id (:id new)))))]
+        (? (add-stock (:product_id item) (* change (:quantity item))))))))
 $$;
 
 -- The GraphQL subscription `stockChanges` shows the changes that the procedure and the trigger make.

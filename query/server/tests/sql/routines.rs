@@ -463,3 +463,39 @@ fn the_values_of_a_program_keep_their_meaning_in_a_query() {
     assert_eq!(shop.batuta(share), "[{:price 5/2}]");
     assert_eq!(shop.batuta("(let [c :kind v :tea] (delete! :items (not= (column c) v)))"), "3");
 }
+
+#[test]
+fn a_division_keeps_the_fraction_and_all_digits() {
+    let shop = Shop::new(&format!("USE shop; {ITEMS}"));
+    shop.served.fill("sums", 1, [r#"{"amount": 12345678901234567.89, "n": 7}"#]);
+    for (query, expected) in [
+        ("(from :sums (select {:x (/ :amount 2)}))", "1234567890123456789/200"),
+        ("(from :sums (select {:x (/ :n 2 2)}))", "1.75"),
+        (r#"(sql "SELECT ($1 + 0) / id AS x FROM items WHERE id = 4" (+ 19/2 1/2))"#, "5/2"),
+        (r#"(sql "SELECT (SELECT $1) / 4 AS x" 2)"#, "0.5"),
+        (r#"(sql "SELECT length($1) / 2 AS x" "abc")"#, "1"),
+        ("(from :sums (select {:x (length (str (/ :n 2)))}))", "3"),
+        (r#"(sql "SELECT n / $1 AS x FROM sums" 2)"#, "3.5"),
+        (r#"(sql "SELECT n / $1::bigint AS x FROM sums" 2)"#, "3"),
+    ] {
+        assert_eq!(shop.batuta(&format!("(:x (first (execute {query})))")), expected, "{query}");
+    }
+}
+
+#[test]
+fn a_real_that_was_read_finds_its_row() {
+    let shop = Shop::new("USE shop; CREATE TABLE t (x REAL); INSERT INTO t VALUES (0.1)");
+    assert_eq!(shop.batuta("(let [[{x :x}] (execute (from :t))] (delete! :t (= :x x)))"), "1");
+}
+
+#[test]
+fn a_routine_follows_the_options_that_another_module_defines() {
+    let shop = Shop::new(
+        r#"USE shop; CREATE TABLE a (n INT); CREATE TABLE b (n INT); CREATE TABLE seen (n INT);
+           CREATE MODULE config AS '(def watched :a)';
+           CREATE MODULE m AS $$ (require 'config)
+             (deftrigger note {:on config/watched :when [:insert]} [_ row] (sql "INSERT INTO seen VALUES ($1)" (:n row))) $$;
+           CREATE OR REPLACE MODULE config AS '(def watched :b)'; INSERT INTO a VALUES (1); INSERT INTO b VALUES (2)"#,
+    );
+    assert_eq!(shop.batuta("(execute (from :seen))"), "[{:n 2}]");
+}

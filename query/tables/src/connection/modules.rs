@@ -105,19 +105,33 @@ impl Connection {
             };
             all.insert(name.to_owned(), module);
         }
-        let routines = self.databases.language()?.routines(Modules::new(all.clone()), name).await?;
-        if let Some(module) = all.get_mut(name) {
-            module.routines.clone_from(&routines);
+        // The options of a routine can depend on the definitions of any module.
+        let draft = Modules::new(all.clone());
+        for module in all.values_mut() {
+            module.routines =
+                self.databases.language()?.routines(Arc::clone(&draft), &module.name).await?;
         }
         let modules = Modules::new(all);
         check_routines(session, &modules, rights)?;
-        let old = old.unwrap_or_default().routines;
-        check_supervisors(&modules, &routines)?;
-        check_flocks(&old, &routines)?;
-        install_triggers(transaction, name, &routines)?;
-        schedule_jobs(transaction, &old, &routines)?;
-        transaction.save_module(name, modules).map(|()| tag)
+        install_modules(transaction, &modules).map(|()| tag)
     }
+}
+
+/// Stores the modules that differ from those of the catalog, with their triggers and jobs.
+fn install_modules(transaction: &mut Transaction, modules: &Arc<Modules>) -> Result<()> {
+    let stored = Arc::clone(&transaction.catalog.modules);
+    for name in stored.all.keys().chain(modules.all.keys()).collect::<BTreeSet<_>>() {
+        let versions = [stored.all.get(name), modules.all.get(name)];
+        if versions[0] != versions[1] {
+            let [old, new] = versions.map(|it| it.map_or(&[][..], |it| &it.routines));
+            check_supervisors(modules, new)?;
+            check_flocks(old, new)?;
+            install_triggers(transaction, name, new)?;
+            schedule_jobs(transaction, old, new)?;
+            transaction.save_module(name, Arc::clone(modules))?;
+        }
+    }
+    Ok(())
 }
 
 fn check_name(name: &str) -> Result<()> {

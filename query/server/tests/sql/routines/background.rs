@@ -280,3 +280,27 @@ fn the_state_of_an_actor_need_not_be_json() {
     wait_until(|| records(&shop, "output").len() >= 3);
     assert_eq!(records(&shop, "output"), ["1", "2", "3"]);
 }
+
+#[test]
+fn a_new_version_of_an_actor_counts_each_handled_record_once() {
+    let module = |amount: &str| {
+        format!(
+            "CREATE OR REPLACE MODULE m AS $$ (defactor total {{:from :input :to :output :errors :dead :state 0}} [sum n]
+               (let [sum (+ sum {amount})] (emit sum) sum)) $$"
+        )
+    };
+    let shop = Shop::new(&format!("USE shop; {}", module("n")));
+    shop.served.fill("input", 1, ["1", r#""20""#, "300"]);
+    shop.served.fill("output", 1, []);
+    shop.served.fill("dead", 2, []);
+    let server = start(&shop, "a");
+    wait_until(|| records(&shop, "output") == ["1", "301"]);
+    // This version accepts the dead letter, but not the records that are in the state.
+    shop.run(&module("(parse-long n)")).unwrap();
+    wait_until(|| server.ask("GET /actors", "", "").body.contains("partition 0, offset 0"));
+    shop.served.fill("input", 1, [r#""20""#]);
+    shop.run(&module("(parse-long (str n))")).unwrap();
+    wait_until(|| records(&shop, "output").len() >= 3);
+    assert_eq!(records(&shop, "output"), ["1", "301", "321"]);
+    assert_eq!(records(&shop, "dead"), [r#""20""#]);
+}
