@@ -169,10 +169,7 @@ fn correct_result(expr: Expr, schema: &DFSchema) -> Result<Expr> {
         ("map_extract", [map, key])
             if let Ok(DataType::List(item)) = map_keys(map.clone()).get_type(schema) =>
         {
-            // A cast would round 1.5 to an integer key.
-            let is_number = item.data_type().is_integer() && key.get_type(schema)?.is_numeric();
-            let key =
-                if is_number { key.clone() } else { cast(key.clone(), item.data_type().clone()) };
+            let key = comparable_key(key.clone(), item.data_type(), schema);
             when(array_has(map_keys(map.clone()), key), expr.clone())
                 .when(map.clone().is_not_null(), array_pop_back(expr.clone()))
                 .end()
@@ -187,6 +184,12 @@ fn correct_result(expr: Expr, schema: &DFSchema) -> Result<Expr> {
         }
         _ => Ok(expr),
     }
+}
+
+/// Casts a value to the type of a map's keys, unless that would round it to an integer.
+fn comparable_key(value: Expr, keys: &DataType, schema: &DFSchema) -> Expr {
+    let is_number = value.get_type(schema).is_ok_and(|it| it.is_numeric());
+    if is_number && keys.is_integer() { value } else { cast(value, keys.clone()) }
 }
 
 /// Keeps a rounding error from taking a cosine distance out of its range.
