@@ -126,3 +126,6 @@ nil true 42 -7 +3 0x1F -0xff 017 2r1011 36rZ 12N 123456789012345678901234567890 
 (re-find #"\d+" "ab12c3") (re-find #"(a)(x)?" "ba") (re-find #"z" "a") (re-find #"(?i)A" "a") (re-find #"\w+" "aé") (re-find #"." "é")
 (re-matches #"a|ab" "ab") (re-matches #"a" "ab") (re-matches #"(a+?)(b*)" "aab") (re-matches #"(?x) a b # letters" "ab")
 (re-seq #"\d" "1a2") (re-seq #"z" "a") (re-seq #"a*" "baa") (re-seq #"(\w)=(\d)" "a=1 b=2") (re-find (re-pattern "b+") "abb") (re-pattern #"a")
+[(+ 9.50M 0.50M) (* 1.10M 3) (/ 1.00M 8) (rem 7.50M 2) (mod -7.5M 2) (- 0.10M) (+ 1/8 1.0M) (str 9.50M [9.50M]) (+ 0.5M 0.25)]
+[(bigdec 19.99) (bigdec "1.50") (bigdec 7) (bigdec 1/4) (bigdec 2.0M) (long -2.7M) (format "%.2f %.0f" 2.675M -0.5M)]
+(for [holds? [decimal? integer? int? ratio? rational? float?]] (map holds? [10.00M 0.5M 10 1/2]))

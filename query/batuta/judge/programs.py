@@ -17,6 +17,7 @@ LITERALS = {
     "int": ["0", "1", "-1", "2", "3", "7", "-12", "100", "4294967296", "9223372036854775807", "-9223372036854775807"],
     "small": ["0", "1", "2", "3", "5"],
     "exact": ["1/2", "-2/3", "22/7", "0", "4"],
+    "decimal": ["9.50M", "0.50M", "-0.001M", "10M", "0.00M", "12345678901234567890.12M"],
     "float": ["0.5", "-1.25", "3.0", "0.1", "1e10", "1.5e-5"],
     "bool": ["true", "false"],
     "str": ['""', '"a"', '"Hello, World"', '" pad "', '"é-ü"', '"a1b22c333"', '"x\\ny\\"z"'],
@@ -70,18 +71,23 @@ TEMPLATES = {
     "exact": """
         (+ <exact> <exact>) | (- <int> <exact>) | (* <exact> <exact>) | (/ <int> 6) | (/ <exact> -3/4)
         (mod <exact> 3/2) | (rem <exact> -2/5) | (max <exact> <int>)""",
+    "decimal": """
+        (+ <decimal> <decimal>) | (- <int> <decimal>) | (- <decimal>) | (* <decimal> <decimal>) | (* <small> <decimal>)
+        (/ <decimal> 8) | (/ <decimal> -25) | (inc <decimal>) | (abs <decimal>) | (bigdec <int>)""",
     "float": "(+ <float> <float>) | (- <float> <small>) | (* <float> 0.5) | (/ <float> 3) | (math/floor <float>)",
     "bool": """
         (< <int> <int>) | (<= <exact> <int> <int>) | (> <float> <small>) | (>= <int> <exact>) | (= <any> <any>)
         (= <seq> <vec>) | (not= <map> <map>) | (= <set> (set <seq>)) | (not <any>) | (and <bool> <bool>)
         (or <bool> <bool>) | (even? <int>) | (zero? <exact>) | (empty? <seq>) | (contains? <set> <int>)
         (contains? <map> <kw>) | (every? (fn [<a>] <bool a:int>) <seq>) | (str/includes? <str> <str>)
-        (neg? (compare <str> <str>)) | (pos? (compare <vec> <vec>)) | (set/subset? <set> <set>)""",
+        (neg? (compare <str> <str>)) | (pos? (compare <vec> <vec>)) | (set/subset? <set> <set>)
+        (< <decimal> <int>) | (== <decimal> <decimal>) | (integer? <decimal>)""",
     "str": """
         (str <int> <str> <kw>) | (str <exact>) | (str/upper-case <str>) | (str/trim <str>) | (str/reverse <str>)
         (str/join "," <seq>) | (name <kw>) | (apply str (take <small> <str>)) | (str/replace <str> "a" <str>)
         (str/replace <str> #"([a-z])(\\d*)" "$2$1") | (pr-str <str>) | (str (re-find #"\\d+" <str>))
-        (str/join "/" (str/split <str> #"[ ,1]")) | (format "%3d:%s" <small> <str>) | (str/capitalize <str>)""",
+        (str/join "/" (str/split <str> #"[ ,1]")) | (format "%3d:%s" <small> <str>) | (str/capitalize <str>)
+        (format "%.2f" <decimal>) | (format "%.12f" <decimal>)""",
     "kw": '(keyword (str "k" <small>)) | (nth [:a :b :c] <small> :a)',
     "seq": """
         (map <fn> <seq>) | (map + <seq> <vec>) | (filter (fn [<a>] <bool a:int>) <seq>) | (remove odd? <seq>)
@@ -115,7 +121,7 @@ TEMPLATES = {
         <int> | <exact> | <float> | <bool> | <str> | <kw> | <seq> | <vec> | <map> | <set> | [<any> <any>]
         (and <any> <any>) | (or <any> <any>) | (when <bool> <any>) | (group-by odd? <seq>)
         (assoc-in {} [<kw> <small>] <any>) | (some (fn [<a>] (when <bool a:int> <a>)) <seq>)
-        (partition-all 2 <seq>) | (split-at <small> <seq>)""",
+        (partition-all 2 <seq>) | (split-at <small> <seq>) | <decimal>""",
 }
 
 

@@ -8,7 +8,7 @@ use crate::namespace::Namespaces;
 use crate::value::{Map, Text, Value};
 
 /// The named types, with the built-in predicates that define them.
-const NAMED: [(&str, &str); 18] = [
+const NAMED: [(&str, &str); 19] = [
     ("Any", "any?"),
     ("Bool", "boolean?"),
     ("Char", "char?"),
@@ -21,6 +21,7 @@ const NAMED: [(&str, &str); 18] = [
     ("Nil", "nil?"),
     ("Number", "number?"),
     ("Ratio", "rational?"),
+    ("Decimal", "decimal?"),
     ("Result", "any?"),
     ("Set", "set?"),
     ("String", "string?"),

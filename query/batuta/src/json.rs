@@ -13,9 +13,6 @@ use crate::value::{Map, Style, Text, Value, print, print_string};
 /// The significant digits that every float preserves.
 const FLOAT_DIGITS: usize = 15;
 
-/// The decimal places up to which a ratio is written exactly. A number in `jsonb` has at most this many.
-const PLACES_MAX: u32 = 16_383;
-
 impl Value {
     /// The name of the keyword that is written as `null`. A host uses it where `nil` means that there is no document.
     pub const JSON_NULL: &str = "json/null";
@@ -45,7 +42,7 @@ impl Value {
         }
     }
 
-    /// Like [`Self::write_json`], but ignores sources, so that equal values have the same text.
+    /// Like [`Self::write_json`], but ignores sources, which a program must not observe.
     pub(crate) fn write_canonical_json(&self, out: &mut String, meter: &mut Meter) -> Result<()> {
         self.write_members(Self::write_canonical_json, out, meter)
     }
@@ -66,9 +63,7 @@ impl Value {
             Self::Float(float) if float.get().is_finite() => {
                 meter.write(out, &format!("{:?}", float.get()))
             }
-            Self::Rational(exact) if exact.is_integer() => print(self, Style::Plain, out, meter),
-            _ if let Some(digits) = self.to_decimal(PLACES_MAX) => meter.write(out, &digits),
-            Self::Rational(_) => write(&number::to_float(self, meter)?.into(), out, meter),
+            Self::Rational(exact) => exact.to_json(meter).and_then(|it| meter.write(out, &it)),
             Self::String(_) | Self::Keyword(_) | Self::Symbol(_) | Self::Char(_) => {
                 write_key(self, out, meter)
             }

@@ -25,6 +25,7 @@ mod bytecode;
 #[cfg(feature = "cli")]
 pub mod cli;
 mod compiler;
+mod decimal;
 mod error;
 mod interpreter;
 mod json;

@@ -44,6 +44,12 @@ pub const INSTRUCTIONS_MAX: usize = u16::MAX as usize;
 /// slowest one on such numbers, reducing a ratio, takes about 100 ms.
 pub const INTEGER_BITS_MAX: u64 = 1 << 15;
 
+/// The places up to which a decimal or a ratio is written with all its digits. A number in `jsonb` has at most this many.
+pub const DECIMAL_PLACES_MAX: usize = 16_383;
+
+/// The digits with which a number is written if they repeat: about as many as a quotient has in `PostgreSQL`.
+pub const QUOTIENT_DIGITS: usize = 20;
+
 /// The bytes of the text of a regular expression.
 pub const REGEX_BYTES_MAX: usize = 4096;
 

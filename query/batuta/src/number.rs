@@ -1,7 +1,7 @@
-//! Arithmetic on integers, ratios and floats.
+//! Arithmetic on integers, ratios, decimals and floats.
 //!
 //! Integers never wrap: a result that does not fit 64 bits becomes a [`Rational`], and a rational that fits becomes an integer
-//! again. Only a number from the host, such as `10.00`, can be a small integer and a rational. An operation with a float yields a float.
+//! again, unless it is a [decimal](crate::decimal). An operation with a float yields a float.
 
 use std::borrow::Cow;
 use std::cmp::Ordering;
@@ -12,68 +12,40 @@ use num_integer::Integer as _;
 use num_traits::{FromPrimitive as _, One as _, Signed as _, ToPrimitive as _, Zero as _};
 
 use crate::error::{Error, Result, error};
-use crate::limits::INTEGER_BITS_MAX;
+use crate::limits::{DECIMAL_PLACES_MAX, INTEGER_BITS_MAX};
 use crate::memory::Charge;
 use crate::meter::Meter;
-use crate::value::{Text, Value};
+use crate::value::Value;
 
 /// An exact number in lowest terms, with a positive denominator.
 #[derive(Clone, Debug)]
 pub struct Rational {
     pub(crate) numerator: BigInt,
     pub(crate) denominator: BigInt,
-    pub(crate) source: Option<Text>,
+    /// The places after the point, if the number is a decimal.
+    pub(crate) places: Option<usize>,
     _charge: Charge,
 }
 
-impl Value {
-    /// Converts a decimal number such as `-1.50` or `15e-1` to an integer or a ratio with the same value.
-    ///
-    /// # Errors
-    /// Fails for any other text, or at a limit of `meter`.
-    pub fn from_decimal(text: &str, meter: &mut Meter) -> Result<Self> {
-        let invalid = || error!(Syntax, "{text:.80} is not a decimal number");
-        let (mantissa, exponent) = text.split_once(['e', 'E']).unwrap_or((text, "0"));
-        let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
-        let exponent: i16 = exponent.parse().map_err(|_| too_large())?;
-        let [up, down] =
-            [exponent.max(0), exponent.min(0)].map(|it| usize::from(it.unsigned_abs()));
-        let mut parse = |digits: &str, zeros: usize| {
-            parse_integer(&[digits, &"0".repeat(zeros)].concat(), 10, meter)?.ok_or_else(invalid)
-        };
-        let digits = parse(&[whole, fraction].concat(), up)?;
-        let scale = parse("1", fraction.len() + down)?;
-        divide(&digits, &scale, meter)
-    }
-
-    /// Returns the decimal digits of a ratio or a large integer, if `places_max` places after the point represent it exactly.
-    pub(crate) fn to_decimal(&self, places_max: u32) -> Option<String> {
-        let Self::Rational(exact) = self else { return None };
-        // A fraction that terminates has fewer places than its denominator has bits.
-        let bits = u32::try_from(exact.denominator.bits()).unwrap_or(u32::MAX);
-        let scale = BigInt::from(10).pow(bits.min(places_max));
-        let factor =
-            scale.is_multiple_of(&exact.denominator).then(|| &scale / &exact.denominator)?;
-        let (whole, fraction) = (exact.numerator.abs() * factor).div_rem(&scale);
-        let sign = if exact.numerator.is_negative() { "-" } else { "" };
-        let text = format!("{sign}{whole}.{}", &(scale + fraction).to_string()[1..]);
-        Some(text.trim_end_matches('0').trim_end_matches('.').to_owned())
-    }
-}
-
 impl Rational {
-    pub(crate) fn is_integer(&self) -> bool {
+    pub(crate) fn is_whole(&self) -> bool {
         self.denominator.is_one()
     }
 
     pub(crate) fn to_int(&self) -> Option<i64> {
-        self.numerator.to_i64().filter(|_| self.is_integer())
+        self.numerator.to_i64().filter(|_| self.is_whole())
     }
 
-    pub(crate) fn to_text(&self, meter: &mut Meter) -> Result<String> {
+    /// Returns the digits of a decimal and then `suffix`. Other numbers, and decimals whose digits repeat, are integers or fractions.
+    pub(crate) fn to_text(&self, suffix: &str, meter: &mut Meter) -> Result<String> {
+        if self.places.is_some()
+            && let Some(digits) = self.to_digits(meter)?
+        {
+            return Ok(digits + suffix);
+        }
         meter.charge(self.words().pow(2) / 4)?;
         let Self { numerator, denominator, .. } = self;
-        Ok(if self.is_integer() {
+        Ok(if self.is_whole() {
             numerator.to_string()
         } else {
             format!("{numerator}/{denominator}")
@@ -82,10 +54,10 @@ impl Rational {
 
     fn new(numerator: BigInt, denominator: BigInt) -> Self {
         let bytes = 8 * (words(&numerator) + words(&denominator));
-        Self { numerator, denominator, source: None, _charge: Charge::new(bytes) }
+        Self { numerator, denominator, places: None, _charge: Charge::new(bytes) }
     }
 
-    fn words(&self) -> usize {
+    pub(crate) fn words(&self) -> usize {
         words(&self.numerator) + words(&self.denominator)
     }
 
@@ -106,13 +78,15 @@ impl Rational {
     }
 }
 
-/// The three implementations of an arithmetic operation.
+/// The implementations of an arithmetic operation.
 pub(crate) struct Operation {
     /// Returns `None` if the result is not an `i64`.
     pub(crate) int: fn(i64, i64) -> Option<i64>,
     pub(crate) float: fn(f64, f64) -> f64,
     /// Takes `[a, b, c, d]` for the operands a/b and c/d, and returns a numerator and a denominator.
     exact: fn([&BigInt; 4]) -> (BigInt, BigInt),
+    /// Takes the places of both operands if one is a decimal, and returns those of the result, as Java's `BigDecimal` does.
+    places: fn(usize, usize) -> Option<usize>,
 }
 
 impl Operation {
@@ -132,7 +106,15 @@ impl Operation {
             return Ok(Value::from((self.float)(to_float(a, meter)?, to_float(b, meter)?)));
         }
         let (numerator, denominator) = with_exact(a, b, meter, self.exact)?;
-        ratio(numerator, denominator, meter)
+        let result = ratio(numerator, denominator, meter)?;
+        let places = match (places(a), places(b)) {
+            (None, None) => None,
+            (a, b) => (self.places)(a.unwrap_or(0), b.unwrap_or(0)),
+        };
+        match places {
+            Some(places) => with_places(&result, places),
+            None => Ok(result),
+        }
     }
 }
 
@@ -140,33 +122,45 @@ pub(crate) const ADD: Operation = Operation {
     int: i64::checked_add,
     float: |a, b| a + b,
     exact: |[a, b, c, d]| (a * d + c * b, b * d),
+    places: most_places,
 };
 
 pub(crate) const SUBTRACT: Operation = Operation {
     int: i64::checked_sub,
     float: |a, b| a - b,
     exact: |[a, b, c, d]| (a * d - c * b, b * d),
+    places: most_places,
 };
 
-pub(crate) const MULTIPLY: Operation =
-    Operation { int: i64::checked_mul, float: |a, b| a * b, exact: |[a, b, c, d]| (a * c, b * d) };
+pub(crate) const MULTIPLY: Operation = Operation {
+    int: i64::checked_mul,
+    float: |a, b| a * b,
+    exact: |[a, b, c, d]| (a * c, b * d),
+    places: |a, b| Some(a + b),
+};
 
 pub(crate) fn divide(a: &Value, b: &Value, meter: &mut Meter) -> Result<Value> {
     let int = |a: i64, b| a.checked_div(b).filter(|quotient| quotient * b == a);
     let exact = |[a, b, c, d]: [&BigInt; 4]| (a * d, b * c);
-    Operation { int, float: |a, b| a / b, exact }.apply(a, b, meter)
+    let places = |a: usize, b| Some(a.saturating_sub(b));
+    Operation { int, float: |a, b| a / b, exact, places }.apply(a, b, meter)
 }
 
 pub(crate) fn quotient(a: &Value, b: &Value, meter: &mut Meter) -> Result<Value> {
     let exact = |[a, b, c, d]: [&BigInt; 4]| (a * d / (b * c), BigInt::one());
     // Adding zero turns a negative zero into a positive one.
     let float = |a: f64, b: f64| (a / b).trunc() + 0.0;
-    Operation { int: i64::checked_div, float, exact }.apply(a, divisor(b)?, meter)
+    Operation { int: i64::checked_div, float, exact, places: |_, _| None }.apply(
+        a,
+        divisor(b)?,
+        meter,
+    )
 }
 
 pub(crate) fn remainder(a: &Value, b: &Value, meter: &mut Meter) -> Result<Value> {
     let exact = |[a, b, c, d]: [&BigInt; 4]| (a * d % (b * c), b * d);
-    Operation { int: i64::checked_rem, float: |a, b| a % b + 0.0, exact }.apply(
+    let float = |a: f64, b: f64| a % b + 0.0;
+    Operation { int: i64::checked_rem, float, exact, places: most_places }.apply(
         a,
         divisor(b)?,
         meter,
@@ -179,7 +173,7 @@ pub(crate) fn modulo(a: &Value, b: &Value, meter: &mut Meter) -> Result<Value> {
     let float =
         |a: f64, b: f64| a % b + if a % b != 0.0 && (a < 0.0) != (b < 0.0) { b } else { 0.0 };
     let exact = |[a, b, c, d]: [&BigInt; 4]| ((a * d).mod_floor(&(b * c)), b * d);
-    Operation { int, float, exact }.apply(a, divisor(b)?, meter)
+    Operation { int, float, exact, places: most_places }.apply(a, divisor(b)?, meter)
 }
 
 /// Compares two numbers by magnitude. Returns `None` if one is NaN.
@@ -236,11 +230,11 @@ pub(crate) fn integer(int: BigInt) -> Result<Value> {
     }
 }
 
-/// Returns an exact number that keeps its text.
-pub(crate) fn with_source(value: &Value, source: Text) -> Value {
-    let Ok(mut number) = exact(value).map(Cow::into_owned) else { return value.clone() };
-    number.source = Some(source);
-    Value::Rational(Arc::new(number))
+/// Returns an exact number as a decimal with at least this many places.
+pub(crate) fn with_places(value: &Value, places: usize) -> Result<Value> {
+    let mut number = exact(value)?.into_owned();
+    number.places = Some(places.max(number.exact_places().unwrap_or(0)).min(DECIMAL_PLACES_MAX));
+    Ok(Value::Rational(Arc::new(number)))
 }
 
 /// Parses digits with an optional sign. Returns `None` for any other text.
@@ -257,6 +251,15 @@ pub(crate) fn parse_integer(text: &str, radix: u32, meter: &mut Meter) -> Result
     }
     meter.charge((digits.len() / 32).pow(2))?;
     BigInt::parse_bytes(text.as_bytes(), radix).map(integer).transpose()
+}
+
+fn places(value: &Value) -> Option<usize> {
+    if let Value::Rational(exact) = value { exact.places } else { None }
+}
+
+#[expect(clippy::unnecessary_wraps, reason = "it is a field of `Operation`")]
+fn most_places(a: usize, b: usize) -> Option<usize> {
+    Some(a.max(b))
 }
 
 fn is_float(value: &Value) -> bool {
@@ -283,7 +286,7 @@ fn with_exact<T>(
     Ok(operation([&a.numerator, &a.denominator, &b.numerator, &b.denominator]))
 }
 
-fn exact(value: &Value) -> Result<Cow<'_, Rational>> {
+pub(crate) fn exact(value: &Value) -> Result<Cow<'_, Rational>> {
     match value {
         Value::Int(int) => Ok(Cow::Owned(Rational::new((*int).into(), BigInt::one()))),
         Value::Rational(rational) => Ok(Cow::Borrowed(rational)),
@@ -317,6 +320,6 @@ fn words(int: &BigInt) -> usize {
     int.iter_u64_digits().len()
 }
 
-fn too_large() -> Error {
+pub(crate) fn too_large() -> Error {
     error!(Arithmetic, "the number has more than {INTEGER_BITS_MAX} bits")
 }

@@ -338,6 +338,9 @@ fn parse_number(token: &str, meter: &mut Meter) -> Result<Option<Value>> {
         Some(("0x" | "0X" | "#x", digits)) => integer(sign, digits, 16),
         Some(("#o", digits)) => integer(sign, digits, 8),
         Some(("#b", digits)) => integer(sign, digits, 2),
+        _ if let Some(digits) = token.strip_suffix('M') => {
+            Value::from_decimal(digits, meter).map(Some)
+        }
         _ if body.contains(['.', 'e', 'E']) => Ok(token.parse::<f64>().ok().map(Value::from)),
         _ => integer(sign, whole, if whole.starts_with('0') { 8 } else { 10 }),
     }

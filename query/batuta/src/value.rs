@@ -28,7 +28,7 @@ use crate::error::{Error, Location, Result, error};
 use crate::limits::SYMBOL_BYTES_MAX;
 use crate::memory::{Cells, Charge};
 use crate::meter::Meter;
-use crate::number::{self, Rational};
+use crate::number::Rational;
 use crate::regex::Regex;
 
 /// A value. Cloning one copies 16 bytes and increments at most one reference count.
@@ -52,7 +52,7 @@ pub enum Value {
     Char(Char),
     /// A function of the standard library that is written in Rust.
     Builtin(&'static Builtin),
-    /// A ratio, or an integer that does not fit 64 bits or has a [source](Value::with_source).
+    /// A ratio, a [decimal](Value::is_decimal), or an integer that does not fit 64 bits.
     Rational(Arc<Rational>),
     /// A string.
     String(Text),
@@ -137,16 +137,13 @@ impl Value {
         }
     }
 
-    /// Attaches the JSON text from which a host has read a map, a vector or an exact number. [`Value::write_json`] repeats it, so
-    /// that copying the value changes no digit or key. A program cannot observe the text, and no derived value has it.
+    /// Attaches the JSON text from which a host has read a map or a vector. [`Value::write_json`] repeats it, so that
+    /// copying the value changes no digit or key. A program cannot observe the text, and no derived value has it.
     #[must_use]
     pub fn with_source(mut self, json: &str) -> Self {
         match &mut self {
             Self::Map(map) => map.set_source(json.into()),
             Self::Vector(vector) => vector.set_source(json.into()),
-            Self::Int(_) | Self::Rational(_) if json.contains('.') && json.ends_with('0') => {
-                return number::with_source(&self, json.into());
-            }
             _ => {}
         }
         self
@@ -157,7 +154,6 @@ impl Value {
         match self {
             Self::Map(map) => map.source(),
             Self::Vector(vector) => vector.source(),
-            Self::Rational(exact) => exact.source.as_ref(),
             _ => None,
         }
     }

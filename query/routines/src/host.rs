@@ -4,7 +4,7 @@ use datafusion::arrow::array::RecordBatch;
 use datafusion::arrow::datatypes::SchemaRef;
 use datafusion::sql::parser::Statement as EngineStatement;
 use datafusion::sql::sqlparser::ast::Statement as Sql;
-use pyralog_batuta::{Cancellation, Error, Host, Limits, Meter, Result, Value};
+use pyralog_batuta::{Cancellation, Error, Host, Limits, Meter, Result, Value, Vector};
 use pyralog_engine::arguments::prepare_json;
 use pyralog_engine::bridge::bounded;
 use pyralog_engine::failure::{Failure, Status};
@@ -13,10 +13,11 @@ use pyralog_engine::session::{Session, Sink};
 use pyralog_engine::settings::Settings;
 use pyralog_engine::statement::visit;
 use pyralog_tables::{Command, Connection, Statement, parse};
+use serde_json::value::to_raw_value;
 use tokio::runtime::Handle;
 use tokio::time::sleep;
 
-use crate::division::DivideParameters;
+use crate::decimals::DecimalParameters;
 use crate::limits::{ARGUMENTS_BYTES_MAX, CANCELLATION_PAUSE, TRANSACTION_ATTEMPTS_MAX};
 use crate::values::{self, failure, host_error, located};
 
@@ -119,35 +120,7 @@ impl DatabaseHost {
         match (name, arguments) {
             ("internal/run", [Value::String(sql), Value::Vector(values)]) => {
                 let mut statement = self.admit(sql)?;
-                let assigned =
-                    statement.standard().map(|it| self.connection.assigned_parameters(it));
-                let assigned = assigned.map(|it| self.runtime.block_on(it)).unwrap_or_default();
-                let values = values.elements().enumerate();
-                let mut bytes = 0;
-                let values = values.map(|(at, it)| {
-                    let is_json = assigned.get(&at) == Some(&true);
-                    let argument = values::argument(it, is_json, meter).map_err(failure)?;
-                    bytes += argument.get().len();
-                    if bytes > ARGUMENTS_BYTES_MAX {
-                        let text = format!(
-                            "the values of a statement can have {} MiB",
-                            ARGUMENTS_BYTES_MAX >> 20
-                        );
-                        return Err(Failure::new(Status::Failure, text).with_sqlstate("54000"));
-                    }
-                    Ok(argument)
-                });
-                let values = values.collect::<Result<Vec<_>, Failure>>()?;
-                self.session.bind(match &mut statement {
-                    Statement::Sql(sql) => {
-                        visit(sql, &mut DivideParameters(&values));
-                        prepare_json(sql, &values)?
-                    }
-                    Statement::Command(_) if values.is_empty() => Vec::new(),
-                    Statement::Command(_) => {
-                        return Err(Failure::usage("this statement cannot have parameters"));
-                    }
-                });
+                self.bind(&mut statement, values, meter)?;
                 self.run(&statement, meter)
             }
             ("internal/prql", [Value::String(text)]) => prql::compile(text).map(Value::from),
@@ -183,6 +156,45 @@ impl DatabaseHost {
             _ => Err(Failure::usage(format!("{name} is not available here with these arguments"))
                 .with_sqlstate("0A000")),
         }
+    }
+
+    /// Makes values the parameters of a statement.
+    fn bind(
+        &mut self,
+        statement: &mut Statement,
+        values: &Vector,
+        meter: &mut Meter,
+    ) -> Result<(), Failure> {
+        let assigned = statement.standard().map(|it| self.connection.assigned_parameters(it));
+        let assigned = assigned.map(|it| self.runtime.block_on(it)).unwrap_or_default();
+        let (mut arguments, mut decimals, mut bytes) =
+            (Vec::new(), DecimalParameters::default(), 0);
+        for (at, value) in values.elements().enumerate() {
+            let is_json = assigned.get(&at) == Some(&true);
+            let mut argument = values::argument(value, is_json, meter).map_err(failure)?;
+            if value.is_decimal() && !is_json {
+                argument =
+                    to_raw_value(decimals.add(at, argument.get())).expect("a string is JSON");
+            }
+            bytes += argument.get().len();
+            if bytes > ARGUMENTS_BYTES_MAX {
+                let text =
+                    format!("the values of a statement can have {} MiB", ARGUMENTS_BYTES_MAX >> 20);
+                return Err(Failure::new(Status::Failure, text).with_sqlstate("54000"));
+            }
+            arguments.push(argument);
+        }
+        self.session.bind(match statement {
+            Statement::Sql(sql) => {
+                visit(sql, &mut decimals);
+                prepare_json(sql, &arguments)?
+            }
+            Statement::Command(_) if arguments.is_empty() => Vec::new(),
+            Statement::Command(_) => {
+                return Err(Failure::usage("this statement cannot have parameters"));
+            }
+        });
+        Ok(())
     }
 
     /// Parses a statement, if the program may run it.

@@ -13,7 +13,7 @@ pub mod limits;
 
 mod background;
 mod dead_letters;
-mod division;
+mod decimals;
 mod host;
 mod language;
 mod program;

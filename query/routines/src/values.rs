@@ -27,7 +27,7 @@ pub(crate) fn rows(batch: &RecordBatch, meter: &mut Meter) -> Result<Vec<Value>>
 
 /// Returns the values of a column. Decimals stay exact, JSON is parsed, and the types that Batuta lacks become strings.
 pub(crate) fn column(field: &FieldRef, array: &dyn Array, meter: &mut Meter) -> Result<Vec<Value>> {
-    use DataType::{Binary, BinaryView, Decimal32, Decimal64, Decimal128, Decimal256, LargeBinary};
+    use DataType::{Binary, BinaryView, LargeBinary};
     let options = JsonEncoders::options().with_explicit_nulls(true);
     let mut encoder = make_encoder(field, array, &options).map_err(host_error)?;
     let (data_type, mut json) = (padded::value_type(field.data_type()), Vec::new());
@@ -39,8 +39,8 @@ pub(crate) fn column(field: &FieldRef, array: &dyn Array, meter: &mut Meter) -> 
         json.clear();
         encoder.encode(row, &mut json);
         let text = String::from_utf8_lossy(&json);
-        if matches!(data_type, Decimal32(..) | Decimal64(..) | Decimal128(..) | Decimal256(..)) {
-            return Ok(Value::from_decimal(&text, meter)?.with_source(&text));
+        if data_type.is_decimal() {
+            return Value::from_decimal(&text, meter);
         }
         if data_type.is_floating() {
             // NaN and the infinities are strings.

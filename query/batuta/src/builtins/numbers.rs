@@ -5,7 +5,8 @@ use std::cmp::Ordering;
 use num_bigint::BigInt;
 use num_integer::Integer as _;
 
-use super::{Builtin, binary, chain, fold, test, unary};
+use super::{Builtin, binary, chain, fold, test, unary, variadic};
+use crate::decimal;
 use crate::error::{Result, error};
 use crate::meter::Meter;
 use crate::number::{self, ADD, MULTIPLY, Rational, SUBTRACT, to_float};
@@ -48,10 +49,13 @@ pub(super) static FUNCTIONS: &[Builtin] = &[
     test("float?", |v| matches!(v, Value::Float(_))),
     test("double?", |v| matches!(v, Value::Float(_))),
     test("rational?", |v| matches!(v, Value::Int(_) | Value::Rational(_))),
-    test("ratio?", |v| matches!(v, Value::Rational(exact) if !exact.is_integer())),
+    test("ratio?", |v| matches!(v, Value::Rational(_)) && !is_whole(v) && !v.is_decimal()),
+    test("decimal?", Value::is_decimal),
     unary("numerator", |v, _| part(v, |ratio| &ratio.numerator)),
     unary("denominator", |v, _| part(v, |ratio| &ratio.denominator)),
     unary("double", |v, meter| real(v, |x| x, meter)),
+    unary("bigdec", decimal::convert),
+    variadic("round", 1, 2, decimal::round),
     unary("bigint", number::truncate),
     unary("long", narrow::<i64>),
     unary("int", narrow::<i32>),
@@ -89,14 +93,18 @@ pub(super) fn is_number(value: &Value) -> bool {
     matches!(value, Value::Int(_) | Value::Float(_) | Value::Rational(_))
 }
 
-pub(super) fn is_integer(value: &Value) -> bool {
-    matches!(value, Value::Int(_)) || matches!(value, Value::Rational(exact) if exact.is_integer())
+pub(super) fn is_whole(value: &Value) -> bool {
+    matches!(value, Value::Int(_)) || matches!(value, Value::Rational(exact) if exact.is_whole())
+}
+
+fn is_integer(value: &Value) -> bool {
+    is_whole(value) && !value.is_decimal()
 }
 
 fn is_even(value: &Value) -> Result<bool> {
     match value {
         Value::Int(int) => Ok(int.is_even()),
-        Value::Rational(exact) if exact.is_integer() => Ok(exact.numerator.is_even()),
+        Value::Rational(exact) if exact.is_whole() => Ok(exact.numerator.is_even()),
         _ => Err(value.expected("an integer")),
     }
 }
@@ -114,7 +122,7 @@ fn extreme(a: &Value, b: &Value, side: Ordering, meter: &mut Meter) -> Result<Va
 
 fn part(value: &Value, select: fn(&Rational) -> &BigInt) -> Result<Value> {
     match value {
-        Value::Rational(ratio) if !ratio.is_integer() => number::integer(select(ratio).clone()),
+        Value::Rational(ratio) if !ratio.is_whole() => number::integer(select(ratio).clone()),
         _ => Err(value.expected("a ratio")),
     }
 }

@@ -3,7 +3,7 @@
 use regex_lite::Captures;
 
 use super::collections::list;
-use super::numbers::is_integer;
+use super::numbers::is_whole;
 use super::{ANY, Builtin, amount, binary, bounds, unary, variadic};
 use crate::error::{Result, error};
 use crate::memory::Cells;
@@ -118,6 +118,7 @@ fn append(value: &Value, out: &mut String, meter: &mut Meter) -> Result<()> {
     match value {
         Value::Nil => meter.charge(1),
         Value::Float(float) => meter.write(out, &print_float(float.get())),
+        Value::Rational(exact) => exact.to_text("", meter).and_then(|it| meter.write(out, &it)),
         Value::Regex(regex) => meter.write(out, &regex.pattern),
         Value::String(text) => meter.write(out, text),
         Value::Char(_) => print(value, Style::Plain, out, meter),
@@ -239,14 +240,18 @@ fn format(arguments: &mut [Value], meter: &mut Meter) -> Result<Value> {
         let text = match conversion {
             '%' => "%".to_owned(),
             's' | 'd' => match next()? {
-                value if conversion == 'd' && !is_integer(value) => {
+                value if conversion == 'd' && !is_whole(value) => {
                     return Err(value.expected("an integer"));
                 }
+                value if conversion == 'd' => number::truncate(value, meter)?.to_source(meter)?,
                 Value::Nil => "null".to_owned(),
                 value => concatenate(std::slice::from_ref(value), meter)?,
             },
             'x' => format!("{:x}", next()?.as_int()?),
-            'f' => format!("{:.precision$}", number::to_float(next()?, meter)?),
+            'f' => match next()? {
+                Value::Float(float) => format!("{:.precision$}", float.get()),
+                exact => number::exact(exact)?.to_rounded_digits(precision, meter)?,
+            },
             _ => return Err(invalid()),
         };
         if conversion != 'f' && options.contains('.') {

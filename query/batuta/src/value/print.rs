@@ -42,7 +42,7 @@ pub(crate) fn print(
         Value::Int(int) => decimal(*int, &mut digits),
         Value::Float(float) if float.get().is_finite() => &print_float(float.get()),
         Value::Float(float) => &format!("##{}", float.get()).replace("inf", "Inf"),
-        Value::Rational(rational) => &rational.to_text(meter)?,
+        Value::Rational(rational) => &rational.to_text("M", meter)?,
         Value::Char(c) if style == Style::Plain => &c.get().to_string(),
         Value::Char(c) => &match CHARACTER_NAMES.iter().find(|(named, _)| *named == c.get()) {
             Some((_, name)) => format!("\\{name}"),

@@ -7,7 +7,7 @@ use crate::{eval_in, eval_with, limits, on_small_stack};
 
 const FRAGMENTS: &str = "( ) [ ] { } #{ #( #\" \" \\ \\u d83d ' ` ~ ~@ #_ #| |# ; : :: / . - + # ## % %& ! é 😀 0 1 9 x r e N _ a \n #lang";
 
-const ATOMS: &str = "nil true 0 1 -1 2 33 9223372036854775807 -9223372036854775808 99999999999999999999 1/2 0.0 ##NaN ##Inf \\é \"\" \
+const ATOMS: &str = "nil true 0 1 -1 2 33 9223372036854775807 -9223372036854775808 99999999999999999999 1/2 2.50M 0.0 ##NaN ##Inf \\é \"\" \
     \"é😀,$1\\\\\" \"%s%5d%.2f%\" :a 'a () [] [1] [[1,2]] (range,40) {} {:a,1} #{1} #\"\" #\"(é)|\" inc vector (reduced,1) (ok,1)";
 
 const SYNTAX: &str = "a b a b a# & :: -> _ :as :keys :or :let :when Int when or Ok fn fn let let loop recur if do match ? quote def defn \

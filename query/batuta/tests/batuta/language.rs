@@ -13,7 +13,7 @@ fn the_reader_accepts_sulises_literals() {
         ),
         (r#""\ud83d""#, "error: invalid escape sequence"),
         ("(1 [2", "error: the closing ] is missing"),
-        ("1.5M", "error: invalid literal 1.5M"),
+        ("1.5N", "error: invalid literal 1.5N"),
     ]);
 }
 
@@ -42,6 +42,34 @@ fn exact_numbers_grow_up_to_a_limit() {
         ),
         ("(count (str (reduce * (repeat 32767 2))))", "9864"),
         ("(reduce * (repeat 32768 2))", "error: the number has more than 32768 bits"),
+    ]);
+}
+
+#[test]
+fn a_decimal_stays_a_decimal() {
+    assert_results(&[
+        (
+            "[(+ 9.50M 0.50M) (* 19.99M 3) (/ 1.00M 8) (* 9/10 88.50M)]",
+            "[10.00M 59.97M 0.125M 79.65M]",
+        ),
+        ("[(/ 10.00M 3) (decimal? (/ 10.00M 3)) (* (/ 10.00M 3) 3)]", "[10/3 true 10.00M]"),
+        ("[(quot 7.5M 2) (rem 7.5M 2) (long 7.5M) (+ 0.5M 0.25) 1e3M]", "[3 1.5M 7 0.75 1000M]"),
+        ("[(= 2.00M 2) ({2 :a} 2.00M) (get [5 6 7] 2.00M) (even? 2.00M)]", "[true :a 7 true]"),
+        (r#"[(json/write [1.50M]) (format "%d %.1f" 2.00M 1/4)]"#, r#"["[1.50]" "2 0.3"]"#),
+        (
+            "[(round 2.675 2) (round -2.5M) (round 9.5M 2) (round 2/3 1) (round -0.001M 2)]",
+            "[2.68M -3 9.50M 0.7M 0.00M]",
+        ),
+        ("(round 1 -1)", "error: the places must be between 0 and 16383"),
+        (
+            "(json/write [(/ 1000000000000000.00M 3) (/ 2M 30000)])",
+            r#""[333333333333333.33333333333333333333,0.0000666666666666666666667]""#,
+        ),
+        ("(count (str (reduce * (repeat 20000 1.0M))))", "16385"),
+        ("(/ 1 0.00M)", "error: division by zero"),
+        (r#"(bigdec "e5")"#, "error: e5 is not a decimal number"),
+        (r#"(bigdec ".-5")"#, "error: .-5 is not a decimal number"),
+        ("(bigdec ##NaN)", "error: NaN is not a decimal number"),
     ]);
 }
 
@@ -201,7 +229,10 @@ fn json_keeps_large_integers_and_rejects_invalid_text() {
             r#"(json/write (json/parse "[1.2345678901234567890123e5, -12345678901234567891E-21, 0e400, 5e-324]"))"#,
             r#""[123456.78901234567890123,-0.012345678901234567891,0.0,5e-324]""#,
         ),
-        (r#"(apply * (json/parse "[1e400, 4.9e-324, 1e-400, 1e+325]"))"#, "49"),
+        (
+            r#"(apply * (json/parse "[1e400, 4.9e-324, 1e-400, 1e+325]"))"#,
+            &format!("49.{}M", "0".repeat(725)),
+        ),
         (r#"(json/parse "1e99999")"#, "error: the number has more than 32768 bits"),
         ("(json/write ##NaN)", "error: expected a value that JSON can represent, found ##NaN"),
     ]);

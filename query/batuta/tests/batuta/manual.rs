@@ -9,7 +9,7 @@ const REFERENCE: &str = include_str!("../../../../docs/reference/batuta.md");
 
 /// The names that are not in the corpus, because Clojure lacks them or because they have effects. Other tests cover them.
 const NOT_SHARED: &str = "! ? declare deferror deftest error error? infix io/write is json/parse json/try-parse json/write \
-    match ns ok ok? panic print println prn require syntax-quote unquote unquote-splicing |>";
+    match ns ok ok? panic print println prn require round syntax-quote unquote unquote-splicing |>";
 
 fn missing_from(text: &str) -> Vec<String> {
     let words: Vec<_> = text.split(|c: char| c.is_whitespace() || "()[]`,".contains(c)).collect();

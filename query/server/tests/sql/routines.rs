@@ -152,7 +152,7 @@ fn a_copied_value_keeps_its_text() {
         r#"changed(j)::text IN ('{"a":0,"c":1,"z":1.5}', '[1.0,1]')"#,
         r#"written(j) IN ('{"a":0,"z":1.5}', '[1.0]')"#,
         "same(n)::text = n::text",
-        r#"used(2.00) = '[true 7 :a (0 1) true "{\"2\":2}"]'"#,
+        r#"used(2.00) = '[true 7 :a (0 1) false "{\"2\":2.00}"]'"#,
     ] {
         shop.check(&format!("SELECT count(*) FROM a WHERE {condition}"), "\n2\n");
     }
@@ -227,7 +227,7 @@ fn values_survive_a_round_trip_and_never_become_sql() {
             (upsert! :t [:id] {:id 2 :n 1/4} [:n :f])
             (delete! :t (= :s (:s row)))]"#,
     );
-    assert_eq!(same, "[true true [] [{:f nil, :n 1/4}] 2]");
+    assert_eq!(same, "[true true [] [{:f nil, :n 0.2500M}] 2]");
     assert_eq!(shop.batuta(r#"(insert! :t {"id\"" 1})"#), r#"error: "id\"" is not a valid name"#);
 }
 
@@ -460,7 +460,7 @@ fn the_values_of_a_program_keep_their_meaning_in_a_query() {
     let shop = Shop::new(&format!("USE shop; {ITEMS}"));
     let share =
         "(let [total (+ 19/2 1/2)] (update! :items {:price (/ total :id)} (= :id 4) [:price]))";
-    assert_eq!(shop.batuta(share), "[{:price 5/2}]");
+    assert_eq!(shop.batuta(share), "[{:price 2.50M}]");
     assert_eq!(shop.batuta("(let [c :kind v :tea] (delete! :items (not= (column c) v)))"), "3");
 }
 
@@ -469,16 +469,52 @@ fn a_division_keeps_the_fraction_and_all_digits() {
     let shop = Shop::new(&format!("USE shop; {ITEMS}"));
     shop.served.fill("sums", 1, [r#"{"amount": 12345678901234567.89, "n": 7}"#]);
     for (query, expected) in [
-        ("(from :sums (select {:x (/ :amount 2)}))", "1234567890123456789/200"),
+        ("(from :sums (select {:x (/ :amount 2)}))", "6172839450617283.945M"),
         ("(from :sums (select {:x (/ :n 2 2)}))", "1.75"),
-        (r#"(sql "SELECT ($1 + 0) / id AS x FROM items WHERE id = 4" (+ 19/2 1/2))"#, "5/2"),
-        (r#"(sql "SELECT (SELECT $1) / 4 AS x" 2)"#, "0.5"),
-        (r#"(sql "SELECT length($1) / 2 AS x" "abc")"#, "1"),
         ("(from :sums (select {:x (length (str (/ :n 2)))}))", "3"),
-        (r#"(sql "SELECT n / $1 AS x FROM sums" 2)"#, "3.5"),
-        (r#"(sql "SELECT n / $1::bigint AS x FROM sums" 2)"#, "3"),
+        (r#"(sql "SELECT n / $1 AS x FROM sums" 2)"#, "3"),
+        (r#"(sql "SELECT n / $1 AS x FROM sums" 2M)"#, "3.5"),
+        (r#"(sql "SELECT $1 / id AS x FROM items WHERE id = 4" (/ 1000 100M))"#, "2.5"),
+        (r#"(sql "WITH v AS (SELECT $1 n) SELECT n / 4 AS x FROM v" (+ 9.50M 0.50M))"#, "2.5"),
     ] {
-        assert_eq!(shop.batuta(&format!("(:x (first (execute {query})))")), expected, "{query}");
+        let program = format!("(== {expected} (:x (first (execute {query}))))");
+        assert_eq!(shop.batuta(&program), "true", "{query}");
+    }
+}
+
+#[test]
+fn a_sum_of_numerics_is_a_numeric_even_if_it_is_whole() {
+    let shop = Shop::new(
+        "USE shop; CREATE TABLE t (a NUMERIC(9, 2), b NUMERIC, c NUMERIC(9, 0)); INSERT INTO t VALUES (9.5, 6, 5), (0.5, 4, 5)",
+    );
+    let program = r#"(for [key [:a :b :c] :let [total (reduce + (map key (execute (from :t))))]]
+        [total (double (:x (first (execute (sql "WITH v AS (SELECT $1 n) SELECT n / 4 AS x FROM v" total)))))])"#;
+    assert_eq!(shop.batuta(program), "([10.00M 2.5] [10M 2.5] [10M 2.5])");
+}
+
+#[test]
+fn a_decimal_keeps_its_type_and_digits_in_every_statement() {
+    let shop = Shop::new(
+        "USE shop; CREATE TABLE t (id INT PRIMARY KEY, n NUMERIC(20, 2), s TEXT); INSERT INTO t VALUES (1, 100.11); CREATE GRAPH g",
+    );
+    for (program, expected) in [
+        (
+            r#"(execute (sql "SELECT $1 AS a, round($2, 2) AS b" 9.50M 2.199M))"#,
+            "[{:a 9.50M, :b 2.20M}]",
+        ),
+        ("(update! :t {:n (* :n ~(/ 1M 6))} (= :id 1M) [:n])", "[{:n 16.69M}]"),
+        (
+            "(insert! :t {:id 2M :n (/ 1e15M 3) :s -0.10M} [:n :s])",
+            r#"[{:n 333333333333333.33M, :s "-0.10"}]"#,
+        ),
+        ("(insert! :t {:id 3 :n (reduce * 10 (repeat 40 1.00M))} [:n])", "[{:n 10.00M}]"),
+        (
+            "(execute (from :t (where (in :n [10M 16.69M])) (select :id) (order-by :id) (limit 1M)))",
+            "[{:id 1}]",
+        ),
+        (r#"(execute (cypher :g "RETURN $x * 2 AS y" {:x 1.25M}))"#, "[{:y 2.5}]"),
+    ] {
+        assert_eq!(shop.batuta(program), expected, "{program}");
     }
 }
 
