@@ -1,10 +1,11 @@
 """Wall time and CPU time of benchmark steps, and the log server that the benchmarks share."""
 
 import os
+import resource
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from time import perf_counter
+from time import clock_gettime, perf_counter, process_time
 from typing import Any, NamedTuple
 
 import duckdb
@@ -19,14 +20,16 @@ class Timing(NamedTuple):
 
     def __str__(self) -> str:
         """Format both times with a fixed width."""
-        return f"{self.wall:6.2f} s ({self.cpu:6.2f} s CPU)"
+        return f"{self.wall:6.3f} s ({self.cpu:6.3f} s CPU)"
 
 
 def cpu_seconds() -> float:
     """Return the CPU time of this process, which contains DuckDB, and of its running and finished children."""
     children = Path(f"/proc/self/task/{os.getpid()}/children").read_text().split()
-    fields = [Path(f"/proc/{child}/stat").read_text().rsplit(")", 1)[1].split() for child in children]
-    return sum(os.times()[:4]) + sum(int(it[11]) + int(it[12]) for it in fields) / os.sysconf("SC_CLK_TCK")
+    finished = resource.getrusage(resource.RUSAGE_CHILDREN)
+    # This is the CPU clock of another process in Linux. The ticks in /proc are too coarse for a query of 30 ms.
+    running = sum(clock_gettime(~int(child) << 3 | 2) for child in children)
+    return process_time() + running + finished.ru_utime + finished.ru_stime
 
 
 def timed(step: Callable[[], object]) -> Timing:
@@ -43,7 +46,7 @@ def total(timings: list[Timing]) -> Timing:
 
 def report(name: str, ours: Timing, theirs: Timing) -> None:
     """Print the times of both systems, and how many times as long Pyralog has taken."""
-    ratios = f"{ours.wall / theirs.wall:.2f} ({ours.cpu / max(theirs.cpu, 0.01):.2f} CPU)"
+    ratios = f"{ours.wall / theirs.wall:.2f} ({ours.cpu / theirs.cpu:.2f} CPU)"
     print(f"{name:14}  Pyralog {ours}  DuckDB {theirs}  ratio {ratios}", flush=True)
 
 

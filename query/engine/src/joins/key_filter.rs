@@ -15,9 +15,10 @@
 
 use std::sync::{Arc, OnceLock};
 
-use datafusion::arrow::array::{BooleanArray, RecordBatch};
+use datafusion::arrow::array::{Array as _, ArrayRef, AsArray as _, BooleanArray, RecordBatch};
 use datafusion::arrow::buffer::BooleanBuffer;
 use datafusion::arrow::compute::filter_record_batch;
+use datafusion::arrow::datatypes::Int64Type;
 use datafusion::common::hash_utils::{RandomState, with_hashes};
 use datafusion::common::tree_node::{Transformed, TreeNode as _, TreeNodeRecursion};
 use datafusion::common::{JoinType, Result};
@@ -130,32 +131,61 @@ fn column_source(node: &Plan, column: usize) -> Option<(usize, usize)> {
 /// The keys of a build side, which are set when it has ended.
 type SharedKeys = Arc<OnceLock<KeySet>>;
 
-/// A Bloom filter with one hash function. It treats null like any other key.
+/// A Bloom filter with one hash function. It treats null like any other key, and omits its trailing words of zeros.
+///
+/// Consecutive integers get consecutive bits. The filter is therefore exact and small for typical ids, and a scan in key order reads it
+/// in order.
+#[derive(Default)]
 struct KeySet(Vec<u64>);
 
 impl KeySet {
-    /// Returns the index of the word and the mask of the bit for a hash.
-    fn position(hash: u64) -> (usize, u64) {
-        let bit = usize::try_from(hash % KEY_FILTER_BITS as u64).expect("it is below a usize");
+    /// Returns the index of the word and the mask of the bit for a key.
+    #[inline]
+    fn position(key: u64) -> (usize, u64) {
+        const BITS: u64 = KEY_FILTER_BITS as u64;
+        // Keys can differ only in their high bits, as those with a timestamp do. The factor is 2^64 divided by the golden ratio.
+        let rotation = (key / BITS).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> BITS.leading_zeros();
+        let bit = usize::try_from(key.wrapping_add(rotation) % BITS).expect("it is below a usize");
         (bit / 64, 1 << (bit % 64))
     }
 
     fn insert(&mut self, rows: &RecordBatch, column: usize) -> Result<()> {
-        with_hashes([rows.column(column)], &RandomState::default(), |hashes| {
-            for (word, mask) in hashes.iter().copied().map(Self::position) {
+        as_integers(rows.column(column), |keys| {
+            for (word, mask) in keys.iter().copied().map(Self::position) {
+                if word >= self.0.len() {
+                    self.0.resize((word + 1).next_power_of_two(), 0);
+                }
                 self.0[word] |= mask;
             }
-            Ok(())
         })
     }
 
     fn may_contain(&self, rows: &RecordBatch, column: usize) -> Result<BooleanBuffer> {
-        with_hashes([rows.column(column)], &RandomState::default(), |hashes| {
-            Ok(BooleanBuffer::collect_bool(hashes.len(), |row| {
-                let (word, mask) = Self::position(hashes[row]);
-                self.0[word] & mask != 0
-            }))
+        let words = &self.0[..];
+        as_integers(rows.column(column), |keys| {
+            let (blocks, mut found) =
+                (keys.chunks(64), Vec::with_capacity(keys.len().div_ceil(64)));
+            for block in blocks {
+                let mut bits = 0_u64;
+                for key in block.iter().rev() {
+                    let (word, mask) = Self::position(*key);
+                    bits = bits << 1 | u64::from(words.get(word).is_some_and(|it| it & mask != 0));
+                }
+                found.push(bits.to_le());
+            }
+            BooleanBuffer::new(found.into(), 0, keys.len())
         })
+    }
+}
+
+/// Calls a function with keys that are 64-bit integers, or with the hashes of any others.
+fn as_integers<T>(keys: &ArrayRef, function: impl FnOnce(&[u64]) -> T) -> Result<T> {
+    match keys.as_primitive_opt::<Int64Type>() {
+        Some(keys) if keys.null_count() == 0 => Ok(function(keys.values().inner().typed_data())),
+        Some(keys) => {
+            Ok(function(&keys.iter().map(|it| it.unwrap_or(0).cast_unsigned()).collect::<Vec<_>>()))
+        }
+        None => with_hashes([keys], &RandomState::default(), |hashes| Ok(function(hashes))),
     }
 }
 
@@ -201,7 +231,7 @@ impl KeyFilter {
 
 /// Passes on the batches of a build side, and sets `shared` to the keys in `column` after the last one.
 fn collect_keys(batches: Batches, column: usize, shared: SharedKeys) -> Batches {
-    let state = (batches, KeySet(vec![0; KEY_FILTER_BITS / 64]), shared);
+    let state = (batches, KeySet::default(), shared);
     let batches = stream::try_unfold(state, move |(mut batches, mut keys, shared)| async move {
         let Some(rows) = batches.try_next().await? else {
             shared.get_or_init(|| keys);
@@ -223,4 +253,40 @@ fn step(
         let batches = stream::once(async move { input.execute(partition, context) });
         Ok(apply(batches.try_flatten().boxed()))
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use datafusion::arrow::array::Int64Array;
+    use quickcheck::quickcheck;
+
+    use super::*;
+
+    fn batch(keys: Int64Array) -> RecordBatch {
+        RecordBatch::try_from_iter([("key", Arc::new(keys) as _)]).unwrap()
+    }
+
+    fn set_of(keys: Int64Array) -> KeySet {
+        let mut set = KeySet::default();
+        set.insert(&batch(keys), 0).unwrap();
+        set
+    }
+
+    quickcheck! {
+        fn a_key_passes_at_any_position(keys: Vec<Option<i64>>, others: Vec<i64>) -> bool {
+            let probe = others.iter().copied().map(Some).chain(keys.iter().copied());
+            let probe = batch([None].into_iter().chain(probe).collect()).slice(1, others.len() + keys.len());
+            let found = set_of(keys.into()).may_contain(&probe, 0).unwrap();
+            found.iter().skip(others.len()).all(|it| it)
+        }
+    }
+
+    #[test]
+    fn few_other_keys_pass_whatever_their_spacing() {
+        for step in [1, 1000, 1 << 12, 1 << 22, 1 << 40, -1] {
+            let keys = |first: i64| (0..100_000).map(|it| (2 * it + first) * step).collect();
+            let passed = set_of(keys(0)).may_contain(&batch(keys(1)), 0).unwrap().count_set_bits();
+            assert!(passed < 5000, "{passed} with a step of {step}");
+        }
+    }
 }
