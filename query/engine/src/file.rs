@@ -6,6 +6,7 @@ mod cells;
 mod columnar;
 mod dialect;
 mod external;
+pub(crate) mod intervals;
 pub(crate) mod location;
 mod notation;
 mod options;

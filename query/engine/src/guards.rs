@@ -12,7 +12,7 @@ use datafusion::logical_expr::{
 };
 
 use crate::limits::GUARDED_NODES_MAX;
-use crate::rules::{correct_list, input_schema};
+use crate::rules::{DISTANCE_PREFIX, correct_list, input_schema};
 use crate::tensors::has_tensors;
 
 /// Rewrites an optimized plan, in which the filters of subqueries have been merged.
@@ -167,6 +167,7 @@ fn can_fail(expr: &Expr, schema: &DFSchema) -> bool {
             Expr::Cast(Cast { expr, .. }) => parses(expr, it),
             Expr::ScalarFunction(call) => {
                 matches!(call.name(), "/" | "%" | "div" | "round_quotient" | "ln" | "log" | "sqrt")
+                    || call.name().starts_with(DISTANCE_PREFIX)
                     || matches!(&call.args[..], [value] if parses(value, it))
                     || call
                         .args

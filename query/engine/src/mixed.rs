@@ -309,10 +309,11 @@ fn write_number(text: &str, out: &mut String) -> Option<()> {
     Some(())
 }
 
-/// Returns whether a string is a date or a timestamp in the form of ISO 8601. The seconds and the offset are optional.
+/// Returns whether a string is a date or a timestamp in the form of ISO 8601, whose date may also have slashes. The seconds and the
+/// offset are optional.
 pub(crate) fn is_timestamp(text: &[u8]) -> bool {
     let is_valid = |text: &str| string_to_datetime(&Utc, text).is_ok();
-    starts_with_date(text)
+    (starts_with_date(text) || matches!(text, [b'1' | b'2', _, _, _, b'/', ..]))
         && std::str::from_utf8(text)
             .is_ok_and(|text| is_valid(text) || to_rfc_3339(text).is_some_and(|it| is_valid(&it)))
 }

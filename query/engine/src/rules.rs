@@ -13,6 +13,8 @@ mod clauses;
 mod comparison;
 mod counted;
 mod differences;
+mod distances;
+mod distinct_rows;
 mod equal_values;
 mod equivalence;
 mod facts;
@@ -93,11 +95,13 @@ pub(crate) use aggregates::CorrectAggregates;
 pub(crate) use arithmetic::{ExactArithmetic, MarkExactCasts};
 pub(crate) use asof::ASOF_MARKER;
 pub(crate) use calls::separate_items;
+pub(crate) use casts::contains;
 pub(crate) use chains::BalanceChains;
 pub(crate) use classes::{is_work_table, mark_table_columns, result_classes};
 pub(crate) use clauses::{bind_aliases, order_by_aggregates};
 pub(crate) use counted::count_copies;
 pub(crate) use differences::output_durations;
+pub(crate) use distances::DISTANCE_PREFIX;
 pub(crate) use facts::{OpaqueExec, join_type};
 pub(crate) use final_types::{FinalTypes, UnifyUnions};
 pub use final_types::{mark_unions, unify_results, unify_unions};
@@ -203,6 +207,7 @@ pub(crate) fn all() -> Vec<Arc<dyn AnalyzerRule + Send + Sync>> {
         Arc::new(subquery::JoinSubqueries),
         Arc::new(Rule("compare_instants", instants::rewrite)),
         Arc::new(Rule("hide_from_simplifier", simplifier::rewrite)),
+        Arc::new(Rule("encode_distinct_rows", distinct_rows::rewrite)),
         Arc::new(Rule("count_values", counted::rewrite)),
         Arc::new(keys::ForgetKeys),
     ]

@@ -150,7 +150,10 @@ pub(crate) fn to_rfc_3339(text: &str) -> Option<String> {
     let is_fraction = |it: &&str| it.starts_with(|it: char| it.is_ascii_digit());
     rest = rest.strip_prefix('.').filter(|it| !is_fraction(it)).unwrap_or(rest);
     rest = rest.strip_suffix(":00").filter(|it| it.contains(':')).unwrap_or(rest);
-    Some(format!("{}{rest}", time.format("%Y-%m-%dT%H:%M:%S")))
+    // Python's logging and Log4j put a comma before the fraction, which ISO 8601 allows.
+    let (point, rest) =
+        rest.strip_prefix(',').filter(is_fraction).map_or(("", rest), |it| (".", it));
+    Some(format!("{}{point}{rest}", time.format("%Y-%m-%dT%H:%M:%S")))
 }
 
 /// Removes the zeros at the end of a time's fraction, and the minutes and seconds of its UTC offset if they are zero.
@@ -192,6 +195,7 @@ mod tests {
             ("2026-03-01T09+01:00:00", Some("2026-03-01T09:00:00+01:00")),
             ("2026-02-28 24:00:00.Z", Some("2026-03-01T00:00:00Z")),
             ("2026-3-1 09:30:01.25", Some("2026-03-01T09:30:01.25")),
+            ("2026-03-01 09:30:01,250", Some("2026-03-01T09:30:01.250")),
             ("Epoch", Some("1970-01-01T00:00:00Z")),
             ("2026-02-30", None),
             ("2026-03/01", None),

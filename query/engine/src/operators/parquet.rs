@@ -1,6 +1,6 @@
-//! Chooses the batch size of a Parquet scan from the metadata of its files.
+//! Chooses the batch size of a Parquet scan from the metadata of its files, and checks their intervals.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use datafusion::common::{Result, internal_err};
@@ -8,11 +8,12 @@ use datafusion::datasource::physical_plan::parquet::metadata::CachedParquetMetaD
 use datafusion::datasource::physical_plan::{FileGroup, ParquetSource};
 use datafusion::datasource::source::DataSourceExec;
 use datafusion::parquet::file::metadata::{ParquetMetaData, RowGroupMetaData};
-use futures_util::StreamExt as _;
+use futures_util::{StreamExt as _, TryFutureExt as _};
 
 use super::Plan;
 use super::batches::compact;
 use super::driver::Driver;
+use crate::file::intervals::{check_months, drops_months};
 
 #[expect(clippy::unnecessary_wraps, reason = "all constructors have this signature")]
 pub(super) fn driver(node: &Plan) -> Result<Option<Driver>> {
@@ -21,7 +22,9 @@ pub(super) fn driver(node: &Plan) -> Result<Option<Driver>> {
     let Some((config, _)) = scan.filter(|it| it.0.batch_size.is_none()) else { return Ok(None) };
     // An idle partition takes over the files of others.
     let files = config.file_groups.iter().flat_map(FileGroup::iter);
-    let paths: BTreeSet<_> = files.map(|it| it.object_meta.location.clone()).collect();
+    let files = files.map(|it| (it.object_meta.location.clone(), it.object_meta.clone()));
+    let (files, url) =
+        (Arc::new(files.collect::<BTreeMap<_, _>>()), config.object_store_url.clone());
     let table = config.file_source.table_schema().table_schema();
     let names = config.file_source.projection().map(|it| {
         it.column_indices()
@@ -30,10 +33,13 @@ pub(super) fn driver(node: &Plan) -> Result<Option<Driver>> {
             .collect::<BTreeSet<_>>()
     });
     let is_read = move |name: &str| names.as_ref().is_none_or(|it| it.contains(name));
+    let intervals =
+        table.fields().iter().filter(|it| is_read(it.name()) && drops_months(it.data_type()));
+    let intervals: Vec<_> = intervals.map(|it| it.name().clone()).collect();
     Ok(Some(Driver::new([Arc::clone(node)], move |[scan], execution| {
         // Planning has read the metadata.
         let cache = execution.runtime.cache_manager.get_file_metadata_cache();
-        let widths = paths.iter().filter_map(|path| {
+        let widths = files.keys().filter_map(|path| {
             let cached = cache.get(path)?.file_metadata;
             let cached = cached.as_any().downcast_ref::<CachedParquetMetaData>()?;
             Some(row_bytes(cached.parquet_metadata(), &is_read))
@@ -42,11 +48,20 @@ pub(super) fn driver(node: &Plan) -> Result<Option<Driver>> {
         let batches = execution
             .run(&scan, execution.partition, rows, |_, _| internal_err!("a scan has no input"))?;
         // The strings refer to their page, which other programs fill with up to 100 MB of wide rows.
-        Ok(if rows < execution.size.rows {
+        let batches = if rows < execution.size.rows {
             batches.map(|it| compact(&it?)).boxed()
         } else {
             batches
-        })
+        };
+        let store = execution.runtime.object_store(&url)?;
+        let (files, intervals) = (Arc::clone(&files), intervals.clone());
+        let checked = async move {
+            for file in files.values().filter(|_| !intervals.is_empty()) {
+                check_months(&*store, file, &intervals).await?;
+            }
+            Ok(batches)
+        };
+        Ok(checked.try_flatten_stream().boxed())
     })))
 }
 

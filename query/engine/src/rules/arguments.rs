@@ -1,28 +1,20 @@
 //! Guards the functions of `DataFusion` that mishandle some of their arguments.
 
-use std::sync::Arc;
-
-use datafusion::arrow::array::AsArray as _;
 use datafusion::arrow::compute;
-use datafusion::arrow::datatypes::{DataType, Float64Type};
-use datafusion::common::{DFSchema, Result, ScalarValue, exec_err, plan_err};
-use datafusion::functions::core::expr_fn::coalesce;
+use datafusion::arrow::datatypes::DataType;
+use datafusion::common::{DFSchema, Result, ScalarValue, plan_err};
 use datafusion::functions::datetime::date_bin;
 use datafusion::functions::unicode::expr_fn::translate;
 use datafusion::functions_nested::array_has::array_has_all_udf;
-use datafusion::functions_nested::cosine_distance::cosine_distance_udf;
-use datafusion::functions_nested::distance::array_distance_udf;
 use datafusion::functions_nested::expr_fn::{
     array_compact, array_has, array_length, array_pop_back, array_slice, cardinality, map_keys,
 };
-use datafusion::functions_nested::inner_product::inner_product_udf;
 use datafusion::logical_expr::{
-    Expr, ExprSchemable as _, LogicalPlan, ScalarUDF, Signature, Volatility, WindowFrameUnits,
-    cast, lit, when,
+    Expr, ExprSchemable as _, LogicalPlan, ScalarUDF, WindowFrameUnits, cast, lit, when,
 };
 
-use super::{aggregates, input_schema, rewrite_expressions};
-use crate::function::{conversion, scalar_function};
+use super::{aggregates, distances, input_schema, rewrite_expressions};
+use crate::function::conversion;
 
 /// Returns an `array_has_all` that is unequal to the function of `@>`. Only the former ignores the nulls that it looks for.
 pub(crate) fn named_has_all() -> ScalarUDF {
@@ -108,9 +100,9 @@ fn correct_arguments(expr: &mut Expr, schema: &DFSchema) -> Result<()> {
 
 fn correct_result(expr: Expr, schema: &DFSchema) -> Result<Expr> {
     let Expr::ScalarFunction(call) = &expr else { return Ok(expr) };
-    // The functions for vectors have the same names.
-    let is_built_in =
-        [array_distance_udf(), cosine_distance_udf(), inner_product_udf()].contains(&call.func);
+    if let Some(distance) = distances::replace(call) {
+        return Ok(distance);
+    }
     match (call.name(), &call.args[..]) {
         // A constant before 1970 would be rounded up, unlike a column.
         ("date_trunc", [unit, time])
@@ -142,15 +134,6 @@ fn correct_result(expr: Expr, schema: &DFSchema) -> Result<Expr> {
             when(is_outside.and(expr.clone().is_not_null()), empty).otherwise(expr)
         }
         ("array_distinct" | "array_intersect", _) => Ok(array_compact(expr)),
-        ("array_distance" | "inner_product", [a, b]) if is_built_in => {
-            Ok(checked_distance(&expr, a, b))
-        }
-        // The result for a list of zeros would be null.
-        ("cosine_distance", [a, b]) if is_built_in => {
-            let product = inner_product_udf().call(call.args.clone());
-            let undefined = checked_distance(&product, a, b) * lit(f64::NAN);
-            Ok(coalesce(vec![clamped_cosine(expr), undefined]))
-        }
         ("regexp_like", [_, _, flags]) => when(flags.clone().is_not_null(), expr).end(),
         ("decode", [text, format]) if text.get_type(schema).is_ok_and(|it| it.is_string()) => {
             let text = translate(text.clone(), lit(" \t\r\n"), lit(""));
@@ -190,31 +173,6 @@ fn correct_result(expr: Expr, schema: &DFSchema) -> Result<Expr> {
 fn comparable_key(value: Expr, keys: &DataType, schema: &DFSchema) -> Expr {
     let is_number = value.get_type(schema).is_ok_and(|it| it.is_numeric());
     if is_number && keys.is_integer() { value } else { cast(value, keys.clone()) }
-}
-
-/// Keeps a rounding error from taking a cosine distance out of its range.
-fn clamped_cosine(distance: Expr) -> Expr {
-    let clamp = conversion("clamp_cosine", [DataType::Float64, DataType::Float64], |all| {
-        Ok(Arc::new(
-            all.as_primitive::<Float64Type>().unary::<_, Float64Type>(|it| it.clamp(0.0, 2.0)),
-        ))
-    });
-    clamp.call(vec![distance])
-}
-
-/// Makes a distance fail if it is null although both lists are not.
-fn checked_distance(distance: &Expr, first: &Expr, second: &Expr) -> Expr {
-    let signature = Signature::any(2, Volatility::Immutable);
-    let check = scalar_function("checked_distance", signature, None, |arguments| {
-        if compute::and(&compute::is_null(&arguments[0])?, arguments[1].as_boolean())?.true_count()
-            > 0
-        {
-            return exec_err!("a list with a null element has no distance or inner product");
-        }
-        Ok(Arc::clone(&arguments[0]))
-    });
-    check
-        .call(vec![distance.clone(), first.clone().is_not_null().and(second.clone().is_not_null())])
 }
 
 /// Returns the nanoseconds of a unit that is shorter than a second.

@@ -22,6 +22,8 @@ use datafusion::logical_expr::{
     Operator, ScalarUDF, Volatility, WindowFrame, WindowFunctionDefinition, create_udf, lit, when,
 };
 
+use super::instants::as_timestamp_keys;
+
 /// The name of the function that marks the condition of an `ASOF JOIN`.
 pub(crate) const ASOF_MARKER: &str = "asof_join";
 
@@ -101,8 +103,9 @@ pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
 /// Returns a conjunct as a comparison whose left and right operands belong to the left and right input.
 fn comparison(conjunct: &Expr, join: &Join) -> Option<BinaryExpr> {
     use Operator::{Eq, Gt, GtEq, Lt, LtEq};
+    let keys = as_timestamp_keys(conjunct);
     let Expr::BinaryExpr(BinaryExpr { left, op: op @ (Eq | Gt | GtEq | Lt | LtEq), right }) =
-        conjunct
+        keys.as_ref().unwrap_or(conjunct)
     else {
         return None;
     };

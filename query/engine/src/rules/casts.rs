@@ -101,7 +101,7 @@ pub(super) fn parts(data_type: &DataType) -> &[FieldRef] {
     }
 }
 
-pub(super) fn contains(data_type: &DataType, test: fn(&DataType) -> bool) -> bool {
+pub(crate) fn contains(data_type: &DataType, test: fn(&DataType) -> bool) -> bool {
     test(data_type) || parts(data_type).iter().any(|it| contains(it.data_type(), test))
 }
 
@@ -289,7 +289,8 @@ fn time(text: &str) -> Option<String> {
         matches!(time, [_, b'0'..=b'2', _, b':', _, _, b':', _, _, ..]) && time[1..3] != *b"24"
     };
     let is_complete = starts_with_date(text.as_bytes())
-        && (text.len() == 10 || has_seconds(&text.as_bytes()[10..]));
+        && (text.len() == 10 || has_seconds(&text.as_bytes()[10..]))
+        && text.as_bytes().get(19) != Some(&b',');
     if is_complete { None } else { to_rfc_3339(text) }
 }
 

@@ -18,7 +18,8 @@ use super::arithmetic::Step;
 use super::classes::{Scope, output_classes};
 use super::{
     LOSSLESS, ResultConversion, call_parts, compared_operands, compared_values, convert_aggregates,
-    convert_with_rows, lists, operands, overflow, rewrite_expressions, sum, text_operands,
+    convert_with_rows, instants, lists, operands, overflow, rewrite_expressions, sum,
+    text_operands,
 };
 use crate::mixed::{Classes, KeyConversion, TextClass, is_timestamp};
 use crate::time_text::to_rfc_3339;
@@ -287,6 +288,9 @@ impl Scope<'_> {
             _ => return Ok(binary_expr(left, operator, right)),
         };
         let operands = [self.operand(&left), self.operand(&right)];
+        if !is_equality && operands == [Operand::Text(TextClass::Times); 2] {
+            return Ok(instants::order_columns(left, operator, right));
+        }
         // Rows and lists are compared in the order of `ORDER BY`.
         if !is_equality && operands == [Operand::Other; 2] {
             let classes: Classes = [&left, &right].into_iter().map(|it| self.classes(it)).collect();
@@ -318,7 +322,9 @@ impl Scope<'_> {
             (Mixed, Operand::Boolean, _) => return Ok(Box::new(|it| cast(it, DataType::Utf8View))),
             (Mixed, Operand::Number, true) => (KeyConversion::Comparable, Mixed),
             (Mixed, Operand::Number, false) => (KeyConversion::Number, Mixed),
-            (Mixed | Times, Operand::Timestamp, false) => (KeyConversion::Timestamp, Times),
+            (Mixed | Times, Operand::Timestamp, false) | (Times, Operand::Text(Times), false) => {
+                (KeyConversion::Timestamp, Times)
+            }
             (Mixed | Times, Operand::Timestamp, true) => (KeyConversion::Comparable, Times),
             // Two columns are equal only if their text is, as in `GROUP BY`, `USING` and set operations.
             (Mixed | Times, Operand::Text(other @ (Mixed | Times)), false) => {

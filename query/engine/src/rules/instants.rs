@@ -1,7 +1,8 @@
 //! Compares timestamps in strings as numbers. That gives the same results as comparing their [keys](crate::mixed), which
-//! take much longer to build.
+//! take much longer to build. The exception is that a timestamp is neither before nor after other text.
 
 use std::cmp::Ordering;
+use std::mem::discriminant;
 use std::sync::Arc;
 
 use chrono::{DateTime, Datelike as _, NaiveTime, Utc};
@@ -13,12 +14,12 @@ use datafusion::arrow::datatypes::DataType;
 use datafusion::common::{Result, ScalarValue};
 use datafusion::logical_expr::{
     BinaryExpr, ColumnarValue, Expr, ExprSchemable as _, LogicalPlan, Operator, ScalarFunctionArgs,
-    ScalarUDF, ScalarUDFImpl, Signature, Volatility,
+    ScalarUDF, ScalarUDFImpl, Signature, Volatility, binary_expr,
 };
 use datafusion::physical_expr_common::datum::apply_cmp;
 
 use super::{input_schema, rewrite_expressions};
-use crate::mixed::parse_timestamp;
+use crate::mixed::{KeyConversion, TextClass, parse_timestamp};
 
 pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
     let schema = input_schema(&node);
@@ -45,6 +46,20 @@ pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
     })
 }
 
+/// Compares the order of two columns that have timestamps. Two other strings are compared as text.
+pub(super) fn order_columns(left: Expr, operator: Operator, right: Expr) -> Expr {
+    comparison("text_key", operator).call(vec![left, right])
+}
+
+/// Returns a result of [`order_columns`] as a comparison of keys, which are null for other text.
+pub(super) fn as_timestamp_keys(expr: &Expr) -> Option<Expr> {
+    let Expr::ScalarFunction(call) = expr else { return None };
+    let operator = call.func.inner().downcast_ref::<TimeComparison>()?.operator;
+    let key =
+        |at: usize| KeyConversion::Timestamp.of(&TextClass::Times.into(), call.args[at].clone());
+    Some(binary_expr(key(0), operator, key(1)))
+}
+
 /// Returns all functions that the rule inserts.
 pub(super) fn comparisons() -> impl Iterator<Item = ScalarUDF> {
     use Operator::{Eq, Gt, GtEq, Lt, LtEq, NotEq};
@@ -67,7 +82,7 @@ fn comparison(key: &str, operator: Operator) -> ScalarUDF {
 struct TimeComparison {
     name: String,
     operator: Operator,
-    /// Whether other text is greater than all timestamps. Otherwise the result for such text is null.
+    /// Whether other text is unequal to a timestamp, and can be compared with text. Otherwise the result for such text is null.
     orders_text: bool,
     signature: Signature,
 }
@@ -104,7 +119,9 @@ impl ScalarUDFImpl for TimeComparison {
         let results = (0..call.number_rows).map(|row| {
             // A constant has one key for all rows.
             let [left, right] = [&left, &right].map(|keys| keys[row.min(keys.len() - 1)]);
-            Some(self.holds(left?.cmp(&right?)))
+            let is_equality = matches!(self.operator, Operator::Eq | Operator::NotEq);
+            (is_equality || discriminant(&left?) == discriminant(&right?))
+                .then_some(self.holds(left?.cmp(&right?)))
         });
         Ok(ColumnarValue::Array(Arc::new(results.collect::<BooleanArray>())))
     }

@@ -126,7 +126,7 @@ fn dates_in_strings_compare_as_instants() {
         ("day <= '2024-03-01T00:30:00+01:00'", "true,false,false,"),
         ("day = '2024-03-01T01:00:00+01:00'", "false,true,false,"),
         ("'2024-03-01 12:00:00' > day", "true,true,false,"),
-        ("day < seen", "false,true,false,"),
+        ("day < seen", "false,,false,"),
         ("day <= seen", "false,true,true,"),
         ("seen < '2024-03-01'", "true,,false,"),
         ("seen <> '2024-03-02 00:00:00'", "true,true,false,"),

@@ -387,3 +387,28 @@ fn the_files_of_a_table_cannot_change_the_meaning_of_a_column() {
     let sql = "COPY (SELECT '' AS b, 1 AS a) TO '@/arrow/2.arrow'; SELECT a FROM '@/arrow/*.arrow'";
     assert!(local.csv(sql).contains("same order"));
 }
+
+#[test]
+fn a_parquet_interval_does_not_lose_its_months() {
+    use datafusion::parquet::data_type::FixedLenByteArrayType;
+    use datafusion::parquet::file::writer::SerializedFileWriter;
+    use datafusion::parquet::schema::parser::parse_message_type;
+
+    let schema = "message m { required fixed_len_byte_array(12) days (INTERVAL); required fixed_len_byte_array(12) months (INTERVAL); }";
+    let schema = parse_message_type(schema).unwrap().into();
+    let mut file =
+        SerializedFileWriter::new(Vec::new(), schema, std::sync::Arc::default()).unwrap();
+    let mut group = file.next_row_group().unwrap();
+    for months in [0_u32, 1] {
+        let values = [0, months].map(|it| [it, 2, 0].map(u32::to_le_bytes).concat().into());
+        let mut column = group.next_column().unwrap().unwrap();
+        column.typed::<FixedLenByteArrayType>().write_batch(&values, None, None).unwrap();
+        column.close().unwrap();
+    }
+    group.close().unwrap();
+    let mut local = Local::new();
+    local.write("t.parquet", file.into_inner().unwrap());
+    assert_eq!(local.csv("SELECT days FROM '@/t.parquet'"), "days\n2 days\n2 days\n");
+    let error = local.csv("SELECT days FROM '@/t.parquet' WHERE months > INTERVAL '3 days'");
+    assert!(error.contains("`months`") && error.contains("an interval with months"), "{error}");
+}
