@@ -15,7 +15,9 @@ use datafusion::sql::sqlparser::ast::{
     ContextModifier, DiscardObject, Expr, ObjectName, ObjectType, Reset, Set, Statement as Sql,
 };
 use datafusion::sql::sqlparser::dialect::PostgreSqlDialect;
+use datafusion::sql::sqlparser::keywords::Keyword;
 use datafusion::sql::sqlparser::parser::Parser;
+use datafusion::sql::sqlparser::tokenizer::{Token, Tokenizer};
 use pyralog_engine::statement::make_printable;
 use pyralog_engine::walk::visit_relations;
 use pyralog_tables::{Connection, Interface, Isolation};
@@ -364,9 +366,29 @@ pub(super) fn parse_command(sql: &str) -> Option<Sql> {
         words if words.eq_ignore_ascii_case("RESET TIME ZONE") => "RESET timezone",
         _ => sql,
     };
-    let mut statements = Parser::parse_sql(&PostgreSqlDialect {}, sql).ok()?;
+    let mut tokens = Tokenizer::new(&PostgreSqlDialect {}, sql).tokenize().ok()?;
+    complete_fetch(&mut tokens);
+    let mut parser = Parser::new(&PostgreSqlDialect {}).with_tokens(tokens);
+    let mut statements = parser.parse_statements().ok()?;
     make_printable(&mut statements);
     statements.pop().filter(|_| statements.is_empty())
+}
+
+/// Adds the words of `FETCH NEXT FROM name` that are optional in `PostgreSQL`, but not for the parser.
+fn complete_fetch(tokens: &mut Vec<Token>) {
+    let is = |token: &Token, keyword| matches!(token, Token::Word(it) if it.keyword == keyword);
+    let words = tokens.iter().filter(|it| !matches!(it, Token::Whitespace(_) | Token::SemiColon));
+    if let [fetch, direction @ .., name] = &words.collect::<Vec<_>>()[..]
+        && is(fetch, Keyword::FETCH)
+    {
+        let [next, from] = ["NEXT", "FROM"].map(Token::make_keyword);
+        let implied = [Keyword::FROM, Keyword::IN, Keyword::FORWARD];
+        let direction = direction.iter().filter(|it| !implied.iter().any(|word| is(it, *word)));
+        let mut direction: Vec<&Token> = direction.copied().collect();
+        direction.extend(direction.is_empty().then_some(&next));
+        *tokens =
+            [&[*fetch], &direction[..], &[&from, *name]].concat().into_iter().cloned().collect();
+    }
 }
 
 /// Returns the command tag of a statement that creates or drops a session view.

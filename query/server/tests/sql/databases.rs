@@ -526,3 +526,11 @@ fn stored_definitions_keep_the_quotes_of_their_strings() {
         shop.check(&format!("SELECT s FROM {name}"), "s\na''b\\'c\n");
     }
 }
+
+#[test]
+fn array_literals_work_on_logs() {
+    let shop = Shop::new("USE shop");
+    shop.served.fill("events", 1, [r#"{"id": 1, "e": [3, 4]}"#, r#"{"id": 3}"#]);
+    let sql = "SELECT id, array_distance(e, '{0,0}'::float8[]) FROM events WHERE id = ANY('{1,2}') OR id = ANY('{}')";
+    shop.check(sql, "\n1,5.0\n");
+}

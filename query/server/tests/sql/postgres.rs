@@ -57,6 +57,14 @@ fn values_have_the_text_of_postgresql_in_the_default_database() {
 }
 
 #[test]
+fn a_catalog_query_infers_an_array_parameter() {
+    connected(&LINES, async |client| {
+        let sql = "SELECT c.relname FROM pg_catalog.pg_class c WHERE c.relname = ANY($1)";
+        assert_eq!(client.query(sql, &[&vec!["access", "none"]]).await.unwrap().len(), 1);
+    });
+}
+
+#[test]
 fn instants_after_2099_have_daylight_saving_time() {
     connected(&LINES, async |client| {
         client.batch_execute("SET TIME ZONE 'Europe/Berlin'").await.unwrap();

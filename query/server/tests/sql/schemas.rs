@@ -295,6 +295,32 @@ fn cursors_and_migrations_keep_the_quotes_of_their_strings() {
 }
 
 #[test]
+fn fetch_needs_neither_a_direction_nor_from() {
+    with_server(async |client, _, _| {
+        let sql = "BEGIN; DECLARE c CURSOR FOR SELECT n FROM generate_series(1, 6) s(n) ORDER BY n";
+        run(client, sql).await.unwrap();
+        for (sql, rows) in [
+            ("FETCH c", &["1"][..]),
+            ("fetch forward c;", &["2"]),
+            ("FETCH FORWARD 2 \"c\"", &["3", "4"]),
+            ("FETCH ALL IN c", &["5", "6"]),
+        ] {
+            assert_eq!(run(client, sql).await.unwrap(), rows, "{sql}");
+        }
+    });
+}
+
+#[test]
+fn a_rollback_closes_the_cursors_of_its_savepoint() {
+    with_server(async |client, _, _| {
+        let sql = "BEGIN; SAVEPOINT a; DECLARE kept CURSOR FOR SELECT 1; RELEASE a;
+                   SAVEPOINT b; DECLARE closed CURSOR FOR SELECT 2; ROLLBACK TO b; FETCH kept";
+        assert_eq!(run(client, sql).await.unwrap(), ["1"]);
+        assert!(run(client, "FETCH closed").await.is_err());
+    });
+}
+
+#[test]
 fn a_migration_uses_the_time_zone_of_its_session() {
     with_server(async |client, _, _| {
         let sql = "CREATE TABLE t (id INT PRIMARY KEY, ts TIMESTAMP); CREATE SCHEMA CATEGORY s AS (OBJECT t);

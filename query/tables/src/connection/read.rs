@@ -142,8 +142,10 @@ impl Attached {
     ) -> Result<Self> {
         let time_zone = session.time_zone();
         session.views_mut().check(&self.statement, &self.definitions, &time_zone)?;
-        if has_no_tables(&references) {
+        if self.names.is_empty() {
             visit(&mut self.statement, &mut ArrayLiterals);
+        }
+        if has_no_tables(&references) {
             series::name_used_columns(&mut self.statement);
         }
         let others: Vec<_> =
@@ -229,8 +231,8 @@ impl Connection {
                 session.context().register_udf(function);
             }
         }
+        visit(statement, &mut ArrayLiterals);
         if has_no_tables {
-            visit(statement, &mut ArrayLiterals);
             series::name_used_columns(statement);
             if self.has_own_database().await {
                 select::name_columns(statement);

@@ -72,6 +72,10 @@ impl Connection {
         }
         if let TransactionStatus::Open(savepoints) = self.tables().status().await {
             self.saved_variables.resize(savepoints + 1, self.session.variables.read(Clone::clone));
+            if matches!(statement, Sql::Rollback { .. }) {
+                self.portals.retain(|_, it| it.depth <= savepoints);
+            }
+            self.portals.values_mut().for_each(|it| it.depth = it.depth.min(savepoints + 1));
         }
         match statement {
             Sql::StartTransaction { modes, .. } => self.show_modes(modes, false)?,

@@ -12,7 +12,7 @@ use datafusion::sql::sqlparser::ast::{
     SetExpr, TableFactor, UnaryOperator, Value, VisitorMut,
 };
 use pyralog_engine::ExpandRowComparisons;
-use pyralog_engine::statement::{call, dotted, visit};
+use pyralog_engine::statement::{arguments, call, dotted, visit};
 use pyralog_engine::walk::visit_expressions;
 
 use super::statement::cast_uuid_operands;
@@ -221,6 +221,16 @@ impl VisitorMut for TypeHints {
                     let (left, op, right) = (left.clone(), compare_op.clone(), right.clone());
                     *expr = Expr::BinaryOp { left, op, right };
                 }
+            }
+            // The parser of catalog queries has replaced `= ANY` with this function.
+            Expr::Function(function)
+                if function.name.to_string() == "array_contains"
+                    && let Some(&[array, value]) = arguments(function).as_deref()
+                    && let Some(index) = self.untyped(array) =>
+            {
+                self.arrays.insert(index);
+                let [left, right] = [value, array].map(|it| Box::new(it.clone()));
+                *expr = Expr::BinaryOp { left, op: BinaryOperator::Eq, right };
             }
             Expr::InList { list, .. } if !list.iter().all(is_parameter_or_integer) => {
                 self.fractions.extend(list.iter().filter_map(placeholder_index));

@@ -31,6 +31,8 @@ pub(super) struct Portal {
     /// The format codes of the result columns.
     codes: Vec<u16>,
     result: Option<PortalResult>,
+    /// The number of open transactions and savepoints that enclose the portal. A rollback to the last of these closes it.
+    pub(super) depth: usize,
 }
 
 /// The unread part of a result.
@@ -49,7 +51,7 @@ impl Portal {
         parameters: Vec<ScalarValue>,
         codes: Vec<u16>,
     ) -> Self {
-        Self { statement, parameters, codes, result: None }
+        Self { statement, parameters, codes, result: None, depth: 0 }
     }
 }
 
@@ -262,7 +264,7 @@ impl Connection {
             let text = format!("a connection can have {PORTALS_MAX} open portals and cursors");
             return Err(Failure::usage(text).with_sqlstate("54000"));
         }
-        self.portals.insert(name, portal);
+        self.portals.insert(name, Portal { depth: self.saved_variables.len(), ..portal });
         Ok(())
     }
 

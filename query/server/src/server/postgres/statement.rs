@@ -399,7 +399,7 @@ fn classify(sql: &mut String) -> Result<(Command, Option<Statement>), Failure> {
 
 fn classify_control(statement: Sql, sql: &mut String) -> Result<Command, Failure> {
     let unsupported = || {
-        Failure::usage("a cursor can only read forward, as text, within its transaction")
+        Failure::usage("a cursor can only fetch its next rows, as text, within its transaction")
             .with_sqlstate("0A000")
     };
     let tag = match &statement {
@@ -421,7 +421,9 @@ fn classify_control(statement: Sql, sql: &mut String) -> Result<Command, Failure
                 | FetchDirection::Forward { limit: Some(limit) } => limit.to_string().parse().ok(),
                 _ => None,
             };
-            return Ok(Command::Fetch(normalized(name), rows.ok_or_else(unsupported)?));
+            // Zero would have to return the current row again.
+            let rows = rows.filter(|it| *it > 0).ok_or_else(unsupported)?;
+            return Ok(Command::Fetch(normalized(name), rows));
         }
         Sql::StartTransaction { .. } => "BEGIN",
         Sql::Commit { .. } => "COMMIT",
