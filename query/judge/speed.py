@@ -2,7 +2,8 @@
 
 Usage: speed.py PROGRAM [EVENTS]. Measures raw text (a JSON Lines file and a log), then columnar data (a DuckDB
 table and the log's copies). PROGRAM is a release build of `pyralog`, with `pyralog-query` in the same directory.
-The first query on raw text includes schema inference.
+The first query on raw text includes schema inference. A log is written with direct I/O, so that query reads from the
+disk. It is compared with DuckDB twice: with DuckDB's file in the page cache, and with that file evicted.
 """
 
 import os
@@ -16,7 +17,7 @@ from random import Random
 
 import duckdb
 from judge import Pyralog, started
-from timing import compare, log_server, reference, report, total
+from timing import Timing, compare, log_server, reference, report, timed, total
 
 ROUNDS = 3
 KINDS = ["like", "like", "like", "follow", "follow", "post", "post", "share", "block"]
@@ -54,18 +55,28 @@ def events(count: int) -> Iterator[str]:
         )
 
 
-def measure(name: str, command: list[str], duck: duckdb.DuckDBPyConnection, table: str) -> None:
-    """Compare a newly started query server with this DuckDB table."""
+def measure(name: str, command: list[str], duck: duckdb.DuckDBPyConnection, table: str) -> Timing:
+    """Compare a newly started query server with this DuckDB table. Return the time of its first query."""
     ours = questions("events", "date_part('hour', to_timestamp_micros(time_us))")
     theirs = questions(table, "hour(make_timestamp(time_us))")
     with started([*command, "--serve", "--listen", "127.0.0.1:0"], "console") as url:
         ask, ask_duck = Pyralog(url).ask, partial(reference, duck)
-        compare(f"{name} first", partial(ask, ours[0]), partial(ask_duck, theirs[0]), 1)
+        first, _ = compare(f"{name} first", partial(ask, ours[0]), partial(ask_duck, theirs[0]), 1)
         times = [
             compare(f"{name} {index + 1}", partial(ask, ours[index]), partial(ask_duck, theirs[index]), ROUNDS)
             for index in range(len(ours))
         ]
         report(f"{name} total", *(total(list(side)) for side in zip(*times, strict=True)))
+    return first
+
+
+def first_from_disk(file: Path) -> Timing:
+    """Evict a file from the page cache, and time the first query of a new DuckDB on it."""
+    with file.open() as opened:
+        os.fsync(opened.fileno())
+        os.posix_fadvise(opened.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+    duck = duckdb.connect(config={"threads": 2})
+    return timed(partial(reference, duck, questions(f"read_json('{file}')", "")[0]))
 
 
 def main(program: str, count: int = 1_000_000) -> None:
@@ -81,7 +92,8 @@ def main(program: str, count: int = 1_000_000) -> None:
             subprocess.run([program, "produce", "events", str(file), "--server", server], check=True)
             sql = [program, "sql", "--server", server]
             os.environ["XDG_CACHE_HOME"] = "/proc/none"  # An unwritable cache directory disables copies.
-            measure("raw", sql, duck, f"read_json('{file}')")
+            first = measure("raw", sql, duck, f"read_json('{file}')")
+            report("first, disk", first, first_from_disk(file))
             os.environ["XDG_CACHE_HOME"] = folder
             analyze = partial(subprocess.run, [*sql, "ANALYZE events"], check=True)
             create = partial(reference, duck, f"CREATE TABLE events AS FROM read_json('{file}')")

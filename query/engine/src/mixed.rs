@@ -311,11 +311,17 @@ fn write_number(text: &str, out: &mut String) -> Option<()> {
 
 /// Returns whether a string is a date or a timestamp in the form of ISO 8601, whose date may also have slashes. The seconds and the
 /// offset are optional.
+#[inline]
 pub(crate) fn is_timestamp(text: &[u8]) -> bool {
-    let is_valid = |text: &str| string_to_datetime(&Utc, text).is_ok();
     (starts_with_date(text) || matches!(text, [b'1' | b'2', _, _, _, b'/', ..]))
-        && std::str::from_utf8(text)
-            .is_ok_and(|text| is_valid(text) || to_rfc_3339(text).is_some_and(|it| is_valid(&it)))
+        && is_valid_time(text)
+}
+
+#[inline(never)]
+fn is_valid_time(text: &[u8]) -> bool {
+    let is_valid = |text: &str| string_to_datetime(&Utc, text).is_ok();
+    str::from_utf8(text)
+        .is_ok_and(|text| is_valid(text) || to_rfc_3339(text).is_some_and(|it| is_valid(&it)))
 }
 
 /// Parses a timestamp, which is in `zone` unless it has an offset.

@@ -133,7 +133,7 @@ impl<'a> Cursor<'a> {
     /// Consumes `text` and the whitespace after it. Returns `false` if `text` is not next.
     #[inline]
     pub(crate) fn skip(&mut self, text: &[u8]) -> bool {
-        let Some(rest) = self.rest.strip_prefix(text) else { return false };
+        let Some(rest) = after_prefix(self.rest, text) else { return false };
         self.rest = rest;
         self.skip_space();
         true
@@ -282,22 +282,27 @@ fn container(text: &[u8]) -> Result<usize, Malformed> {
     Err(Malformed)
 }
 
-/// Returns the number of bytes before the first quote or backslash. The compiler checks each block with vector instructions.
-/// That is faster than calling `memchr2` for the short strings that are typical of records.
+/// Works like `strip_prefix`, but without a call to `memcmp`, which takes longer than comparing the name of a field.
 #[inline]
+pub(super) fn after_prefix<'a>(text: &'a [u8], prefix: &[u8]) -> Option<&'a [u8]> {
+    let (start, rest) = text.split_at_checked(prefix.len())?;
+    let is_equal = match (start.last_chunk::<8>(), prefix.last_chunk::<8>()) {
+        (Some(a), Some(b)) => {
+            a == b && start.as_chunks::<8>().0.iter().eq(prefix.as_chunks::<8>().0)
+        }
+        _ => start.iter().eq(prefix),
+    };
+    is_equal.then_some(rest)
+}
+
+/// Returns the number of bytes before the first quote or backslash.
+#[expect(clippy::inline_always, reason = "a call takes longer than searching a typical string")]
+#[inline(always)]
 fn quote_or_backslash(text: &[u8]) -> usize {
-    let is_special = |byte: u8| matches!(byte, b'"' | b'\\');
-    let (blocks, tail) = text.as_chunks::<16>();
-    for (index, block) in blocks.iter().enumerate() {
-        // With several codegen units, `block.map` is not inlined, and then takes a third of the time of a scan.
-        let mut flags = [0; 16];
-        for at in 0..16 {
-            flags[at] = if is_special(block[at]) { u8::MAX } else { 0 };
-        }
-        let found = u128::from_le_bytes(flags);
-        if found != 0 {
-            return index * 16 + found.trailing_zeros() as usize / 8;
-        }
+    // `memchr2` selects its instructions at run time, and so cannot be inlined.
+    #[cfg(target_arch = "x86_64")]
+    if let Some(searcher) = memchr::arch::x86_64::sse2::memchr::Two::new(b'"', b'\\') {
+        return searcher.find(text).unwrap_or(text.len());
     }
-    blocks.len() * 16 + tail.iter().position(|it| is_special(*it)).unwrap_or(tail.len())
+    memchr::memchr2(b'"', b'\\', text).unwrap_or(text.len())
 }

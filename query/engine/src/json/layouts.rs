@@ -8,7 +8,7 @@
 //!                   ,"tags":[  Bool --> ]}
 //! ```
 
-use super::cursor::{string_len, token_len};
+use super::cursor::{after_prefix, string_len, token_len};
 use super::digits::Digits;
 use super::kind::Kind;
 use super::observed::ObservedFields;
@@ -46,12 +46,14 @@ enum Value {
 
 impl Step {
     /// Returns the rest of a record after this step, or `None` if the record continues differently.
-    #[inline]
+    #[expect(clippy::inline_always, reason = "it is the body of the loop over a record")]
+    #[inline(always)]
     fn skip<'a>(&self, record: &'a [u8]) -> Option<&'a [u8]> {
-        let rest = record.strip_prefix(&*self.text)?;
+        let rest = after_prefix(record, &self.text)?;
         let len = match &self.value {
             Value::Text => string_len(rest).filter(|len| !is_timestamp(&rest[..*len]))?,
             Value::Time => string_len(rest)?,
+            Value::Token(Kind::Small) if let Some(len) = small_integer_len(rest) => len,
             Value::Token(kind) => {
                 let token = &rest[..token_len(rest)];
                 let is_value = token.first().is_some_and(|first| *first != b':');
@@ -128,6 +130,13 @@ impl Layouts {
     }
 }
 
+/// Returns the length of the token at the start of `text`, if it is a natural number below 9e15, which is a [`Kind::Small`].
+fn small_integer_len(text: &[u8]) -> Option<usize> {
+    let len = text.iter().position(|it| !it.is_ascii_digit())?;
+    let is_small = matches!((len, text[0]), (1..16, _) | (16, ..b'9'));
+    (is_small && matches!(text[len], b',' | b'}' | b']')).then_some(len)
+}
+
 /// Returns the position and the type of the first scalar value at or after `at`, which must be outside a string.
 fn next_value(rest: &[u8], mut at: usize) -> (usize, Value) {
     while let Some(byte) = rest.get(at) {
@@ -170,7 +179,7 @@ mod tests {
 
     quickcheck! {
         fn layouts_do_not_change_the_schema(records: Vec<(u8, u8, u8)>) -> bool {
-            let scalars = r#"1|9007199254740993|1.5|22.25|0.12345678901234567891|null|None|:x||"a"|"\""|"\"|"2026-01-01""#;
+            let scalars = r#"1|8999999999999999|9007199254740993|1x|1.5|22.25|0.12345678901234567891|null|None|:x||"a"|"\""|"\"|"2026-01-01""#;
             let nested = r#"[]|[1"a"]|[1,"a"]|{"b":1}|{"b" : "c"}|{"b" 1}"#;
             let values: Vec<&str> = scalars.split('|').chain(nested.split('|')).collect();
             let (mut layouts, mut fast) = (Layouts::default(), ObservedFields::default());
