@@ -25,6 +25,10 @@ pub type ProgressListener = Arc<dyn Fn(&str, u64, u64) + Send + Sync>;
 pub(crate) struct LogSchema {
     pub(crate) records: RecordSchema,
     /// For each partition, a range of offsets whose records all fit the schema.
+    ///
+    /// The stored name has the version of the rules of inference, like [`SCHEMA_KEY`](crate::copies::SCHEMA_KEY). Raise both if a
+    /// record can get a wider type than before. The stored types are then kept, and all records are observed again.
+    #[serde(default, rename = "covered.2")]
     pub(crate) covered: Vec<Range<u64>>,
 }
 
@@ -167,6 +171,17 @@ mod tests {
     use quickcheck::quickcheck;
 
     use super::*;
+
+    #[test]
+    fn a_schema_from_older_rules_keeps_its_types_and_covers_nothing() {
+        let mut current = LogSchema::default();
+        current.records.fields.add_null_field("day");
+        current.cover(0, 0..9);
+        let json = serde_json::to_string(&current).unwrap();
+        assert_eq!(serde_json::from_str::<LogSchema>(&json).unwrap(), current);
+        let older: LogSchema = serde_json::from_str(&json.replace("covered.2", "covered")).unwrap();
+        assert_eq!(older, LogSchema { covered: Vec::new(), ..current });
+    }
 
     quickcheck! {
         fn an_offset_is_covered_only_if_it_was_inferred(inferred: Vec<(u8, u8)>) -> bool {
