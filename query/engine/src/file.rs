@@ -39,7 +39,7 @@ use crate::schema::{RecordSchema, Source, TableColumn};
 use crate::table::RecordSource;
 use crate::tensors::{SAFETENSORS, zarr_store};
 pub(crate) use cells::is_json_number;
-pub(crate) use external::{ExternalTables, check_files};
+pub(crate) use external::{ExternalTables, check_files, listing_table};
 use location::{FileLocation, is_pattern};
 pub use options::Warnings;
 use options::{Needs, ReadOptions};

@@ -5,10 +5,9 @@ use std::sync::Arc;
 
 use datafusion::catalog::TableProvider;
 use datafusion::common::TableReference;
-use datafusion::datasource::listing::ListingTable;
 use datafusion::logical_expr::LogicalPlan;
 
-use crate::file::Files;
+use crate::file::{Files, listing_table};
 use crate::log::Log;
 use crate::materialized::View;
 use crate::materialized::ViewResult;
@@ -65,7 +64,7 @@ impl ResolvedTable {
 
 /// Returns whether a table is a log, a materialized view of logs, or a file.
 pub fn is_log_or_file(table: &dyn TableProvider) -> bool {
-    table.is::<RecordTable>() || table.is::<ViewResult>() || table.is::<ListingTable>()
+    table.is::<RecordTable>() || table.is::<ViewResult>() || listing_table(table).is_some()
 }
 
 /// The tables that are registered for the duration of one statement.

@@ -1,33 +1,49 @@
-//! Corrects and checks the tables whose files `DataFusion` reads, which include all those of `CREATE EXTERNAL TABLE`.
+//! The tables of `CREATE EXTERNAL TABLE`.
 //!
-//! It infers numbers from text such as `007`, casts the columns of a later Parquet file with loss, and matches the columns of CSV and
-//! Arrow files by position.
+//! `DataFusion` reads and writes their files, because its options and its `INSERT` are released. This module corrects the columns that it
+//! infers, so that a table has the values of a query on its files.
+
+mod listings;
+mod losses;
 
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use datafusion::arrow::datatypes::{DataType, Field, Schema, SchemaRef};
+use datafusion::arrow::datatypes::{DataType, Field, FieldRef, Schema, SchemaRef};
 use datafusion::catalog::{Session, TableProvider, TableProviderFactory};
-use datafusion::common::tree_node::TreeNodeRecursion;
-use datafusion::common::{Result, exec_err};
-use datafusion::datasource::listing::{ListingTable, ListingTableConfig, ListingTableUrl};
-use datafusion::datasource::provider::DefaultTableFactory;
-use datafusion::datasource::source_as_provider;
-use datafusion::logical_expr::{CreateExternalTable, LogicalPlan};
-use datafusion::physical_expr_adapter::{
-    DefaultPhysicalExprAdapterFactory, PhysicalExprAdapter, PhysicalExprAdapterFactory,
+use datafusion::common::{Constraints, Result};
+use datafusion::datasource::listing::{
+    ListingOptions, ListingTable, ListingTableConfig, ListingTableUrl,
 };
-use datafusion::prelude::SessionContext;
+use datafusion::datasource::provider::DefaultTableFactory;
+use datafusion::logical_expr::dml::InsertOp;
+use datafusion::logical_expr::{CreateExternalTable, Expr, TableProviderFilterPushDown, TableType};
+use datafusion::physical_plan::ExecutionPlan;
 use futures_util::TryStreamExt as _;
 use object_store::ObjectMeta;
 
 use super::location::FileLocation;
 use super::options::ReadOptions;
-use super::{Files, format_extension};
+use super::{Files, is_json_number};
+use crate::mixed::TextClass;
+pub(crate) use listings::check_files;
+use losses::{WithoutLoss, check_json};
 
-/// Creates external tables, and corrects those that have no declared columns.
+/// Creates external tables.
 #[derive(Debug)]
 pub(crate) struct ExternalTables;
+
+#[derive(Debug)]
+struct ExternalTable {
+    files: ListingTable,
+    /// The columns of `files`, with the classes of the partition columns.
+    schema: SchemaRef,
+}
+
+/// Returns the `DataFusion` table that reads the files of a table, if there is one.
+pub(crate) fn listing_table(table: &dyn TableProvider) -> Option<&ListingTable> {
+    table.downcast_ref::<ExternalTable>().map(|it| &it.files).or(table.downcast_ref())
+}
 
 #[async_trait]
 impl TableProviderFactory for ExternalTables {
@@ -36,136 +52,195 @@ impl TableProviderFactory for ExternalTables {
         state: &dyn Session,
         command: &CreateExternalTable,
     ) -> Result<Arc<dyn TableProvider>> {
-        let created = DefaultTableFactory::new().create(state, command).await?;
-        let inferred =
-            created.downcast_ref::<ListingTable>().filter(|_| command.schema.fields().is_empty());
-        let Some(table) = inferred else { return Ok(created) };
-        let mut schema = file_schema(table);
-        // Our own reader would take a marker of nulls for text.
-        if table.options().format.get_ext() == "csv"
-            && !command.options.contains_key("format.null_regex")
-        {
-            // That reader may also fail for lack of the table's other options.
-            let texts = text_columns(table, state).await.unwrap_or_default();
-            let corrected = |it: &Arc<Field>| match Field::clone(it) {
-                it if it.data_type().is_numeric() && texts.contains(it.name()) => {
-                    it.with_data_type(DataType::Utf8)
-                }
-                it => it,
-            };
-            schema.fields = schema.fields.iter().map(corrected).collect();
-        }
-        let config = ListingTableConfig::new_with_multi_paths(table.table_paths().clone())
-            .with_listing_options(table.options().clone())
-            .with_schema(Arc::new(schema))
-            .with_expr_adapter_factory(Arc::new(WithoutLoss));
-        Ok(Arc::new(ListingTable::try_new(config)?.with_definition(command.definition.clone())))
-    }
-}
-
-/// Rejects a Parquet file whose numbers or times would be rounded to the inferred types of its table.
-#[derive(Debug)]
-struct WithoutLoss;
-
-impl PhysicalExprAdapterFactory for WithoutLoss {
-    fn create(&self, table: SchemaRef, file: SchemaRef) -> Result<Arc<dyn PhysicalExprAdapter>> {
-        for field in file.fields() {
-            let (name, from) = (field.name(), field.data_type());
-            if let Ok(to) = table.field_with_name(name).map(Field::data_type)
-                && from != to
-                && (from.is_floating() || from.is_decimal() || from.is_temporal())
-            {
-                return exec_err!(
-                    "a file has changed the type of `{name}` from {to} to {from}\ncreate the table again"
-                );
+        let created = create_uncorrected(state, command).await?;
+        let Some(table) = created.downcast_ref::<ListingTable>() else { return Ok(created) };
+        let is_declared = !command.schema.fields().is_empty();
+        let (mut schema, mut options) = (file_schema(table), table.options().clone());
+        let mut numbered = Vec::new();
+        match (is_declared, &*options.format.get_ext()) {
+            (true, "json" | "parquet") => {
+                let found = first_columns(table, state).await.unwrap_or_default();
+                let respelled = schema.fields.iter().map(|it| spelled_as(it, &schema, &found));
+                schema.fields = respelled.collect();
             }
+            // Our own reader would take a marker of nulls for text.
+            (false, "csv") if !command.options.contains_key("format.null_regex") => {
+                // That reader may also fail for lack of the table's other options.
+                let found = own_columns(table, state).await.unwrap_or_default();
+                schema.fields = schema.fields.iter().map(|it| keep_text(it, &found)).collect();
+            }
+            _ => {}
         }
-        DefaultPhysicalExprAdapterFactory.create(table, file)
-    }
-}
-
-/// Checks the current files of the tables in a plan, and warns of those that a table omits although they have its format.
-///
-/// # Errors
-/// Fails if a column would be read from the position of another.
-pub(crate) async fn check_files(
-    plan: &LogicalPlan,
-    context: &SessionContext,
-    warn: impl Fn(String),
-) -> Result<()> {
-    let mut tables = Vec::new();
-    plan.apply_with_subqueries(|node| {
-        if let LogicalPlan::TableScan(scan) = node {
-            tables.extend(source_as_provider(&scan.source));
-        }
-        Ok(TreeNodeRecursion::Continue)
-    })?;
-    for table in &tables {
-        let Some(table) = table.downcast_ref::<ListingTable>() else { continue };
-        let format = table.options().format.get_ext();
-        if matches!(&*format, "csv" | "arrow") {
-            check_positions(table, &context.state()).await?;
-        }
-        for url in table.table_paths() {
-            if url.get_glob().as_ref().is_some_and(|it| it.as_str() == format!("*.{format}")) {
-                let directory = ListingTableUrl::try_new(url.get_url().clone(), None)?;
-                for file in list(&directory, "", &context.state()).await? {
-                    let name = file.location.as_ref();
-                    if !name.ends_with(&format) && format_extension(name) == format {
-                        warn(format!(
-                            "{name} is not read, because its name does not end with .{format}"
-                        ));
-                    }
+        if !is_declared && !options.table_partition_cols.is_empty() {
+            let files = all_files(table, state).await?;
+            for (name, data_type) in &mut options.table_partition_cols {
+                if files.iter().any(|it| has_numbered_directory(it, name)) {
+                    *data_type = DataType::Utf8View;
+                    numbered.push(name.clone());
                 }
             }
         }
+        let config = reconfigured(table, options, schema)
+            .with_expr_adapter_factory(Arc::new(WithoutLoss { is_declared }));
+        let files = ListingTable::try_new(config)?
+            .with_definition(command.definition.clone())
+            .with_constraints(command.constraints.clone())
+            .with_column_defaults(command.column_defaults.clone());
+        let mut schema = Arc::unwrap_or_clone(files.schema());
+        let mark = |it: &FieldRef| match Field::clone(it) {
+            it if numbered.contains(it.name()) => TextClass::Mixed.mark(it),
+            it => it,
+        };
+        schema.fields = schema.fields.iter().map(mark).collect();
+        Ok(Arc::new(ExternalTable { files, schema: Arc::new(schema) }))
     }
-    Ok(())
 }
 
-async fn check_positions(table: &ListingTable, state: &dyn Session) -> Result<()> {
-    let (expected, options) = (file_schema(table), table.options());
-    let is_arrow = options.format.get_ext() == "arrow";
-    for url in table.table_paths() {
-        let store = state.runtime_env().object_store(url)?;
-        for file in list(url, &options.file_extension, state).await? {
-            let location = FileLocation::listed(&store, &file);
-            let footer = if is_arrow { location.arrow_schema().await? } else { None };
-            let own = match footer {
-                Some(schema) => Ok(Arc::new(schema)),
-                None => options.format.infer_schema(state, &store, &[file]).await,
-            };
-            // The scan reports a file that cannot be read.
-            let Ok(own) = own else { continue };
-            let mut fields = own.fields().iter().enumerate();
-            if fields.any(|(at, it)| expected.index_of(it.name()).is_ok_and(|it| it != at))
-                || is_arrow && own.fields().len() < expected.fields().len()
-            {
-                return exec_err!(
-                    "{location} does not have the columns of its table in the same order\n\
-                     read each file by its path, and combine them with UNION ALL BY NAME"
-                );
-            }
+#[async_trait]
+impl TableProvider for ExternalTable {
+    fn schema(&self) -> SchemaRef {
+        Arc::clone(&self.schema)
+    }
+
+    fn table_type(&self) -> TableType {
+        TableType::Base
+    }
+
+    fn constraints(&self) -> Option<&Constraints> {
+        self.files.constraints()
+    }
+
+    fn get_table_definition(&self) -> Option<&str> {
+        self.files.get_table_definition()
+    }
+
+    fn get_column_default(&self, column: &str) -> Option<&Expr> {
+        self.files.get_column_default(column)
+    }
+
+    fn supports_filters_pushdown(
+        &self,
+        filters: &[&Expr],
+    ) -> Result<Vec<TableProviderFilterPushDown>> {
+        self.files.supports_filters_pushdown(filters)
+    }
+
+    async fn scan(
+        &self,
+        state: &dyn Session,
+        projection: Option<&Vec<usize>>,
+        filters: &[Expr],
+        limit: Option<usize>,
+    ) -> Result<Arc<dyn ExecutionPlan>> {
+        let options = self.files.options();
+        if options.format.get_ext() == "json" {
+            check_json(&self.files, state, |at| projection.is_none_or(|it| it.contains(&at)))
+                .await?;
+        }
+        // For a plain `month = 1`, only the directory `month=1` would be listed, and not `month=01`.
+        let has_spellings = |name: &str| {
+            let mut columns = options.table_partition_cols.iter();
+            columns.any(|(own, it)| own == name && (it.is_primitive() || *it == DataType::Boolean))
+        };
+        let filters = filters.iter().map(|filter| match filter.clone() {
+            it if filter.column_refs().iter().any(|it| has_spellings(&it.name)) => it.is_true(),
+            it => it,
+        });
+        self.files.scan(state, projection, &filters.collect::<Vec<_>>(), limit).await
+    }
+
+    async fn insert_into(
+        &self,
+        state: &dyn Session,
+        rows: Arc<dyn ExecutionPlan>,
+        operation: InsertOp,
+    ) -> Result<Arc<dyn ExecutionPlan>> {
+        self.files.insert_into(state, rows, operation).await
+    }
+}
+
+/// Creates `DataFusion`'s table. If it can, it infers the fields of JSON from all records instead of the first ones.
+async fn create_uncorrected(
+    state: &dyn Session,
+    command: &CreateExternalTable,
+) -> Result<Arc<dyn TableProvider>> {
+    let factory = DefaultTableFactory::new();
+    if command.file_type.ends_with("JSON") {
+        let mut all = command.clone();
+        all.options.entry("format.schema_infer_max_rec".into()).or_insert(usize::MAX.to_string());
+        if let Ok(table) = factory.create(state, &all).await {
+            return Ok(table);
         }
     }
-    Ok(())
+    factory.create(state, command).await
 }
 
-/// Returns the columns that are text if the files are queried by their paths.
-async fn text_columns(table: &ListingTable, state: &dyn Session) -> Result<Vec<String>> {
+fn reconfigured(
+    table: &ListingTable,
+    options: ListingOptions,
+    schema: Schema,
+) -> ListingTableConfig {
+    ListingTableConfig::new_with_multi_paths(table.table_paths().clone())
+        .with_listing_options(options)
+        .with_schema(Arc::new(schema))
+}
+
+/// Gives a declared column the letter case that it has in the files, in which it would otherwise be missing.
+fn spelled_as(field: &FieldRef, declared: &Schema, found: &[FieldRef]) -> FieldRef {
+    let mut alike =
+        found.iter().map(|it| it.name()).filter(|it| it.eq_ignore_ascii_case(field.name()));
+    match (alike.next(), alike.next()) {
+        (Some(name), None) if declared.index_of(name).is_err() => {
+            Arc::new(Field::clone(field).with_name(name))
+        }
+        _ => Arc::clone(field),
+    }
+}
+
+/// Makes a numeric column text if our own reader does, as it does for `007`.
+fn keep_text(field: &FieldRef, own: &[FieldRef]) -> FieldRef {
+    let is_text = own.iter().any(|it| it.name() == field.name() && it.data_type().is_string());
+    if is_text && field.data_type().is_numeric() {
+        return Arc::new(Field::clone(field).with_data_type(DataType::Utf8));
+    }
+    Arc::clone(field)
+}
+
+/// Returns whether a file is below a directory such as `month=01`.
+fn has_numbered_directory(file: &FileLocation, column: &str) -> bool {
+    let path = file.to_string();
+    let mut values = path.split('/').filter_map(|it| it.strip_prefix(column)?.strip_prefix('='));
+    values.any(|it| is_json_number(it) || it.parse::<u64>().is_ok())
+}
+
+/// Returns the columns of a table's first file.
+async fn first_columns(table: &ListingTable, state: &dyn Session) -> Result<Vec<FieldRef>> {
+    let (url, options) = (&table.table_paths()[0], table.options());
+    let mut files = list(url, &options.file_extension, state).await?;
+    files.truncate(1);
+    let store = state.runtime_env().object_store(url)?;
+    Ok(options.format.infer_schema(state, &store, &files).await?.fields().to_vec())
+}
+
+/// Returns the columns that a query on the paths of a table's text files has.
+async fn own_columns(table: &ListingTable, state: &dyn Session) -> Result<Vec<FieldRef>> {
+    let locations = all_files(table, state).await?;
+    if locations.is_empty() {
+        return Ok(Vec::new());
+    }
+    let files = Files { name: String::new(), locations, options: ReadOptions::default() };
+    let schema = files.infer_schema(state.config().target_partitions(), u64::MAX).await?;
+    Ok(schema.file_columns(&|_| false).into_iter().map(|it| it.field).collect())
+}
+
+async fn all_files(table: &ListingTable, state: &dyn Session) -> Result<Vec<FileLocation>> {
     let mut locations = Vec::new();
     for url in table.table_paths() {
         let store = state.runtime_env().object_store(url)?;
         let files = list(url, &table.options().file_extension, state).await?;
         locations.extend(files.iter().map(|it| FileLocation::listed(&store, it)));
     }
-    if locations.is_empty() {
-        return Ok(Vec::new());
-    }
-    let files = Files { name: String::new(), locations, options: ReadOptions::default() };
-    let schema = files.infer_schema(state.config().target_partitions(), u64::MAX).await?;
-    let fields = schema.file_columns(&|_| false).into_iter().map(|it| it.field);
-    Ok(fields.filter(|it| it.data_type().is_string()).map(|it| it.name().clone()).collect())
+    Ok(locations)
 }
 
 /// Returns the files of a URL that have this suffix and are not empty.

@@ -7,7 +7,6 @@ use datafusion::arrow::compute;
 use datafusion::arrow::datatypes::{DataType, Float64Type, Int64Type};
 use datafusion::common::tree_node::TreeNode as _;
 use datafusion::common::{DFSchema, Result};
-use datafusion::datasource::listing::ListingTable;
 use datafusion::datasource::source_as_provider;
 use datafusion::logical_expr::expr::{AggregateFunction, Sort};
 use datafusion::logical_expr::{
@@ -17,6 +16,7 @@ use datafusion::logical_expr::{
 use super::{
     call_parts, compared_operands, constant, convert_aggregates, input_schema, rewrite_expressions,
 };
+use crate::file::listing_table;
 use crate::function::{conversion, scalar_function};
 
 pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
@@ -125,7 +125,7 @@ fn normalize_ties(sorts: &mut [Sort], schema: &DFSchema) {
 pub(super) fn reads_file(plan: &LogicalPlan) -> Result<bool> {
     plan.exists(|node| {
         let LogicalPlan::TableScan(scan) = node else { return Ok(false) };
-        Ok(source_as_provider(&scan.source).is_ok_and(|it| it.is::<ListingTable>()))
+        Ok(source_as_provider(&scan.source).is_ok_and(|it| listing_table(&*it).is_some()))
     })
 }
 

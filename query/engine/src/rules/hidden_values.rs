@@ -9,18 +9,18 @@ use datafusion::arrow::array::{Array as _, ArrayRef, UInt32Array, make_array};
 use datafusion::arrow::compute::take;
 use datafusion::arrow::datatypes::DataType;
 use datafusion::common::Result;
-use datafusion::datasource::listing::ListingTable;
 use datafusion::datasource::source_as_provider;
 use datafusion::logical_expr::{Expr, ExprSchemable as _, LogicalPlan, Signature, Volatility};
 
 use super::casts::{contains, parts};
 use super::{convert_columns, input_schema, rewrite_expressions};
+use crate::file::listing_table;
 use crate::function::scalar_function;
 
 pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
     if let LogicalPlan::TableScan(scan) = &node
         && let Ok(table) = source_as_provider(&scan.source)
-        && let Some(files) = table.downcast_ref::<ListingTable>()
+        && let Some(files) = listing_table(&*table)
     {
         // The Parquet reader fills only required fields. Converting a struct makes a query read all of its fields.
         let is_parquet = files.options().format.get_ext() == "parquet";

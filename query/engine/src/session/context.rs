@@ -37,6 +37,8 @@ pub(super) fn new(settings: &Settings) -> Result<SessionContext> {
     options.optimizer.enable_window_limits = false;
     // Tools wrap a sorted query in `SELECT * FROM (…) LIMIT n`, and expect its first rows.
     options.sql_parser.enable_subquery_sort_elimination = false;
+    // As nanoseconds, the timestamps of Spark and Hive would wrap around after the year 2262.
+    options.execution.parquet.coerce_int96 = Some("us".to_owned());
     let files = Arc::new(Encrypting::new()?);
     let runtime = RuntimeEnvBuilder::new()
         .with_disk_manager_builder(DiskManager::builder().with_temp_file_factory(files))
@@ -57,9 +59,10 @@ pub(super) fn new(settings: &Settings) -> Result<SessionContext> {
         ])
         .with_config(config)
         .with_runtime_env(runtime)
-        .with_default_features()
-        .with_table_factory("CSV".to_owned(), Arc::new(ExternalTables))
-        .with_table_factory("PARQUET".to_owned(), Arc::new(ExternalTables));
+        .with_default_features();
+    for format in ["ARROW", "CSV", "JSON", "NDJSON", "PARQUET"] {
+        state = state.with_table_factory(format.to_owned(), Arc::new(ExternalTables));
+    }
     let planners = state.expr_planners().get_or_insert_default();
     planners.splice(..0, [Arc::new(rules::TimeLimitedOperators) as _, Arc::new(JsonPlanner) as _]);
     planners.push(Arc::new(rules::CorrectAggregates));

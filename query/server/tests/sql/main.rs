@@ -10,6 +10,7 @@ mod databases;
 mod distributed;
 mod durability;
 mod export;
+mod external;
 mod features;
 mod file_references;
 mod files;

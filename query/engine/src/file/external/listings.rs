@@ -1,0 +1,82 @@
+//! Checks the files of a table before a statement reads them, because `DataFusion` matches the columns of CSV and Arrow files by position.
+
+use std::sync::Arc;
+
+use datafusion::catalog::Session;
+use datafusion::common::tree_node::TreeNodeRecursion;
+use datafusion::common::{Result, exec_err};
+use datafusion::datasource::listing::{ListingTable, ListingTableUrl};
+use datafusion::datasource::source_as_provider;
+use datafusion::logical_expr::LogicalPlan;
+use datafusion::prelude::SessionContext;
+
+use super::{file_schema, list, listing_table};
+use crate::file::format_extension;
+use crate::file::location::FileLocation;
+
+/// Checks the current files of the tables in a plan, and warns of those that a table omits although they have its format.
+///
+/// # Errors
+/// Fails if a column would be read from the position of another.
+pub(crate) async fn check_files(
+    plan: &LogicalPlan,
+    context: &SessionContext,
+    warn: impl Fn(String),
+) -> Result<()> {
+    let mut tables = Vec::new();
+    plan.apply_with_subqueries(|node| {
+        if let LogicalPlan::TableScan(scan) = node {
+            tables.extend(source_as_provider(&scan.source));
+        }
+        Ok(TreeNodeRecursion::Continue)
+    })?;
+    for table in &tables {
+        let Some(table) = listing_table(&**table) else { continue };
+        let format = table.options().format.get_ext();
+        if matches!(&*format, "csv" | "arrow") {
+            check_positions(table, &context.state()).await?;
+        }
+        for url in table.table_paths() {
+            if url.get_glob().as_ref().is_some_and(|it| it.as_str() == format!("*.{format}")) {
+                let directory = ListingTableUrl::try_new(url.get_url().clone(), None)?;
+                for file in list(&directory, "", &context.state()).await? {
+                    let name = file.location.as_ref();
+                    if !name.ends_with(&format) && format_extension(name) == format {
+                        warn(format!(
+                            "{name} is not read, because its name does not end with .{format}"
+                        ));
+                    }
+                }
+            }
+        }
+    }
+    Ok(())
+}
+
+async fn check_positions(table: &ListingTable, state: &dyn Session) -> Result<()> {
+    let (expected, options) = (file_schema(table), table.options());
+    let is_arrow = options.format.get_ext() == "arrow";
+    for url in table.table_paths() {
+        let store = state.runtime_env().object_store(url)?;
+        for file in list(url, &options.file_extension, state).await? {
+            let location = FileLocation::listed(&store, &file);
+            let footer = if is_arrow { location.arrow_schema().await? } else { None };
+            let own = match footer {
+                Some(schema) => Ok(Arc::new(schema)),
+                None => options.format.infer_schema(state, &store, &[file]).await,
+            };
+            // The scan reports a file that cannot be read.
+            let Ok(own) = own else { continue };
+            let mut fields = own.fields().iter().enumerate();
+            if fields.any(|(at, it)| expected.index_of(it.name()).is_ok_and(|it| it != at))
+                || is_arrow && own.fields().len() < expected.fields().len()
+            {
+                return exec_err!(
+                    "{location} does not have the columns of its table in the same order\n\
+                     read each file by its path, and combine them with UNION ALL BY NAME"
+                );
+            }
+        }
+    }
+    Ok(())
+}
