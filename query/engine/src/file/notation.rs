@@ -2,7 +2,7 @@
 //!
 //! A column is converted only if its first rows allow a single reading. Otherwise it gets a warning.
 
-use super::cells::{NO_DELIMITER, Row, lenient_number};
+use super::cells::{NO_DELIMITER, Row, is_plain_number, lenient_number};
 
 /// The usual placeholders for a missing number. They stay text, but do not make their column a text column.
 const PLACEHOLDERS: [&str; 6] = ["", "-", "n/a", "na", "null", "none"];
@@ -122,6 +122,7 @@ pub(super) fn detect(rows: &[Row<'_>], width: usize, delimiter: u8) -> Vec<Colum
             }
             _ => text_warning(cells).filter(|_| !is_numeric),
         };
+        let warning = warning.or_else(|| version_warning(cells));
         ColumnFormat { is_numeric, notation, warning }
     };
     columns.iter().zip(marks).map(format).collect()
@@ -129,15 +130,28 @@ pub(super) fn detect(rows: &[Row<'_>], width: usize, delimiter: u8) -> Vec<Colum
 
 /// Returns whether cells can be numbers with a decimal point, and with a decimal comma. A minority may be words.
 fn possible_marks(cells: &[&str]) -> [bool; 2] {
-    // Telephone numbers, IPv4 addresses and footnotes can look like numbers.
-    let is_code = |cell: &&str| {
-        let parts: Vec<&str> = cell.split([' ', '.']).collect();
-        cell.starts_with('(') || parts.len() > 2 && parts.iter().all(|part| part.len() == 3)
+    // Telephone numbers, IPv4 addresses, lists of ids and footnotes can look like numbers.
+    let triples = |cell: &str| {
+        cell.split([' ', '.', ',']).try_fold(0, |count, it| (it.len() == 3).then_some(count + 1))
     };
+    let are_codes = cells.iter().all(|it| it.starts_with('(') || triples(it).is_some())
+        && cells.iter().any(|it| it.starts_with('(') || triples(it) > Some(2));
     let numbers = || cells.iter().filter(|cell| !cell.contains(char::is_alphabetic));
-    let is_possible = 2 * numbers().count() > cells.len() && !cells.iter().all(is_code);
+    let is_possible = 2 * numbers().count() > cells.len() && !are_codes;
     [Notation::DecimalPoint, Notation::DecimalComma]
         .map(|it| is_possible && numbers().all(|cell| it.token(cell).is_some()))
+}
+
+/// Returns a warning if cells such as `1.9` and `1.10` may be versions. A program that writes numbers either gives them all the same
+/// places, or omits their trailing zeros.
+fn version_warning(cells: &[&str]) -> Option<String> {
+    let minor = |cell: &str| Some(cell.split_once('.').filter(|_| is_plain_number(cell))?.1.len());
+    let short = cells.iter().find(|it| minor(it) == Some(1) && !it.ends_with('0'))?;
+    let long =
+        cells.iter().find(|it| minor(it) == Some(2) && it.ends_with('0') && !it.ends_with("00"))?;
+    Some(format!(
+        "has {short:?} and {long:?}, which are compared as numbers; if they are versions or codes, use CAST(COLUMN AS TEXT)"
+    ))
 }
 
 /// Returns a warning if cells that are read as text look like numbers or dates, which do not sort correctly as text.

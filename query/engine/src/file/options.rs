@@ -10,6 +10,7 @@ use datafusion::sql::sqlparser::ast::{
 };
 
 use crate::bridge::SharedCell;
+use crate::limits::WARNINGS_MAX;
 use crate::statement::visit;
 
 /// The warnings that a session has not reported yet.
@@ -34,6 +35,8 @@ pub(super) struct ReadOptions {
     /// The lower-case names of the columns that the statement uses as text. Their notation is not converted.
     pub(super) text_columns: Arc<BTreeSet<String>>,
     pub(super) warnings: Warnings,
+    /// The name and the columns of the delimited file that was opened first.
+    pub(super) first_header: SharedCell<Option<(String, BTreeSet<String>)>>,
 }
 
 /// The part of delimited text that a pass needs. Converting cells to JSON costs more than splitting them.
@@ -51,7 +54,32 @@ impl ReadOptions {
     pub(super) fn new(statement: &Statement, warnings: Warnings) -> Self {
         let mut columns = TextColumns::default();
         visit(&mut statement.clone(), &mut columns);
-        Self { needs: Needs::Everything, text_columns: Arc::new(columns.0), warnings }
+        Self {
+            needs: Needs::Everything,
+            text_columns: Arc::new(columns.0),
+            warnings,
+            ..Self::default()
+        }
+    }
+
+    /// Warns if a file and the first one each have a column that the other lacks. Their first rows may then be data.
+    pub(super) fn compare_header(&self, file: &str, columns: &BTreeSet<String>) {
+        self.first_header.change(|first| {
+            let (other, known) = first.get_or_insert_with(|| (file.to_owned(), columns.clone()));
+            if !known.is_subset(columns) && !columns.is_subset(known) {
+                let [a, b] = [other.as_str().min(file), other.as_str().max(file)];
+                self.warn([format!(
+                    "{a} and {b} have different headers; columns are matched by name, and a first row without numbers is a header"
+                )]);
+            }
+        });
+    }
+
+    /// Adds warnings, up to their limit.
+    pub(super) fn warn(&self, texts: impl IntoIterator<Item = String>) {
+        self.warnings.change(|all| {
+            all.extend(texts.into_iter().take(WARNINGS_MAX.saturating_sub(all.len())));
+        });
     }
 }
 

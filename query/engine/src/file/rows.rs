@@ -47,7 +47,7 @@ struct Column {
     /// The name as a JSON string, followed by a colon.
     key: Vec<u8>,
     format: ColumnFormat,
-    /// Whether the statement parses the column itself, and its points may group thousands.
+    /// Whether the statement parses the column itself, and its points may not be decimal points.
     is_text: bool,
     is_needed: bool,
     /// The types of the cells so far, for [`Needs::Types`].
@@ -142,7 +142,7 @@ impl RowParser {
         key.push(b':');
         let mut format = self.dialect.columns.get(self.columns.len()).cloned().unwrap_or_default();
         let is_text = self.options.text_columns.contains(&name.to_lowercase());
-        // As numbers, the cells of such a column would lose their trailing zeros, as in `1.200`.
+        // As numbers, the cells of such a column would lose their trailing zeros, as in `1.200` and `1.10`.
         let is_text = is_text
             && (format.notation.take() == Some(Notation::DecimalComma))
                 | format.warning.take().is_some();

@@ -8,10 +8,10 @@ use pyralog_text::{Stream, decompress};
 use super::dialect::Dialect;
 use super::format_extension;
 use super::location::FileLocation;
-use super::options::{ReadOptions, Warnings};
+use super::options::ReadOptions;
 use super::rows::RowParser;
 use super::values::JsonSplitter;
-use crate::limits::{DOCUMENT_BYTES_MAX, HEAD_BYTES, READ_BYTES, WARNINGS_MAX};
+use crate::limits::{DOCUMENT_BYTES_MAX, HEAD_BYTES, READ_BYTES};
 use crate::records::Lines;
 
 /// An open text file. All its methods block.
@@ -19,7 +19,7 @@ pub(super) struct TextFile {
     name: String,
     buffer: TextBuffer,
     format: TextFormat,
-    warnings: Warnings,
+    options: ReadOptions,
 }
 
 /// The unread text of a file, as far as it has been loaded.
@@ -63,7 +63,9 @@ impl TextFile {
         let format = if let Some(splitter) = JsonSplitter::detect(&buffer.text, &extension) {
             TextFormat::Json(splitter)
         } else if let Some(dialect) = Dialect::detect(buffer.window(), &extension) {
-            TextFormat::Delimited(Box::new(RowParser::new(dialect, options.clone())))
+            let parser = RowParser::new(dialect, options.clone());
+            options.compare_header(&name, &parser.names().into_iter().collect());
+            TextFormat::Delimited(Box::new(parser))
         } else {
             TextFormat::Plain
         };
@@ -71,7 +73,7 @@ impl TextFile {
             let message = "the data is in a Markdown code block; remove the lines with ```";
             return Err(in_file(&name, &buffer.error(0, message)));
         }
-        let file = Self { name, buffer, format, warnings: options.warnings.clone() };
+        let file = Self { name, buffer, format, options: options.clone() };
         file.report_warnings();
         Ok(file)
     }
@@ -95,8 +97,7 @@ impl TextFile {
     fn report_warnings(&self) {
         if let TextFormat::Delimited(parser) = &self.format {
             let found = parser.warnings().into_iter().map(|text| format!("{}: {text}", self.name));
-            self.warnings
-                .change(|all| all.extend(found.take(WARNINGS_MAX.saturating_sub(all.len()))));
+            self.options.warn(found);
         }
     }
 

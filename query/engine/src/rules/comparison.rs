@@ -146,7 +146,7 @@ impl Scope<'_> {
         if !operands.iter().any(|it| has_keys(it)) {
             text_operands::read_compared(operands, &self.schema);
         }
-        self.reject_relative_times(&mut expr)?;
+        self.reject_unreadable_times(&mut expr)?;
         // The cast around a mixed value rounds it by another rule.
         if let Some(value) = Step::RoundText.argument(&expr)
             && self.operand(value) == Operand::Text(TextClass::Mixed)
@@ -198,18 +198,17 @@ impl Scope<'_> {
         self.rewrite_comparison(expr)
     }
 
-    /// Rejects the order of a timestamp in a string and a word that `PostgreSQL` reads as a time. Both would count as text.
-    fn reject_relative_times(&self, expr: &mut Expr) -> Result<()> {
+    /// Rejects the order of a timestamp in a string and a literal that only `PostgreSQL` reads as a time. Both would count as text.
+    fn reject_unreadable_times(&self, expr: &mut Expr) -> Result<()> {
         let is_order = matches!(expr, Expr::Between(_))
             || matches!(expr, Expr::BinaryExpr(it) if it.op.swap().is_some_and(|op| op != it.op));
         let operands = compared_operands(expr);
-        let mut words = operands.iter().filter_map(|it| it.as_literal()?.try_as_str()?);
-        let relative = ["now", "today", "tomorrow", "yesterday"];
+        let mut texts = operands.iter().filter_map(|it| it.as_literal()?.try_as_str()?);
         if is_order
-            && let Some(word) = words.find(|it| relative.contains(&&*it.to_lowercase()))
+            && let Some((text, hint)) = texts.find_map(|it| Some((it, hint_for_time(it)?)))
             && operands.iter().any(|it| self.operand(it) == Operand::Text(TextClass::Times))
         {
-            return plan_err!("'{word}' is not a timestamp\nuse now() or current_date");
+            return plan_err!("'{text}' is not a timestamp\n{hint}");
         }
         Ok(())
     }
@@ -424,6 +423,22 @@ impl Scope<'_> {
             _ => Operand::Other,
         }
     }
+}
+
+/// Returns a hint if a text seems to mean a time, although it is not one. The start of one, such as `2024-06`, sorts correctly as text.
+fn hint_for_time(text: &str) -> Option<&'static str> {
+    if ["now", "today", "tomorrow", "yesterday"].contains(&&*text.to_lowercase()) {
+        return Some("use now() or current_date");
+    }
+    let mut numbers = text.split(|it: char| !it.is_ascii_digit());
+    let has_year =
+        numbers.any(|it| it.len() >= 4 && (it.starts_with("19") || it.starts_with("20")));
+    let starts_with_year = matches!(
+        text.trim().as_bytes(),
+        [_, _, _, _] | [b'0'..=b'9', _, _, b'0'..=b'9', b'-' | b'/', ..]
+    );
+    (has_year && !starts_with_year)
+        .then_some("write a date as in '2026-03-01', or cast the column to TEXT")
 }
 
 fn is_distinct_list(call: &AggregateFunction) -> bool {

@@ -119,6 +119,25 @@ fn a_scalar_subquery_without_rows_is_null() {
 }
 
 #[test]
+fn a_date_of_any_year_compares_with_a_timestamp() {
+    check(&[
+        ("DATE '9999-12-31' > now() AND DATE '0001-01-01' < now()", "true,true,true,true"),
+        ("day::date + 1000000 > now()", "true,true,true,"),
+        ("day::date < TIMESTAMP '2024-03-01 00:00:00.000000001'", "true,true,false,"),
+        ("day::date IN (TIMESTAMP '2024-03-01', now())", "false,true,false,"),
+    ]);
+}
+
+#[test]
+fn a_date_in_another_form_is_not_ordered_as_text() {
+    for date in ["20240301", "03/01/2024", "Mar 1 2024", "1.3.2024"] {
+        let failure = evaluate(&format!("day >= '{date}'"), Vec::new()).unwrap_err();
+        assert!(failure.message().contains("is not a timestamp"), "{failure:?}");
+    }
+    check(&[("day >= '2024-03'", "false,true,true,"), ("seen > 'm'", "false,true,false,")]);
+}
+
+#[test]
 fn dates_in_strings_compare_as_instants() {
     check(&[
         ("day >= DATE '2024-03-01'", "false,true,true,"),
@@ -127,7 +146,7 @@ fn dates_in_strings_compare_as_instants() {
         ("day = '2024-03-01T01:00:00+01:00'", "false,true,false,"),
         ("'2024-03-01 12:00:00' > day", "true,true,false,"),
         ("day < seen", "false,,false,"),
-        ("day <= seen", "false,true,true,"),
+        ("day <= seen", "false,,true,"),
         ("seen < '2024-03-01'", "true,,false,"),
         ("seen <> '2024-03-02 00:00:00'", "true,true,false,"),
     ]);

@@ -2,9 +2,14 @@
 //!
 //! Coercion would round it to the places of the other operand, read it as nanoseconds, which end in the year 2262, or reject it.
 
+use std::sync::Arc;
+
+use datafusion::arrow::array::AsArray as _;
 use datafusion::arrow::datatypes::{
-    DECIMAL128_MAX_PRECISION, DECIMAL128_MAX_SCALE, DataType, TimeUnit,
+    DECIMAL128_MAX_PRECISION, DECIMAL128_MAX_SCALE, DataType, Date32Type, TimeUnit,
+    TimestampNanosecondType,
 };
+use datafusion::arrow::temporal_conversions::NANOSECONDS_IN_DAY;
 use datafusion::common::{DFSchema, ScalarValue};
 use datafusion::logical_expr::expr::WindowFunctionParams;
 use datafusion::logical_expr::{
@@ -14,13 +19,16 @@ use datafusion::logical_expr::{
 use super::literals::Exact;
 use super::numbers::INTERVAL;
 use super::quotients::wide_decimal;
+use crate::function::conversion;
 use crate::mixed::{fraction_digits, without_exponent};
 use crate::time_text::to_rfc_3339;
 
 /// The digits of a fraction of a second that microseconds hold.
 const MICROSECOND_DIGITS: usize = 6;
 
-/// Casts the text among the operands of a comparison. None of them may be mixed.
+const NANOSECONDS: DataType = DataType::Timestamp(TimeUnit::Nanosecond, None);
+
+/// Casts the text and the dates among the operands of a comparison. None of them may be mixed.
 pub(super) fn read_compared(mut operands: Vec<&mut Expr>, schema: &DFSchema) {
     read_intervals(&mut operands, schema);
     let types: Vec<_> =
@@ -30,6 +38,11 @@ pub(super) fn read_compared(mut operands: Vec<&mut Expr>, schema: &DFSchema) {
     };
     let other = types.iter().find(is_read);
     let Some(other) = other else { return };
+    if *other == NANOSECONDS {
+        for (date, _) in operands.iter_mut().zip(&types).filter(|it| *it.1 == DataType::Date32) {
+            **date = nearest_midnight(std::mem::take(*date));
+        }
+    }
     for (text, _) in operands.into_iter().zip(&types).filter(|it| it.1.is_string()) {
         let literal = text.as_literal().and_then(|it| it.try_as_str()?);
         *text = match other {
@@ -44,6 +57,17 @@ pub(super) fn read_compared(mut operands: Vec<&mut Expr>, schema: &DFSchema) {
             _ => cast(text.clone(), wide_decimal(DECIMAL128_MAX_SCALE)),
         };
     }
+}
+
+/// Converts a date to nanoseconds. One that is out of their range, such as 9999-12-31, becomes their first or last time.
+fn nearest_midnight(date: Expr) -> Expr {
+    let convert = conversion("midnight", [DataType::Date32, NANOSECONDS], |dates| {
+        let midnight = |days: i32| i64::from(days).saturating_mul(NANOSECONDS_IN_DAY);
+        Ok(Arc::new(
+            dates.as_primitive::<Date32Type>().unary::<_, TimestampNanosecondType>(midnight),
+        ))
+    });
+    convert.call(vec![date])
 }
 
 /// Makes all operands intervals, if they include both text and an interval or a difference of timestamps.

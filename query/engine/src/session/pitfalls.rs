@@ -1,9 +1,10 @@
 //! Warns of the expressions that have another meaning here than in `PostgreSQL` and `DuckDB`, because earlier releases gave them that one.
 
 use std::cell::Cell;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 
-use datafusion::arrow::datatypes::DataType;
+use datafusion::arrow::datatypes::{DataType, Fields};
 use datafusion::common::tree_node::{TreeNode as _, TreeNodeRecursion};
 use datafusion::common::{Column, Result, ScalarValue, plan_err};
 use datafusion::logical_expr::expr::Alias;
@@ -29,7 +30,7 @@ const SPACESHIP_HINT: &str = "for the cosine distance, write embedding::vector <
 const SELECTIONS: &str =
     "abs coalesce first_value greatest lag last_value lead least max min nullif nvl";
 
-/// The operators of a statement that its plan no longer shows.
+/// The operators and names of a statement that its plan no longer shows.
 #[derive(Default)]
 pub(super) struct Pitfalls<'a> {
     parameters: &'a [ScalarValue],
@@ -37,6 +38,8 @@ pub(super) struct Pitfalls<'a> {
     has_spaceship: bool,
     /// Whether an operand of `<=>` has the text of a vector.
     has_vector_text: bool,
+    /// The names without quotes, in lower case.
+    unquoted: BTreeSet<String>,
 }
 
 impl VisitorMut for Pitfalls<'_> {
@@ -54,6 +57,8 @@ impl VisitorMut for Pitfalls<'_> {
                 self.has_vector_text |= visit_expressions(&*expr, find).is_break();
                 self.has_spaceship = true;
             }
+            ast::Expr::Identifier(name) => self.note(std::slice::from_ref(name)),
+            ast::Expr::CompoundIdentifier(names) => self.note(names),
             _ => {}
         }
         ControlFlow::Continue(())
@@ -65,6 +70,30 @@ impl<'a> Pitfalls<'a> {
         let mut found = Self { parameters, ..Self::default() };
         visit(statement, &mut found);
         found
+    }
+
+    fn note(&mut self, names: &[ast::Ident]) {
+        let unquoted = names.iter().filter(|it| it.quote_style.is_none());
+        self.unquoted.extend(unquoted.map(|it| it.value.to_ascii_lowercase()));
+    }
+
+    /// Warns of a name without quotes that matches several columns or nested fields, of which it selects only one.
+    fn check_case(&self, fields: &Fields, warn: &impl Fn(String)) {
+        let mut spellings = BTreeMap::new();
+        for field in fields {
+            let (name, key) = (field.name(), field.name().to_ascii_lowercase());
+            if !self.unquoted.contains(&key) {
+                continue;
+            }
+            if let Some(other) = spellings.insert(key, name) {
+                warn(format!(
+                    "`{other}` and `{name}` are different columns: put one in double quotes, or write coalesce(\"{other}\", \"{name}\")"
+                ));
+            }
+            if let DataType::Struct(nested) = field.data_type() {
+                self.check_case(nested, warn);
+            }
+        }
     }
 
     /// Returns the text of a literal or a parameter.
@@ -103,6 +132,9 @@ impl<'a> Pitfalls<'a> {
             self.check_keys(keys, node, &warn)
         };
         let checked = plan.apply_with_subqueries(|node| {
+            if let LogicalPlan::TableScan(scan) = node {
+                self.check_case(scan.projected_schema.fields(), &warn);
+            }
             let keys = match node {
                 LogicalPlan::Sort(it) => &it.expr[..],
                 LogicalPlan::Distinct(Distinct::On(it)) => it.sort_expr.as_deref().unwrap_or(&[]),

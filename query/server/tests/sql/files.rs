@@ -2,8 +2,12 @@
 
 use std::fmt::Write as _;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
+use datafusion::parquet::data_type::DataType as PhysicalType;
+use datafusion::parquet::file::writer::SerializedFileWriter;
+use datafusion::parquet::schema::parser::parse_message_type;
 use pyralog_client::Security;
 use pyralog_query::output::{Format, Printer};
 use pyralog_query::{Bridge, Session, Settings, parse};
@@ -80,6 +84,20 @@ impl Local {
     pub(crate) fn csv(&mut self, sql: &str) -> String {
         self.query(sql, Format::Csv)
     }
+}
+
+/// Returns a Parquet file whose columns have a physical type that Arrow does not write.
+fn parquet<T: PhysicalType>(fields: &str, columns: &[&[T::T]]) -> Vec<u8> {
+    let schema = parse_message_type(&format!("message m {{ {fields} }}")).unwrap().into();
+    let mut file = SerializedFileWriter::new(Vec::new(), schema, Arc::default()).unwrap();
+    let mut group = file.next_row_group().unwrap();
+    for values in columns {
+        let mut column = group.next_column().unwrap().unwrap();
+        column.typed::<T>().write_batch(values, None, None).unwrap();
+        column.close().unwrap();
+    }
+    group.close().unwrap();
+    file.into_inner().unwrap()
 }
 
 /// Returns the rows of a file with this content.
@@ -171,6 +189,14 @@ fn a_doubtful_column_or_row_is_kept_with_a_warning() {
         ("a,b\nx,1\ny,2\nTotal:,3\n,\n", "sum(b)", "6", "begins with \"Total:\""),
         ("a,b\ntotal,1\ny,2\n", "sum(b)", "3", ""),
         ("a,b\n,kg\nx,1\ny,2\n", "count(*)", "3", "second header"),
+        ("a,b\nx,1.1\ny,1.10\n", "count(DISTINCT b)", "1", "column `b` has \"1.1\" and \"1.10\""),
+        ("a,b\nx,1.1\ny,1.10\nz,2\n", "string_agg(b::text, ' ')", "1.1 1.10 2", ""),
+        ("a,b\nx,1.50\ny,1.25\n", "sum(b)", "2.75", ""),
+        ("a,b\nx,1.5\ny,1.25\nz,2.0\n", "sum(b)", "4.75", ""),
+        ("a,b\nx,\"101,102,103\"\ny,104\n", "min(b)", "104", "column `b` is text"),
+        ("a,b\nx,\"101,102,103\"\ny,14\n", "max(b)", "101102103", ""),
+        ("b,B\n1,2\n", "sum(b)", "1", "`b` and `B` are different columns"),
+        ("b,B\n1,2\n", "sum(\"B\")", "2", ""),
     ] {
         local.write("a.csv", text);
         assert_eq!(
@@ -184,6 +210,31 @@ fn a_doubtful_column_or_row_is_kept_with_a_warning() {
             "{text:?}: {found}"
         );
     }
+}
+
+#[test]
+fn files_with_unrelated_headers_cause_a_warning() {
+    let mut local = Local::new();
+    local.write("1.csv", "name,country\nalice,DE\n");
+    for (second, is_doubtful) in [("name\nbob\n", false), ("carol,FR\ndan,US\n", true)] {
+        local.write("2.csv", second);
+        assert_eq!(local.csv("SELECT count(*) AS n FROM '@/*.csv'"), "n\n2\n");
+        let found = Vec::from_iter(local.session.take_warnings()).concat();
+        assert_eq!(found.contains("have different headers"), is_doubtful, "{found}");
+    }
+}
+
+#[test]
+fn a_timestamp_of_spark_can_be_in_any_year() {
+    use datafusion::parquet::data_type::{Int96, Int96Type};
+
+    // These are the Julian days of 9999-12-31 and 2026-03-01.
+    let days = [5_373_484, 2_461_101].map(|day| Int96::from(vec![1000, 0, day]));
+    let mut local = Local::new();
+    local.write("t.parquet", parquet::<Int96Type>("required int96 t;", &[&days]));
+    let found =
+        local.csv("SELECT t FROM '@/t.parquet' WHERE t > TIMESTAMP '2026-03-01' ORDER BY t");
+    assert_eq!(found, "t\n2026-03-01T00:00:00.000001\n9999-12-31T00:00:00.000001\n");
 }
 
 #[test]
@@ -368,46 +419,14 @@ fn names_that_differ_in_case_do_not_capture_each_other() {
 }
 
 #[test]
-fn the_files_of_a_table_cannot_change_the_meaning_of_a_column() {
-    let mut local = Local::new();
-    for (format, later, problem) in [
-        ("csv", "2 AS b, 1 AS a", "same order"),
-        ("arrow", "2 AS b, 1 AS a", "same order"),
-        ("parquet", "1.9 AS a, '' AS b", "changed the type of `a`"),
-    ] {
-        let create = format!(
-            "COPY (SELECT 1 AS a, '007' AS b) TO '@/{format}/1.{format}';
-             CREATE OR REPLACE EXTERNAL TABLE t STORED AS {format} LOCATION '@/{format}/'; SELECT * FROM t"
-        );
-        assert_eq!(local.csv(&create), "a,b\n1,007\n");
-        let error = local
-            .csv(&format!("COPY (SELECT {later}) TO '@/{format}/2.{format}'; SELECT * FROM t"));
-        assert!(error.contains(problem), "{error}");
-    }
-    let sql = "COPY (SELECT '' AS b, 1 AS a) TO '@/arrow/2.arrow'; SELECT a FROM '@/arrow/*.arrow'";
-    assert!(local.csv(sql).contains("same order"));
-}
-
-#[test]
 fn a_parquet_interval_does_not_lose_its_months() {
     use datafusion::parquet::data_type::FixedLenByteArrayType;
-    use datafusion::parquet::file::writer::SerializedFileWriter;
-    use datafusion::parquet::schema::parser::parse_message_type;
 
-    let schema = "message m { required fixed_len_byte_array(12) days (INTERVAL); required fixed_len_byte_array(12) months (INTERVAL); }";
-    let schema = parse_message_type(schema).unwrap().into();
-    let mut file =
-        SerializedFileWriter::new(Vec::new(), schema, std::sync::Arc::default()).unwrap();
-    let mut group = file.next_row_group().unwrap();
-    for months in [0_u32, 1] {
-        let values = [0, months].map(|it| [it, 2, 0].map(u32::to_le_bytes).concat().into());
-        let mut column = group.next_column().unwrap().unwrap();
-        column.typed::<FixedLenByteArrayType>().write_batch(&values, None, None).unwrap();
-        column.close().unwrap();
-    }
-    group.close().unwrap();
+    let schema = "required fixed_len_byte_array(12) days (INTERVAL); required fixed_len_byte_array(12) months (INTERVAL);";
+    let [days, months] = [0_u32, 1]
+        .map(|months| [0, months].map(|it| [it, 2, 0].map(u32::to_le_bytes).concat().into()));
     let mut local = Local::new();
-    local.write("t.parquet", file.into_inner().unwrap());
+    local.write("t.parquet", parquet::<FixedLenByteArrayType>(schema, &[&days, &months]));
     assert_eq!(local.csv("SELECT days FROM '@/t.parquet'"), "days\n2 days\n2 days\n");
     let error = local.csv("SELECT days FROM '@/t.parquet' WHERE months > INTERVAL '3 days'");
     assert!(error.contains("`months`") && error.contains("an interval with months"), "{error}");
