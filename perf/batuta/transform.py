@@ -61,6 +61,7 @@ def measure(program: str, count: int, stack: ExitStack) -> None:
         time.sleep(0.1)
     elapsed, cpu = time.monotonic() - began, cpu_seconds(pid) - cpu_before
 
+    environment["XDG_CACHE_HOME"] = "/proc/none"  # No background process writes copies into the folder.
     found = run("sql", "--format", "csv", "SELECT count(*), count(DISTINCT id) FROM output").split()[-1]
     if found != f"{count},{count}":
         sys.exit(f"expected {count} distinct records, found {found}")

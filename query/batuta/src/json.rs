@@ -22,10 +22,15 @@ impl Value {
     /// # Errors
     /// Fails with [`Syntax`](crate::ErrorKind::Syntax) if the text is not JSON, or if parsing exceeds a limit of `meter`.
     pub fn from_json(text: &str, meter: &mut Meter) -> Result<Self> {
-        meter.scan(text)?;
-        let mut parser = Parser { text, at: 0, meter };
-        let value = parser.value()?;
-        if parser.peek().is_some() { Err(parser.invalid()) } else { Ok(value) }
+        Parser { text, at: 0, has_floats: true, meter }.document()
+    }
+
+    /// Like [`Self::from_json`], but every number with a fraction or an exponent is a decimal.
+    ///
+    /// # Errors
+    /// Fails like [`Self::from_json`].
+    pub fn from_json_with_decimals(text: &str, meter: &mut Meter) -> Result<Self> {
+        Parser { text, at: 0, has_floats: false, meter }.document()
     }
 
     /// Appends the value to `out` as JSON. A value with a [source](Self::with_source) is written as that. Otherwise keys are sorted,
@@ -85,6 +90,8 @@ impl Value {
 struct Parser<'a> {
     text: &'a str,
     at: usize,
+    /// Whether a number is a float if that keeps its digits.
+    has_floats: bool,
     meter: &'a mut Meter,
 }
 
@@ -95,6 +102,12 @@ impl Metered for Parser<'_> {
 }
 
 impl Parser<'_> {
+    fn document(mut self) -> Result<Value> {
+        self.meter.scan(self.text)?;
+        let value = self.value()?;
+        if self.peek().is_some() { Err(self.invalid()) } else { Ok(value) }
+    }
+
     fn value(&mut self) -> Result<Value> {
         match self.peek() {
             Some(b'"') => self.string().map(Value::String),
@@ -181,10 +194,10 @@ impl Parser<'_> {
             return number::parse_integer(text, 10, self.meter)?.ok_or_else(|| self.invalid());
         }
         let float: f64 = text.parse().map_err(|_| self.invalid())?;
-        if is_rounded(text, float) {
-            return Value::from_decimal(text, self.meter);
+        if self.has_floats && !is_rounded(text, float) {
+            return Ok(float.into());
         }
-        Ok(float.into())
+        Value::from_decimal(text, self.meter)
     }
 
     fn digits(&mut self) -> Result<()> {

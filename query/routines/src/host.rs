@@ -5,20 +5,17 @@ use datafusion::arrow::datatypes::SchemaRef;
 use datafusion::sql::parser::Statement as EngineStatement;
 use datafusion::sql::sqlparser::ast::Statement as Sql;
 use pyralog_batuta::{Cancellation, Error, Host, Limits, Meter, Result, Value, Vector};
-use pyralog_engine::arguments::prepare_json;
 use pyralog_engine::bridge::bounded;
 use pyralog_engine::failure::{Failure, Status};
 use pyralog_engine::prql;
 use pyralog_engine::session::{Session, Sink};
 use pyralog_engine::settings::Settings;
-use pyralog_engine::statement::visit;
 use pyralog_tables::{Command, Connection, Statement, parse};
-use serde_json::value::to_raw_value;
 use tokio::runtime::Handle;
 use tokio::time::sleep;
 
-use crate::decimals::DecimalParameters;
-use crate::limits::{ARGUMENTS_BYTES_MAX, CANCELLATION_PAUSE, TRANSACTION_ATTEMPTS_MAX};
+use crate::limits::{CANCELLATION_PAUSE, TRANSACTION_ATTEMPTS_MAX};
+use crate::parameters::Places;
 use crate::values::{self, failure, host_error, located};
 
 /// The names of the functions that [`DatabaseHost`] executes.
@@ -165,35 +162,17 @@ impl DatabaseHost {
         values: &Vector,
         meter: &mut Meter,
     ) -> Result<(), Failure> {
-        let assigned = statement.standard().map(|it| self.connection.assigned_parameters(it));
-        let assigned = assigned.map(|it| self.runtime.block_on(it)).unwrap_or_default();
-        let (mut arguments, mut decimals, mut bytes) =
-            (Vec::new(), DecimalParameters::default(), 0);
-        for (at, value) in values.elements().enumerate() {
-            let is_json = assigned.get(&at) == Some(&true);
-            let mut argument = values::argument(value, is_json, meter).map_err(failure)?;
-            if value.is_decimal() && !is_json {
-                argument =
-                    to_raw_value(decimals.add(at, argument.get())).expect("a string is JSON");
-            }
-            bytes += argument.get().len();
-            if bytes > ARGUMENTS_BYTES_MAX {
-                let text =
-                    format!("the values of a statement can have {} MiB", ARGUMENTS_BYTES_MAX >> 20);
-                return Err(Failure::new(Status::Failure, text).with_sqlstate("54000"));
-            }
-            arguments.push(argument);
-        }
-        self.session.bind(match statement {
+        let parameters = match statement {
             Statement::Sql(sql) => {
-                visit(sql, &mut decimals);
-                prepare_json(sql, &arguments)?
+                let places = Places::of(sql, values, (&self.connection, &mut self.session));
+                self.runtime.block_on(places).prepare(sql, values, meter)?
             }
-            Statement::Command(_) if arguments.is_empty() => Vec::new(),
+            Statement::Command(_) if values.is_empty() => Vec::new(),
             Statement::Command(_) => {
                 return Err(Failure::usage("this statement cannot have parameters"));
             }
-        });
+        };
+        self.session.bind(parameters);
         Ok(())
     }
 

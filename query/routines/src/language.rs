@@ -189,7 +189,8 @@ fn apply(
         for (field, array) in call.arg_fields.iter().zip(arrays) {
             arguments.extend(values::column(field, &array.slice(index, 1), meter)?);
         }
-        let result = unless_error(task.call(function, arguments, &mut Isolated("a function"))?)?;
+        let result =
+            values::call_on_data(&mut task, function, arguments, &mut Isolated("a function"))?;
         let text = values::text(&result, is_document, meter)?;
         bytes += text.as_ref().map_or(0, String::len);
         meter.reserve(bytes)?;

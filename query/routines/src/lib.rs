@@ -13,9 +13,9 @@ pub mod limits;
 
 mod background;
 mod dead_letters;
-mod decimals;
 mod host;
 mod language;
+mod parameters;
 mod program;
 mod stream;
 mod values;

@@ -25,7 +25,7 @@ use crate::limits::{
     VALUE_BYTES_MAX,
 };
 use crate::program::Program;
-use crate::values::{failure, host_error, reason, unless_error};
+use crate::values::{as_document, call_on_data, failure, host_error, unless_error};
 
 /// The host function that adds a record to the output.
 pub(crate) const EMIT: &str = "emit";
@@ -257,16 +257,12 @@ impl Processor {
         self.output.ends.clear();
         let meter = &mut Meter::new(Limits::default());
         let value = match record.value.map(str::from_utf8) {
-            Some(Ok(text)) => Value::from_json(text, meter)?.with_source(text),
+            Some(Ok(text)) => as_document(Value::from_json(text, meter)?, text),
             Some(Err(error)) => return Err(host_error(error)),
             None => Value::Nil,
         };
         let Some(initial) = &self.initial else {
-            // A record such as `{"error": "disk full"}` is data for a function that only passes it on.
-            let lookalike = reason(&value).map(ToString::to_string);
-            let result = self.task.call(&self.function, [value], &mut self.output)?;
-            let is_data = reason(&result).map(ToString::to_string) == lookalike;
-            return match if is_data { result } else { unless_error(result)? } {
+            return match call_on_data(&mut self.task, &self.function, [value], &mut self.output)? {
                 Value::Nil => Ok(()),
                 result => self.output.push(&result, meter),
             };

@@ -3,7 +3,7 @@
 use datafusion::arrow::array::{Array, RecordBatch};
 use datafusion::arrow::datatypes::{DataType, Field, FieldRef};
 use datafusion::arrow::json::writer::make_encoder;
-use pyralog_batuta::{Error, ErrorKind, Map, Meter, Result, Value};
+use pyralog_batuta::{Error, ErrorKind, Host, Map, Meter, Result, Task, Value};
 use pyralog_engine::failure::{Failure, Status};
 use pyralog_engine::{JsonEncoders, padded};
 use pyralog_tables::{JSONB, is_json};
@@ -53,13 +53,12 @@ pub(crate) fn column(field: &FieldRef, array: &dyn Array, meter: &mut Meter) -> 
             return Ok(float.unwrap_or(f64::NAN).into());
         }
         Ok(match Value::from_json(&text, meter)? {
-            Value::String(text) if is_document => match Value::from_json(&text, meter) {
+            Value::String(text) if is_document => match document(&text, meter) {
                 // A file can have other strings of the Arrow type that tables use for `jsonb`.
                 Err(error) if error.kind() == ErrorKind::Syntax && !is_json(field) => {
                     Value::String(text)
                 }
-                Ok(Value::Nil) => Value::keyword(Value::JSON_NULL),
-                document => document?.with_source(&text),
+                document => document?,
             },
             Value::String(hex) if matches!(data_type, Binary | LargeBinary | BinaryView) => {
                 format!("\\x{hex}").into()
@@ -68,6 +67,23 @@ pub(crate) fn column(field: &FieldRef, array: &dyn Array, meter: &mut Meter) -> 
         })
     };
     (0..array.len()).map(value).collect()
+}
+
+/// Parses a JSON document. Its fractions are decimals, because they are `numeric` in SQL.
+fn document(text: &str, meter: &mut Meter) -> Result<Value> {
+    Value::from_json_with_decimals(text, meter).map(|it| as_document(it, text))
+}
+
+/// Completes a value that is a whole document with this text. Its `null` must differ from a missing document.
+pub(crate) fn as_document(value: Value, text: &str) -> Value {
+    match value {
+        Value::Nil => Value::keyword(Value::JSON_NULL),
+        value => value.with_source(text),
+    }
+}
+
+pub(crate) fn is_json_null(value: &Value) -> bool {
+    matches!(value, Value::Keyword(name) if **name == *Value::JSON_NULL)
 }
 
 /// Returns whether a column has JSON documents.
@@ -81,7 +97,7 @@ pub(crate) fn text(value: &Value, is_document: bool, meter: &mut Meter) -> Resul
     Ok(match value {
         Value::Nil => None,
         _ if is_document => Some(json(value, meter)?),
-        Value::Keyword(name) if **name == *Value::JSON_NULL => None,
+        _ if is_json_null(value) => None,
         Value::String(text) | Value::Keyword(text) => Some(text.to_string()),
         Value::Symbol(symbol) => Some(symbol.text.to_string()),
         Value::Char(letter) => Some(letter.get().to_string()),
@@ -118,7 +134,7 @@ pub(crate) fn field<'a>(map: &'a Value, name: &str) -> Option<&'a Value> {
 }
 
 /// Returns the reason of an error value.
-pub(crate) fn reason(value: &Value) -> Option<&Value> {
+fn reason(value: &Value) -> Option<&Value> {
     let is_single = matches!(value, Value::Map(map) if map.len() == 1);
     is_single.then(|| field(value, "error")).flatten()
 }
@@ -129,6 +145,23 @@ pub(crate) fn unless_error(value: Value) -> Result<Value> {
         Some(Value::String(text)) => Err(Error::new(ErrorKind::Panic, text.to_string())),
         Some(reason) => Err(Error::new(ErrorKind::Panic, reason.to_string())),
         None => Ok(value),
+    }
+}
+
+/// Calls a function, and fails if it returns an error value. One that equals an argument, as `{"error": "disk full"}` can, is data.
+pub(crate) fn call_on_data<Arguments: AsRef<[Value]> + IntoIterator<Item = Value>>(
+    task: &mut Task,
+    function: &Value,
+    arguments: Arguments,
+    host: &mut dyn Host,
+) -> Result<Value> {
+    let shown = |it: &Value| reason(it).map(ToString::to_string);
+    let lookalikes: Vec<_> = arguments.as_ref().iter().filter_map(shown).collect();
+    let result = task.call(function, arguments, host)?;
+    if shown(&result).is_some_and(|it| lookalikes.contains(&it)) {
+        Ok(result)
+    } else {
+        unless_error(result)
     }
 }
 

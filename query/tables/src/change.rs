@@ -518,6 +518,18 @@ fn conflict_slots(scope: Scope<'_>, element: &Ident) -> Result<(Vec<usize>, bool
     Ok((slots.collect(), predicate.is_some()))
 }
 
+/// Returns the results of a `CASE`, or else the expression itself.
+fn alternatives(expr: &Expr) -> Vec<&Expr> {
+    match expr {
+        Expr::Nested(inner) => alternatives(inner),
+        Expr::Case { conditions, else_result, .. } => {
+            let results = conditions.iter().map(|it| &it.result).chain(else_result.as_deref());
+            results.flat_map(alternatives).collect()
+        }
+        _ => vec![expr],
+    }
+}
+
 /// Returns the parameters that a change assigns directly to a column, each with the column's slot.
 pub(crate) fn assigned_parameters(sql: &Sql, table: &Table) -> Result<Vec<(usize, usize)>> {
     let (mut pairs, mut condition) = (Vec::new(), None);
@@ -563,7 +575,7 @@ pub(crate) fn assigned_parameters(sql: &Sql, table: &Table) -> Result<Vec<(usize
         {
             vec![(slot, &**left), (slot, &**right)]
         }
-        _ => vec![(slot, expr)],
+        _ => alternatives(expr).into_iter().map(|it| (slot, it)).collect(),
     });
     Ok(operands.filter_map(|(slot, expr)| Some((parameter(expr)?, slot))).chain(compared).collect())
 }

@@ -9,16 +9,17 @@ use datafusion::arrow::datatypes::{
 use datafusion::common::{DFSchema, Result, exec_datafusion_err, exec_err};
 use datafusion::logical_expr::planner::RawBinaryExpr;
 use datafusion::logical_expr::{
-    Expr, ExprSchemable as _, Operator, ScalarUDF, Signature, Volatility, cast, lit,
+    Expr, ExprSchemable as _, Operator, ScalarUDF, Signature, Volatility, cast,
 };
 use datafusion::sql::sqlparser::ast::BinaryOperator;
 
 use super::differences::as_interval;
+use super::quotients::{LEAST_DIVIDEND_PLACES, with_scale};
 use crate::function::{conversion, scalar_function};
 
 pub(super) const INTERVAL: DataType = DataType::Interval(IntervalUnit::MonthDayNano);
 
-/// The function that is `/`, except that a quotient of integers keeps its fraction. It is planned as an operator with this name.
+/// The function that is `/`, except that a quotient of integers is a decimal. It is planned as an operator with this name.
 pub const TRUE_DIVIDE: &str = "true_divide";
 
 /// Returns the function that gives a call of [`TRUE_DIVIDE`] its column name.
@@ -41,7 +42,7 @@ pub(super) fn keep_fraction(expr: &mut RawBinaryExpr, schema: &DFSchema) {
     if matches!(&expr.op, BinaryOperator::Custom(name) if name == TRUE_DIVIDE) {
         expr.op = BinaryOperator::Divide;
         if is_integer(&expr.right) && is_integer(&expr.left) {
-            expr.left = std::mem::take(&mut expr.left) * lit(1.0);
+            expr.left = with_scale(std::mem::take(&mut expr.left), LEAST_DIVIDEND_PLACES, schema);
         }
     }
 }

@@ -22,6 +22,9 @@ use crate::limits::{INTERMEDIATE_FRACTION_DIGITS, QUOTIENT_FRACTION_DIGITS};
 /// The places that Arrow adds to those of a dividend.
 const ADDED_PLACES: i8 = 4;
 
+/// The places that a dividend needs for a quotient with [`QUOTIENT_FRACTION_DIGITS`].
+pub(super) const LEAST_DIVIDEND_PLACES: i8 = QUOTIENT_FRACTION_DIGITS - ADDED_PLACES;
+
 pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
     let schema = input_schema(&node);
     rewrite_expressions(node, |expr| Quotients(&schema).rewrite(expr))
@@ -166,7 +169,7 @@ pub(super) fn dividend(left: Expr, right: &Expr, schema: &DFSchema) -> Expr {
         )
     };
     let least = match (is_wide(&left), is_wide(right)) {
-        (_, true) => QUOTIENT_FRACTION_DIGITS - ADDED_PLACES,
+        (_, true) => LEAST_DIVIDEND_PLACES,
         (true, false) => DECIMAL_DEFAULT_SCALE,
         (false, false) => return left,
     };

@@ -123,6 +123,56 @@ fn a_trigger_copies_documents_exactly_and_changes_can_call_functions() {
 }
 
 #[test]
+fn every_kind_of_document_keeps_its_kind_in_an_expression() {
+    let shop = Shop::new(
+        r#"USE shop; CREATE TABLE d (id INT PRIMARY KEY, j JSONB); INSERT INTO d VALUES (1, '{}');
+           CREATE TABLE kinds (j JSONB, s TEXT); INSERT INTO kinds VALUES ('12', 'a'), ('"12"', '12'), ('null', 'b'), ('"null"', 'c');
+           CREATE MODULE m AS $$
+             (defproc replaced [v] (update! :d {:j (jsonb_set :j "{x}" v)} (= :id 1)))
+             (defproc converted [v] (update! :d {:j (jsonb_set :j "{x}" (to_jsonb v))} (= :id 1)))
+             (defproc built [v] (update! :d {:j (jsonb_build_object "x" v)} (= :id 1)))
+             (defproc chosen [v] (update! :d {:j (if (= :id 1) v :j)} (= :id 1)))
+             (deffunction same {:returns "jsonb"} [x] x) $$"#,
+    );
+    for document in
+        [r#""12""#, r#""hi""#, r#""null""#, "null", "1.50", "true", "[1]", r#"{"error": 1}"#]
+    {
+        for (procedure, place) in [
+            ("replaced", "j -> 'x'"),
+            ("converted", "j -> 'x'"),
+            ("built", "j -> 'x'"),
+            ("chosen", "j"),
+        ] {
+            let call = format!("UPDATE d SET j = '{{}}'; CALL {procedure}('{document}'::jsonb)");
+            shop.check(&format!("{call}; SELECT same({place}) = '{document}' FROM d"), "\ntrue\n");
+        }
+    }
+    for (program, expected) in [
+        (r#"(execute (from :kinds (where (= :j "12")) (select :s)))"#, r#"[{:s "12"}]"#),
+        (r#"(execute (from :kinds (where (= :s "12")) (select :j)))"#, r#"[{:j "12"}]"#),
+        (
+            r#"(execute (from :kinds (where (= :j (cast "12" "jsonb"))) (select :s)))"#,
+            r#"[{:s "a"}]"#,
+        ),
+        ("(execute (from :kinds (where (= :j ~:json/null)) (select :s)))", r#"[{:s "b"}]"#),
+        (r#"(delete! :kinds (= :j "null") [:s])"#, r#"[{:s "c"}]"#),
+    ] {
+        assert_eq!(shop.batuta(program), expected, "{program}");
+    }
+}
+
+#[test]
+fn a_procedure_that_fails_changes_nothing_if_another_one_calls_it() {
+    let shop = Shop::new(
+        r#"USE shop; CREATE TABLE t (id INT PRIMARY KEY, n INT); INSERT INTO t VALUES (1, 100);
+           CREATE MODULE m AS $$
+             (defproc debit [n] (update! :t {:n (- :n n)} (= :id 1)) (when (> n 5) (error "declined")))
+             (defproc pay [] (when (error? (debit 10)) (debit 1))) $$; CALL pay()"#,
+    );
+    assert_eq!(shop.batuta("(upsert! :t [:id] {:id 1} [:n])"), "[{:n 99}]");
+}
+
+#[test]
 fn a_copied_value_keeps_its_text() {
     let shop = Shop::new(
         r#"USE shop; CREATE TABLE a (id INT PRIMARY KEY, n NUMERIC, j JSON, b JSONB, f FLOAT8);
@@ -149,8 +199,8 @@ fn a_copied_value_keeps_its_text() {
         rows("a").lines().skip(1).collect::<Vec<_>>()
     );
     for condition in [
-        r#"changed(j)::text IN ('{"a":0,"c":1,"z":1.5}', '[1.0,1]')"#,
-        r#"written(j) IN ('{"a":0,"z":1.5}', '[1.0]')"#,
+        r#"changed(j)::text IN ('{"a":0,"c":1,"z":1.50}', '[1.0,1]')"#,
+        r#"written(j) IN ('{"a":0,"z":1.50}', '[1.0]')"#,
         "same(n)::text = n::text",
         r#"used(2.00) = '[true 7 :a (0 1) false "{\"2\":2.00}"]'"#,
     ] {
@@ -467,11 +517,16 @@ fn the_values_of_a_program_keep_their_meaning_in_a_query() {
 #[test]
 fn a_division_keeps_the_fraction_and_all_digits() {
     let shop = Shop::new(&format!("USE shop; {ITEMS}"));
-    shop.served.fill("sums", 1, [r#"{"amount": 12345678901234567.89, "n": 7}"#]);
+    shop.served.fill(
+        "sums",
+        1,
+        [r#"{"amount": 12345678901234567.89, "n": 7, "long": 9007199254740993}"#],
+    );
     for (query, expected) in [
         ("(from :sums (select {:x (/ :amount 2)}))", "6172839450617283.945M"),
         ("(from :sums (select {:x (/ :n 2 2)}))", "1.75"),
-        ("(from :sums (select {:x (length (str (/ :n 2)))}))", "3"),
+        ("(from :sums (select {:x (/ :long 1)}))", "9007199254740993"),
+        ("(from :sums (where (= (/ :long 1) 9007199254740992)) (aggregate {:x (count)}))", "0"),
         (r#"(sql "SELECT n / $1 AS x FROM sums" 2)"#, "3"),
         (r#"(sql "SELECT n / $1 AS x FROM sums" 2M)"#, "3.5"),
         (r#"(sql "SELECT $1 / id AS x FROM items WHERE id = 4" (/ 1000 100M))"#, "2.5"),
@@ -480,6 +535,17 @@ fn a_division_keeps_the_fraction_and_all_digits() {
         let program = format!("(== {expected} (:x (first (execute {query}))))");
         assert_eq!(shop.batuta(&program), "true", "{query}");
     }
+    assert!(shop.run("SELECT true_divide(n, 0) FROM sums").is_err());
+}
+
+#[test]
+fn an_amount_in_a_document_does_not_drift() {
+    let shop = Shop::new(
+        r#"USE shop; CREATE TABLE t (id INT PRIMARY KEY, doc JSONB); INSERT INTO t VALUES (1, '{"balance": 0.10}')"#,
+    );
+    let program = "(let [[{:keys [doc]}] (execute (from :t))]
+        (update! :t {:doc ~(update doc :balance + 0.20M)} (= :id 1) [:doc]))";
+    assert_eq!(shop.batuta(program), "[{:doc {:balance 0.30M}}]");
 }
 
 #[test]
@@ -512,7 +578,7 @@ fn a_decimal_keeps_its_type_and_digits_in_every_statement() {
             "(execute (from :t (where (in :n [10M 16.69M])) (select :id) (order-by :id) (limit 1M)))",
             "[{:id 1}]",
         ),
-        (r#"(execute (cypher :g "RETURN $x * 2 AS y" {:x 1.25M}))"#, "[{:y 2.5}]"),
+        (r#"(execute (cypher :g "RETURN $x * 2 AS y" {:x 1.25M}))"#, "[{:y 2.5M}]"),
     ] {
         assert_eq!(shop.batuta(program), expected, "{program}");
     }

@@ -83,7 +83,7 @@ fn transforms_and_actors_handle_each_record_once_while_servers_are_killed() {
 fn a_failing_record_stops_a_transform_until_it_has_a_dead_letter_log() {
     let module = |options: &str| {
         format!(
-            "CREATE OR REPLACE MODULE m AS '(deftransform invert {{:from :input :to :output {options}}} [n] (when (some? n) (/ 12 n)))'"
+            "CREATE OR REPLACE MODULE m AS '(deftransform invert {{:from :input :to :output {options}}} [n] (when (not= n :json/null) (/ 12 n)))'"
         )
     };
     let shop = Shop::new(&format!("USE shop; {}", module("")));
@@ -118,13 +118,13 @@ fn a_record_whose_output_is_too_large_is_a_dead_letter() {
 #[test]
 fn a_record_that_a_transform_passes_on_keeps_its_bytes() {
     let shop = Shop::new(
-        "USE shop; CREATE MODULE m AS $$ (deftransform pass {:from :input :to :output} [it] (when (:z it) it)) $$",
+        "USE shop; CREATE MODULE m AS $$ (deftransform pass {:from :input :to :output} [it] (when (not= it {}) it)) $$",
     );
     let record = r#"{"z": 1.10, "a": "\u00e9"}"#;
-    shop.served.fill("input", 1, ["{}", record]);
+    shop.served.fill("input", 1, ["{}", record, "null"]);
     shop.served.fill("output", 1, []);
     let _server = start(&shop, "a");
-    wait_until(|| records(&shop, "output") == [record]);
+    wait_until(|| records(&shop, "output") == [record, "null"]);
 }
 
 /// Returns the number of a server's own actors whose path ends in this way.
