@@ -164,8 +164,11 @@ impl DatabaseHost {
     ) -> Result<(), Failure> {
         let parameters = match statement {
             Statement::Sql(sql) => {
-                let places = Places::of(sql, values, (&self.connection, &mut self.session));
-                self.runtime.block_on(places).prepare(sql, values, meter)?
+                let mut places = self.runtime.block_on(Places::of(sql, &self.connection));
+                let parameters = places.prepare(sql, values, meter)?;
+                let planner = (&self.connection, &mut self.session);
+                self.runtime.block_on(places.check_strings(sql, &parameters, planner))?;
+                parameters
             }
             Statement::Command(_) if values.is_empty() => Vec::new(),
             Statement::Command(_) => {

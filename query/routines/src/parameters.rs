@@ -11,7 +11,7 @@ use datafusion::common::ScalarValue;
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{CastKind, DataType, ExactNumberInfo, Expr, VisitorMut};
 use pyralog_batuta::{Meter, Value, Vector};
-use pyralog_engine::arguments::{index, placeholder_index, prepare_json};
+use pyralog_engine::arguments::{index, placeholder_index, placeholders, prepare_json};
 use pyralog_engine::failure::{Failure, Status};
 use pyralog_engine::padded::NUMBER_SCALE;
 use pyralog_engine::session::Session;
@@ -25,12 +25,12 @@ use crate::values::{self, failure, is_json_null};
 /// The places of a statement's parameters, by index.
 #[derive(Default)]
 pub(crate) struct Places {
-    /// Whether the column or the operand that a parameter stands for is JSON, if that is known.
+    /// Whether a parameter is assigned to JSON, if it is assigned.
     is_json: BTreeMap<usize, bool>,
     /// The values from which a function builds a document, with the type of that document.
     members: BTreeMap<usize, DataType>,
-    /// The operands of casts, in which a string is the text of a value.
-    cast: BTreeSet<usize>,
+    /// The parameters that are strings, as opposed to the JSON text of a collection.
+    strings: BTreeSet<usize>,
 }
 
 /// A visitor that casts placeholders to these types.
@@ -38,36 +38,57 @@ pub(crate) struct Places {
 struct Casts(BTreeMap<usize, DataType>);
 
 impl Places {
-    /// Finds the places that matter to these values.
-    pub(crate) async fn of(
-        statement: &mut Statement,
-        values: &Vector,
-        (connection, session): (&Connection, &mut Session),
-    ) -> Self {
+    pub(crate) async fn of(statement: &mut Statement, connection: &Connection) -> Self {
         let mut places = Self::default();
         if let Statement::Statement(sql) = statement {
             places.is_json = connection.assigned_parameters(sql).await;
         }
         visit(statement, &mut places);
-        // Only the planner knows the other operands. It is needed only for a string that would be read as another document.
-        let is_open = |at: &usize| !places.is_json.contains_key(at) && !places.cast.contains(at);
-        let is_ambiguous = |at: &usize| matches!(values.get(*at), Some(Value::String(it)) if serde_json::from_str::<&RawValue>(it).is_ok());
+        places
+    }
+
+    /// Fails if a prepared statement compares JSON with a string that it would read as another document. Other strings fail later.
+    pub(crate) async fn check_strings(
+        &self,
+        statement: &Statement,
+        parameters: &[ScalarValue],
+        (connection, session): (&Connection, &mut Session),
+    ) -> Result<(), Failure> {
+        let is_ambiguous = |at: &usize| {
+            let text = parameters.get(*at).and_then(|it| it.try_as_str()?);
+            !self.is_json.contains_key(at)
+                && self.strings.contains(at)
+                && text.is_some_and(|it| serde_json::from_str::<&RawValue>(it).is_ok())
+        };
+        // Only the operands of comparisons are still placeholders.
+        let names = placeholders(statement);
         let ambiguous: BTreeSet<_> =
-            (0..values.len()).filter(is_open).filter(is_ambiguous).collect();
-        if !ambiguous.is_empty() {
-            session.bind(vec![ScalarValue::Null; values.len()]);
-            let described = Box::pin(connection.describe(session, statement)).await;
-            for (name, field) in described.into_iter().flat_map(|it| it.arguments) {
-                let at = index(&name).filter(|it| ambiguous.contains(it));
-                places.is_json.extend(at.zip(field.map(|it| values::is_document(&it))));
+            names.iter().filter_map(|it| index(it)).filter(is_ambiguous).collect();
+        if ambiguous.is_empty() {
+            return Ok(());
+        }
+        let mut untyped = parameters.to_vec();
+        for at in &ambiguous {
+            untyped[*at] = ScalarValue::Null;
+        }
+        session.bind(untyped);
+        let described = Box::pin(connection.describe(session, statement)).await;
+        for (name, field) in described.into_iter().flat_map(|it| it.arguments) {
+            if let Some(at) = index(&name).filter(|it| ambiguous.contains(it))
+                && field.is_some_and(|it| values::is_document(&it))
+            {
+                let text =
+                    format!("the string {:.80} is compared with JSON", parameters[at].to_string());
+                let hint = "write (to_jsonb v) for a JSON string, or cast it to jsonb to parse it";
+                return Err(Failure::usage(text).with_sqlstate("42883").hint(hint));
             }
         }
-        places
+        Ok(())
     }
 
     /// Prepares the statement for its values, and returns those to bind.
     pub(crate) fn prepare(
-        &self,
+        &mut self,
         statement: &mut Statement,
         values: &Vector,
         meter: &mut Meter,
@@ -77,6 +98,7 @@ impl Places {
             let document = self.document_type(at, value);
             let is_json = document.is_some() || self.is_json.get(&at) == Some(&true);
             let mut text = values::argument(value, is_json, meter).map_err(failure)?;
+            self.strings.extend(matches!(value, Value::String(_)).then_some(at));
             casts.0.extend(document.map(|it| (at, it)));
             if value.is_decimal() && !is_json {
                 let (digits, data_type) = as_numeric(text.get());
@@ -112,9 +134,7 @@ impl VisitorMut for Places {
     type Break = ();
 
     fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
-        if let Expr::Cast { expr, .. } = expr {
-            self.cast.extend(placeholder_index(expr));
-        } else if let Expr::Function(call) = expr {
+        if let Expr::Function(call) = expr {
             let (name, arguments) = (dotted(&call.name).to_lowercase(), arguments(call));
             let mut parameters = arguments.into_iter().flatten().map(placeholder_index);
             if name == "jsonb_set" {

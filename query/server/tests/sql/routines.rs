@@ -148,16 +148,28 @@ fn every_kind_of_document_keeps_its_kind_in_an_expression() {
         }
     }
     for (program, expected) in [
-        (r#"(execute (from :kinds (where (= :j "12")) (select :s)))"#, r#"[{:s "12"}]"#),
+        (
+            r#"(execute (from :kinds (where (= :j (to_jsonb "12"))) (select "s") (order-by "s")))"#,
+            r#"[{:s "12"}]"#,
+        ),
         (r#"(execute (from :kinds (where (= :s "12")) (select :j)))"#, r#"[{:j "12"}]"#),
         (
             r#"(execute (from :kinds (where (= :j (cast "12" "jsonb"))) (select :s)))"#,
             r#"[{:s "a"}]"#,
         ),
-        ("(execute (from :kinds (where (= :j ~:json/null)) (select :s)))", r#"[{:s "b"}]"#),
-        (r#"(delete! :kinds (= :j "null") [:s])"#, r#"[{:s "c"}]"#),
+        ("(execute (from :kinds (where (= :j :json/null)) (select :s)))", r#"[{:s "b"}]"#),
+        (r#"(delete! :kinds (= :j (to_jsonb "null")) ["s"])"#, r#"[{:s "c"}]"#),
     ] {
         assert_eq!(shop.batuta(program), expected, "{program}");
+    }
+    shop.run(r#"CREATE GRAPH g; CYPHER g 'CREATE (:U {j: 12}), (:U {j: "12"})'"#).unwrap();
+    for program in [
+        r#"(execute (from :kinds (where (= :j "12"))))"#,
+        r#"(delete! :kinds (in :j ["12"]))"#,
+        r#"(execute (from (cypher :g "MATCH (u:U) RETURN u.j AS j") (where (= :j "12"))))"#,
+    ] {
+        let error = shop.batuta(program);
+        assert!(error.contains("is compared with JSON"), "{program}: {error}");
     }
 }
 
@@ -167,9 +179,11 @@ fn a_procedure_that_fails_changes_nothing_if_another_one_calls_it() {
         r#"USE shop; CREATE TABLE t (id INT PRIMARY KEY, n INT); INSERT INTO t VALUES (1, 100);
            CREATE MODULE m AS $$
              (defproc debit [n] (update! :t {:n (- :n n)} (= :id 1)) (when (> n 5) (error "declined")))
-             (defproc pay [] (when (error? (debit 10)) (debit 1))) $$; CALL pay()"#,
+             (defproc fee [] (sql "UPDATE t SET n = n - 2"))
+             (defproc nested [n] (debit 4) (if (zero? n) (error :last) [(nested (dec n))]))
+             (defproc pay [] (when (error? (debit 10)) (debit 1)) (fee) :paid) $$; CALL pay(); CALL nested(1)"#,
     );
-    assert_eq!(shop.batuta("(upsert! :t [:id] {:id 1} [:n])"), "[{:n 99}]");
+    assert_eq!(shop.batuta("(upsert! :t [:id] {:id 1} [:n])"), "[{:n 93}]");
 }
 
 #[test]
