@@ -290,6 +290,16 @@ impl Scope<'_> {
         if !is_equality && operands == [Operand::Text(TextClass::Times); 2] {
             return Ok(instants::order_columns(left, operator, right));
         }
+        // The other text may come from a subquery or another table.
+        let is_variable_text = |it: &Expr| {
+            it.as_literal().is_none() && self.operand(it) == Operand::Text(TextClass::Plain)
+        };
+        if !is_equality
+            && operands.contains(&Operand::Text(TextClass::Times))
+            && (is_variable_text(&left) || is_variable_text(&right))
+        {
+            return Ok(instants::order_with_text(left, operator, right));
+        }
         // Rows and lists are compared in the order of `ORDER BY`.
         if !is_equality && operands == [Operand::Other; 2] {
             let classes: Classes = [&left, &right].into_iter().map(|it| self.classes(it)).collect();

@@ -51,7 +51,12 @@ pub(super) fn order_columns(left: Expr, operator: Operator, right: Expr) -> Expr
     comparison("text_key", operator).call(vec![left, right])
 }
 
-/// Returns a result of [`order_columns`] as a comparison of keys, which are null for other text.
+/// Compares the order of two strings as timestamps if both are, and otherwise as text.
+pub(super) fn order_with_text(left: Expr, operator: Operator, right: Expr) -> Expr {
+    comparison("any_key", operator).call(vec![left, right])
+}
+
+/// Returns a result of [`order_columns`] or [`order_with_text`] as a comparison of keys, which are null for other text.
 pub(super) fn as_timestamp_keys(expr: &Expr) -> Option<Expr> {
     let Expr::ScalarFunction(call) = expr else { return None };
     let operator = call.func.inner().downcast_ref::<TimeComparison>()?.operator;
@@ -64,7 +69,7 @@ pub(super) fn as_timestamp_keys(expr: &Expr) -> Option<Expr> {
 pub(super) fn comparisons() -> impl Iterator<Item = ScalarUDF> {
     use Operator::{Eq, Gt, GtEq, Lt, LtEq, NotEq};
     let all = |key| [Eq, NotEq, Lt, LtEq, Gt, GtEq].map(|operator| comparison(key, operator));
-    ["timestamp_key", "text_key"].into_iter().flat_map(all)
+    ["timestamp_key", "text_key", "any_key"].into_iter().flat_map(all)
 }
 
 /// Returns the function that replaces a comparison of the results of the function `key`.
@@ -72,7 +77,8 @@ fn comparison(key: &str, operator: Operator) -> ScalarUDF {
     ScalarUDF::from(TimeComparison {
         name: format!("{key}_{operator:?}").to_lowercase(),
         operator,
-        orders_text: key == "text_key",
+        orders_text: key != "timestamp_key",
+        falls_back: key == "any_key",
         signature: Signature::any(2, Volatility::Immutable),
     })
 }
@@ -84,6 +90,8 @@ struct TimeComparison {
     operator: Operator,
     /// Whether other text is unequal to a timestamp, and can be compared with text. Otherwise the result for such text is null.
     orders_text: bool,
+    /// Whether a timestamp is ordered as text against other text.
+    falls_back: bool,
     signature: Signature,
 }
 
@@ -115,13 +123,18 @@ impl ScalarUDFImpl for TimeComparison {
         {
             return apply_cmp(self.operator, &ColumnarValue::Array(Arc::new(left)), &right);
         }
-        let (left, right) = (self.keys(&left, zone), self.keys(&right, zone));
+        let keys = [self.keys(&left, zone), self.keys(&right, zone)];
         let results = (0..call.number_rows).map(|row| {
             // A constant has one key for all rows.
-            let [left, right] = [&left, &right].map(|keys| keys[row.min(keys.len() - 1)]);
+            let [Some(a), Some(b)] = keys.each_ref().map(|it| it[row.min(it.len() - 1)]) else {
+                return None;
+            };
             let is_equality = matches!(self.operator, Operator::Eq | Operator::NotEq);
-            (is_equality || discriminant(&left?) == discriminant(&right?))
-                .then_some(self.holds(left?.cmp(&right?)))
+            if is_equality || discriminant(&a) == discriminant(&b) {
+                return Some(self.holds(a.cmp(&b)));
+            }
+            let [a, b] = [&left, &right].map(|it| it.value(row.min(it.len() - 1)));
+            self.falls_back.then(|| self.holds(a.cmp(b)))
         });
         Ok(ColumnarValue::Array(Arc::new(results.collect::<BooleanArray>())))
     }

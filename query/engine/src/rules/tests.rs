@@ -124,8 +124,17 @@ fn a_date_of_any_year_compares_with_a_timestamp() {
         ("DATE '9999-12-31' > now() AND DATE '0001-01-01' < now()", "true,true,true,true"),
         ("day::date + 1000000 > now()", "true,true,true,"),
         ("day::date < TIMESTAMP '2024-03-01 00:00:00.000000001'", "true,true,false,"),
+        ("day::timestamp(6) < DATE '9999-12-31'", "true,true,true,"),
         ("day::date IN (TIMESTAMP '2024-03-01', now())", "false,true,false,"),
     ]);
+}
+
+#[test]
+fn a_time_that_cannot_be_binned_is_an_error() {
+    let bin =
+        |time: &str| format!("date_bin(INTERVAL '1 day', '{time} 10:00'::timestamp(6))::date");
+    assert!(evaluate(&bin("2026-03-01"), Vec::new()).unwrap().starts_with("2026-03-01,"));
+    assert!(evaluate(&bin("9999-12-31"), Vec::new()).unwrap_err().message().contains("2261"));
 }
 
 #[test]
@@ -134,6 +143,10 @@ fn a_date_in_another_form_is_not_ordered_as_text() {
         let failure = evaluate(&format!("day >= '{date}'"), Vec::new()).unwrap_err();
         assert!(failure.message().contains("is not a timestamp"), "{failure:?}");
     }
+    check(&[
+        ("seen < (SELECT '2024-02-28T23:30:00Z')", "true,false,false,"),
+        ("day >= (SELECT '2024-03')", "false,true,true,"),
+    ]);
     check(&[("day >= '2024-03'", "false,true,true,"), ("seen > 'm'", "false,true,false,")]);
 }
 

@@ -38,10 +38,12 @@ pub(super) fn read_compared(mut operands: Vec<&mut Expr>, schema: &DFSchema) {
     };
     let other = types.iter().find(is_read);
     let Some(other) = other else { return };
-    if *other == NANOSECONDS {
-        for (date, _) in operands.iter_mut().zip(&types).filter(|it| *it.1 == DataType::Date32) {
-            **date = nearest_midnight(std::mem::take(*date));
-        }
+    for (date, _) in operands.iter_mut().zip(&types).filter(|it| *it.1 == DataType::Date32) {
+        **date = match other {
+            &NANOSECONDS => nearest_midnight(std::mem::take(*date)),
+            DataType::Timestamp(_, None) => cast(std::mem::take(*date), other.clone()),
+            _ => continue,
+        };
     }
     for (text, _) in operands.into_iter().zip(&types).filter(|it| it.1.is_string()) {
         let literal = text.as_literal().and_then(|it| it.try_as_str()?);

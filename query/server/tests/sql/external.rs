@@ -85,11 +85,71 @@ fn a_declared_column_has_the_values_of_the_file_or_fails() {
 }
 
 #[test]
-fn the_fields_of_json_are_inferred_from_all_records() {
+fn a_text_file_has_the_values_that_a_query_on_its_path_has() {
+    let late_json = "{\"n\":1}\n".repeat(2000) + "{\"n\":0.5,\"late\":true}\n";
+    let late_csv = format!("a,n\n{}2,7\n", "1,\n".repeat(2000));
+    let time = r#"{"o":{"t":"2026-03-01T12:00:00+02:00"}}"#;
+    for (format, text, columns, select, expected) in [
+        ("json", &*late_json, "", "sum(n) + count(late)", "2001.5"),
+        ("csv", &late_csv, "", "max(n)", "7"),
+        ("json", time, "", "o.t < '2026-03-01T11:00:00Z'", "true"),
+        ("json", "{\"n\":18446744073709551615}", "", "n", "18446744073709551615"),
+        ("json", "{\"n\":9223372036854775807}", "", "n", "9223372036854775807"),
+        ("csv", "n\n1234567890123456.78\n", "", "n", "1234567890123456.78"),
+        ("csv", "n\n1.255\n", "(n DECIMAL(10, 2))", "n", "1.26"),
+        ("json", "{\"n\":-1.259}", "(n DECIMAL(10, 2))", "n", "-1.26"),
+        ("json", r#"{"O":{"userId":5}}"#, "(o STRUCT<userid INT>)", "o['userId']", "5"),
+        ("csv", "n\n1\n2\n", "(n INT)", "count(*)", "2"),
+    ] {
+        let mut local = Local::new();
+        local.write(&format!("a.{format}"), text);
+        let found = local.csv(&format!(
+            "CREATE EXTERNAL TABLE t {columns} STORED AS {format} LOCATION '@/a.{format}'; SELECT {select} AS x FROM t"
+        ));
+        assert_eq!(
+            (found, local.warnings()),
+            (format!("x\n{expected}\n"), String::new()),
+            "{text:.40}"
+        );
+    }
+}
+
+#[test]
+fn a_doubtful_column_causes_a_warning() {
+    for (file, text, columns, warning) in [
+        ("a.csv", "ver\n1.9\n1.10\n", "", "declare the column as TEXT"),
+        ("a.json", "{\"userId\":5}\n{\"userid\":6}", "(userid INT)", "both `userId` and `userid`"),
+        ("m=1/a.json", "{\"id\":1}", "(id INT, m INT)", "add PARTITIONED BY (m)"),
+    ] {
+        let (mut local, format) = (Local::new(), file.rsplit('.').next().unwrap());
+        fs::create_dir_all(local.path("d/m=1")).unwrap();
+        local.write(&format!("d/{file}"), text);
+        local.csv(&format!(
+            "CREATE EXTERNAL TABLE t {columns} STORED AS {format} LOCATION '@/d/'; SELECT * FROM t"
+        ));
+        let found = local.warnings();
+        assert!(found.contains(warning), "{file}: {found}");
+    }
+}
+
+#[test]
+fn declared_names_do_not_hide_another_order_of_columns() {
     let mut local = Local::new();
-    local.write("a.json", "{\"n\":1}\n".repeat(2000) + "{\"n\":0.5,\"late\":true}\n");
-    let found = local.csv(
-        "CREATE EXTERNAL TABLE t STORED AS JSON LOCATION '@/a.json'; SELECT sum(n) AS n, count(late) AS late FROM t",
+    local.write("a.csv", "x,y\n1,2\n");
+    local.write("b.csv", "y,x\n20,10\n");
+    let error = local
+        .csv("CREATE EXTERNAL TABLE t (a INT, b INT) STORED AS CSV LOCATION '@/'; SELECT a FROM t");
+    assert!(error.contains("same order"), "{error}");
+}
+
+#[test]
+fn an_inserted_partition_value_cannot_be_null() {
+    let mut local = Local::new();
+    fs::create_dir(local.path("d")).unwrap();
+    let error = local.csv(
+        "CREATE EXTERNAL TABLE t (id INT, n INT) STORED AS PARQUET PARTITIONED BY (n) LOCATION '@/d/';
+         INSERT INTO t (id, n) VALUES (1, 0); INSERT INTO t (id, n) VALUES (2, NULL)",
     );
-    assert_eq!(found, "n,late\n2000.5,1\n");
+    assert!(error.contains("null to the partition column `n`"), "{error}");
+    assert_eq!(local.csv("SELECT * FROM t"), "id,n\n1,0\n");
 }

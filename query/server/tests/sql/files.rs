@@ -81,6 +81,11 @@ impl Local {
         String::from_utf8(text).unwrap()
     }
 
+    /// Returns and clears the warnings.
+    pub(crate) fn warnings(&mut self) -> String {
+        Vec::from_iter(self.session.take_warnings()).concat()
+    }
+
     pub(crate) fn csv(&mut self, sql: &str) -> String {
         self.query(sql, Format::Csv)
     }
@@ -204,7 +209,7 @@ fn a_doubtful_column_or_row_is_kept_with_a_warning() {
             format!("v\n{result}\n"),
             "{text:?}"
         );
-        let found = Vec::from_iter(local.session.take_warnings()).concat();
+        let found = local.warnings();
         assert!(
             found.contains(warning) && found.is_empty() == warning.is_empty(),
             "{text:?}: {found}"
@@ -219,7 +224,7 @@ fn files_with_unrelated_headers_cause_a_warning() {
     for (second, is_doubtful) in [("name\nbob\n", false), ("carol,FR\ndan,US\n", true)] {
         local.write("2.csv", second);
         assert_eq!(local.csv("SELECT count(*) AS n FROM '@/*.csv'"), "n\n2\n");
-        let found = Vec::from_iter(local.session.take_warnings()).concat();
+        let found = local.warnings();
         assert_eq!(found.contains("have different headers"), is_doubtful, "{found}");
     }
 }

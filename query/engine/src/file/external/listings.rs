@@ -10,7 +10,7 @@ use datafusion::datasource::source_as_provider;
 use datafusion::logical_expr::LogicalPlan;
 use datafusion::prelude::SessionContext;
 
-use super::{file_schema, list, listing_table};
+use super::{ExternalTable, file_schema, list, listing_table};
 use crate::file::format_extension;
 use crate::file::location::FileLocation;
 
@@ -31,6 +31,8 @@ pub(crate) async fn check_files(
         Ok(TreeNodeRecursion::Continue)
     })?;
     for table in &tables {
+        let external = table.downcast_ref::<ExternalTable>();
+        external.into_iter().flat_map(|it| &it.warnings).cloned().for_each(&warn);
         let Some(table) = listing_table(&**table) else { continue };
         let format = table.options().format.get_ext();
         if matches!(&*format, "csv" | "arrow") {
@@ -55,6 +57,7 @@ pub(crate) async fn check_files(
 
 async fn check_positions(table: &ListingTable, state: &dyn Session) -> Result<()> {
     let (expected, options) = (file_schema(table), table.options());
+    let mut first = None;
     let is_arrow = options.format.get_ext() == "arrow";
     for url in table.table_paths() {
         let store = state.runtime_env().object_store(url)?;
@@ -68,7 +71,11 @@ async fn check_positions(table: &ListingTable, state: &dyn Session) -> Result<()
             // The scan reports a file that cannot be read.
             let Ok(own) = own else { continue };
             let mut fields = own.fields().iter().enumerate();
-            if fields.any(|(at, it)| expected.index_of(it.name()).is_ok_and(|it| it != at))
+            // A table may declare other names than its files have.
+            let known = [&expected, &**first.get_or_insert_with(|| Arc::clone(&own))];
+            let is_moved =
+                |at, name| known.iter().any(|it| it.index_of(name).is_ok_and(|it| it != at));
+            if fields.any(|(at, it)| is_moved(at, it.name()))
                 || is_arrow && own.fields().len() < expected.fields().len()
             {
                 return exec_err!(

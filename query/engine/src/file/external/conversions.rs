@@ -1,0 +1,208 @@
+//! Converts the values that `DataFusion` would truncate or replace when it reads or writes the files of a table.
+
+use std::sync::Arc;
+
+use datafusion::arrow::array::{ArrayRef, AsArray as _};
+use datafusion::arrow::compute::kernels::numeric::sub;
+use datafusion::arrow::compute::{CastOptions, cast, cast_with_options};
+use datafusion::arrow::datatypes::{
+    DECIMAL128_MAX_PRECISION, DataType, Field, FieldRef, Float64Type, Schema, SchemaRef,
+};
+use datafusion::arrow::util::display::array_value_to_string;
+use datafusion::catalog::{Session, TableProvider as _};
+use datafusion::common::tree_node::{Transformed, TreeNode as _};
+use datafusion::common::{Result, exec_err};
+use datafusion::datasource::listing::ListingTable;
+use datafusion::logical_expr::{Expr, ScalarUDF};
+use datafusion::physical_expr::expressions::Column;
+use datafusion::physical_expr::{PhysicalExpr, ScalarFunctionExpr};
+use datafusion::physical_expr_adapter::{
+    DefaultPhysicalExprAdapterFactory, PhysicalExprAdapter, PhysicalExprAdapterFactory,
+};
+use datafusion::physical_plan::ExecutionPlan;
+use datafusion::physical_plan::projection::ProjectionExec;
+
+use super::{file_schema, reconfigured};
+use crate::function::conversion;
+use crate::rules::contains;
+
+/// The type as which an integer of JSON is read. It holds every 64-bit integer, and shows a fraction.
+const WIDE_INTEGER: DataType = DataType::Decimal128(DECIMAL128_MAX_PRECISION, 18);
+
+type Plan = Arc<dyn ExecutionPlan>;
+
+/// Converts the columns of Parquet files to the types of their table.
+#[derive(Debug)]
+pub(super) struct WithoutLoss {
+    /// Whether the user has chosen the types. Otherwise no number or time may be rounded to them.
+    pub(super) is_declared: bool,
+}
+
+impl PhysicalExprAdapterFactory for WithoutLoss {
+    fn create(&self, table: SchemaRef, file: SchemaRef) -> Result<Arc<dyn PhysicalExprAdapter>> {
+        for field in file.fields().iter().filter(|_| !self.is_declared) {
+            let (name, from) = (field.name(), field.data_type());
+            if let Ok(to) = table.field_with_name(name).map(Field::data_type)
+                && from != to
+                && (has_places(from) || from.is_temporal())
+            {
+                return exec_err!(
+                    "a file has changed the type of `{name}` from {to} to {from}\ncreate the table again"
+                );
+            }
+        }
+        let casts =
+            DefaultPhysicalExprAdapterFactory.create(Arc::clone(&table), Arc::clone(&file))?;
+        Ok(Arc::new(CheckedCasts { casts, table, file }))
+    }
+}
+
+/// Checks the columns of one file before they are cast to integers.
+#[derive(Debug)]
+struct CheckedCasts {
+    casts: Arc<dyn PhysicalExprAdapter>,
+    table: SchemaRef,
+    file: SchemaRef,
+}
+
+impl PhysicalExprAdapter for CheckedCasts {
+    fn rewrite(&self, expr: Arc<dyn PhysicalExpr>) -> Result<Arc<dyn PhysicalExpr>> {
+        let checked = self.casts.rewrite(expr)?.transform_up(|expr| {
+            let name = expr.downcast_ref::<Column>().map(Column::name);
+            let field = |it: &Schema| it.field_with_name(name?).ok().cloned();
+            match (field(&self.file), field(&self.table)) {
+                (Some(from), Some(to)) if may_truncate(from.data_type(), to.data_type()) => {
+                    let (name, own) = (format!("whole {}", to.name()), from.data_type());
+                    let check = conversion(&name, [own.clone(), own.clone()], move |values| {
+                        check_whole(values, &to).map(|()| Arc::clone(values))
+                    });
+                    call(check, expr, &self.file).map(Transformed::yes)
+                }
+                _ => Ok(Transformed::no(expr)),
+            }
+        });
+        Ok(checked?.data)
+    }
+}
+
+/// Scans CSV or JSON. Their readers drop the digits that a type lacks, so numbers are read with more places and then converted.
+pub(super) async fn scan_text(
+    table: &ListingTable,
+    state: &dyn Session,
+    projection: Option<&Vec<usize>>,
+    filters: &[Expr],
+    limit: Option<usize>,
+) -> Result<Plan> {
+    let (schema, is_json) = (table.schema(), table.options().format.get_ext() == "json");
+    let wide: Vec<_> = file_schema(table).fields.iter().map(|it| widened(it, is_json)).collect();
+    let wide =
+        ListingTable::try_new(reconfigured(table, table.options().clone(), Schema::new(wide)))?;
+    convert_columns(wide.scan(state, projection, filters, limit).await?, |from| {
+        let to = schema.field_with_name(from.name()).ok()?.clone();
+        let types = [from.data_type().clone(), to.data_type().clone()];
+        (types[0] != types[1]).then(|| {
+            conversion(&format!("narrow {}", to.name()), types, move |values| {
+                check_whole(values, &to)?;
+                let options = CastOptions { safe: false, ..CastOptions::default() };
+                Ok(cast_with_options(values, to.data_type(), &options)?)
+            })
+        })
+    })
+}
+
+/// Makes the rows of an `INSERT` fail for a partition value that is null, which `DataFusion` would write like 0 or an empty string.
+pub(super) fn reject_null_partitions(table: &ListingTable, rows: Plan) -> Result<Plan> {
+    convert_columns(rows, |field| {
+        let (name, own) = (field.name().clone(), field.data_type());
+        table.options().table_partition_cols.iter().find(|it| it.0 == name)?;
+        Some(conversion(&format!("required {name}"), [own.clone(), own.clone()], move |values| {
+            if values.logical_null_count() > 0 {
+                return exec_err!(
+                    "INSERT cannot write null to the partition column `{name}`\nwrite such rows with COPY … PARTITIONED BY"
+                );
+            }
+            Ok(Arc::clone(values))
+        }))
+    })
+}
+
+/// Applies to each column of a plan the function that `convert` returns for it, if any.
+fn convert_columns(plan: Plan, convert: impl Fn(&Field) -> Option<ScalarUDF>) -> Result<Plan> {
+    let schema = plan.schema();
+    let columns = schema.fields().iter().enumerate().map(|(at, field)| {
+        let column = Arc::new(Column::new(field.name(), at));
+        let value = match convert(field) {
+            Some(function) => call(function, column, &schema)?,
+            None => column,
+        };
+        Ok((value, field.name().clone()))
+    });
+    Ok(Arc::new(ProjectionExec::try_new(columns.collect::<Result<Vec<_>>>()?, plan)?))
+}
+
+fn call(
+    function: ScalarUDF,
+    argument: Arc<dyn PhysicalExpr>,
+    schema: &Schema,
+) -> Result<Arc<dyn PhysicalExpr>> {
+    Ok(Arc::new(ScalarFunctionExpr::try_new(
+        function.into(),
+        vec![argument],
+        schema,
+        Arc::default(),
+    )?))
+}
+
+/// Gives the numbers of a field the places that are needed to round or to reject them.
+fn widened(field: &FieldRef, is_json: bool) -> FieldRef {
+    let data_type = match *field.data_type() {
+        DataType::List(ref item) => DataType::List(widened(item, is_json)),
+        DataType::Struct(ref fields) => {
+            DataType::Struct(fields.iter().map(|it| widened(it, is_json)).collect())
+        }
+        DataType::Decimal128(digits, places) => DataType::Decimal256(digits + 1, places + 1),
+        ref other if is_json && other.is_integer() => WIDE_INTEGER,
+        ref other => other.clone(),
+    };
+    Arc::new(Field::clone(field).with_data_type(data_type))
+}
+
+fn has_places(number: &DataType) -> bool {
+    number.is_floating() || number.is_decimal()
+}
+
+fn may_truncate(from: &DataType, to: &DataType) -> bool {
+    from != to && contains(from, has_places) && contains(to, DataType::is_integer)
+}
+
+fn check_whole(values: &ArrayRef, to: &Field) -> Result<()> {
+    let Some(number) = first_fraction(values, to.data_type()) else { return Ok(()) };
+    exec_err!(
+        "the column `{}` has the number {number}, which is not an integer\ndeclare it as DOUBLE or DECIMAL",
+        to.name()
+    )
+}
+
+/// Returns the first number that has a fraction, although the type `to` has an integer in its place.
+fn first_fraction(values: &ArrayRef, to: &DataType) -> Option<String> {
+    match to {
+        DataType::List(item) => {
+            first_fraction(values.as_list_opt::<i32>()?.values(), item.data_type())
+        }
+        DataType::Struct(fields) => fields.iter().find_map(|it| {
+            first_fraction(values.as_struct_opt()?.column_by_name(it.name())?, it.data_type())
+        }),
+        _ if to.is_integer() && has_places(values.data_type()) => {
+            // A decimal that is whole need not stay so as a double.
+            let whole = cast(&cast(values, to).ok()?, values.data_type()).ok()?;
+            let fractions = cast(&sub(values, &whole).ok()?, &DataType::Float64).ok()?;
+            let row = fractions
+                .as_primitive::<Float64Type>()
+                .iter()
+                .position(|it| it.is_some_and(|it| it != 0.0))?;
+            let text = array_value_to_string(values, row).ok()?;
+            Some(if text.contains('e') { text } else { text.trim_end_matches('0').to_owned() })
+        }
+        _ => None,
+    }
+}
