@@ -8,8 +8,10 @@ x-node: &node
     context: ../..
     dockerfile: tools/install/Containerfile
     args: {PROGRAMS: pyralog}
-  entrypoint: [pyralog-operator, prepare, --founder=node-1, --token-file=/var/lib/pyralog-join/token]
+  entrypoint: [pyralog-operator, prepare, --founder=node-1, --token-file=/var/lib/pyralog/token]
   command: [pyralog, serve]
+  # One volume holds all data directories and the join token. If node-1 and the token could be deleted alone, it would found a second cluster.
+  volumes: ["data:/var/lib/pyralog"]
   security_opt: [seccomp=./seccomp.json]
   # io_uring needs 256 KiB of locked memory for each shard, and at least 512 KiB, but some engines allow only 64 KiB by default.
   ulimits: {memlock: 8388608}
@@ -22,7 +24,6 @@ x-node: &node
     start_period: 60s
 
 x-settings: &settings
-  PYRALOG__SERVER__DATA_DIR: /var/lib/pyralog/data
   PYRALOG__SERVER__ADVERTISED: 127.0.0.1
   PYRALOG__SERVER__INSECURE: "true"
   PYRALOG__SERVER__SHARDS: "1"
@@ -36,34 +37,31 @@ services:
     environment:
       <<: *settings
       PYRALOG__SERVER__NODE_NAME: node-1
+      PYRALOG__SERVER__DATA_DIR: /var/lib/pyralog/node-1
       PYRALOG__CLUSTER__ADVERTISED: node-1
       PYRALOG__SERVER__LISTEN: 0.0.0.0:7400
       PYRALOG__KAFKA__LISTEN: 0.0.0.0:9092
     ports: ["127.0.0.1:7400-7401:7400-7401", "127.0.0.1:9092:9092", "127.0.0.1:7480:7480"]
-    volumes: ["node-1:/var/lib/pyralog", "join:/var/lib/pyralog-join"]
   node-2:
     <<: *node
     environment:
       <<: *settings
       PYRALOG__SERVER__NODE_NAME: node-2
+      PYRALOG__SERVER__DATA_DIR: /var/lib/pyralog/node-2
       PYRALOG__CLUSTER__ADVERTISED: node-2
       PYRALOG__SERVER__LISTEN: 0.0.0.0:7410
       PYRALOG__KAFKA__LISTEN: 0.0.0.0:9093
     ports: ["127.0.0.1:7410-7411:7410-7411", "127.0.0.1:9093:9093", "127.0.0.1:7481:7480"]
-    volumes: ["node-2:/var/lib/pyralog", "join:/var/lib/pyralog-join"]
   node-3:
     <<: *node
     environment:
       <<: *settings
       PYRALOG__SERVER__NODE_NAME: node-3
+      PYRALOG__SERVER__DATA_DIR: /var/lib/pyralog/node-3
       PYRALOG__CLUSTER__ADVERTISED: node-3
       PYRALOG__SERVER__LISTEN: 0.0.0.0:7420
       PYRALOG__KAFKA__LISTEN: 0.0.0.0:9094
     ports: ["127.0.0.1:7420-7421:7420-7421", "127.0.0.1:9094:9094", "127.0.0.1:7482:7480"]
-    volumes: ["node-3:/var/lib/pyralog", "join:/var/lib/pyralog-join"]
 
 volumes:
-  node-1:
-  node-2:
-  node-3:
-  join:
+  data:
