@@ -12,6 +12,7 @@ mod classes;
 mod clauses;
 mod comparison;
 mod counted;
+mod date_bin;
 mod differences;
 mod distances;
 mod distinct_rows;
@@ -158,6 +159,7 @@ pub(crate) fn scalar_functions() -> impl Iterator<Item = ScalarUDF> {
         .chain([
             numbers::sign(),
             numbers::true_divide(),
+            date_bin::function(),
             nvl::function(),
             arguments::named_has_all(),
         ])

@@ -440,14 +440,10 @@ fn hint_for_time(text: &str) -> Option<&'static str> {
     if ["now", "today", "tomorrow", "yesterday"].contains(&&*text.to_lowercase()) {
         return Some("use now() or current_date");
     }
-    let mut numbers = text.split(|it: char| !it.is_ascii_digit());
-    let has_year =
-        numbers.any(|it| it.len() >= 4 && (it.starts_with("19") || it.starts_with("20")));
-    let starts_with_year = matches!(
-        text.trim().as_bytes(),
-        [_, _, _, _] | [b'0'..=b'9', _, _, b'0'..=b'9', b'-' | b'/', ..]
-    );
-    (has_year && !starts_with_year)
+    let (year, rest) = text.trim().split_at_checked(4).unwrap_or((text.trim(), ""));
+    let starts_with_year = year.bytes().all(|it| it.is_ascii_digit())
+        && (rest.is_empty() || rest.starts_with(['-', '/']));
+    (text.contains(|it: char| it.is_ascii_digit()) && !starts_with_year)
         .then_some("write a date as in '2026-03-01', or cast the column to TEXT")
 }
 

@@ -36,7 +36,6 @@ pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
             duration_part,
             duration_days,
             interval_epoch,
-            checked_bin,
             with_fixed_type,
             round_double,
             window_percentile,
@@ -94,31 +93,6 @@ fn interval_epoch(expr: &Expr, schema: &DFSchema) -> Option<Expr> {
         })))
     });
     Some(epoch.call(vec![value.clone()]))
-}
-
-/// Makes `date_bin` fail for a time that nanoseconds cannot hold, for which it would return null.
-fn checked_bin(expr: &Expr, schema: &DFSchema) -> Option<Expr> {
-    let Expr::ScalarFunction(call) = expr else { return None };
-    let ("date_bin", [stride, time, rest @ ..]) = (call.name(), &call.args[..]) else {
-        return None;
-    };
-    let own = time.get_type(schema).ok()?;
-    // The time of a record is in range, and views and distributed plans need this call on it as it is.
-    let is_of_record = time.column_refs().iter().any(|it| it.name == "_time");
-    if is_of_record || !matches!(own, DataType::Timestamp(unit, _) if unit != TimeUnit::Nanosecond)
-    {
-        return None;
-    }
-    let check = conversion("binned_time", [own.clone(), own], |times| {
-        let converted = compute::cast(times, &DataType::Timestamp(TimeUnit::Nanosecond, None))?;
-        if converted.null_count() > times.null_count() {
-            return exec_err!(
-                "date_bin needs a time between the years 1678 and 2261\nuse date_trunc, or exclude such rows"
-            );
-        }
-        Ok(Arc::clone(times))
-    });
-    Some(call.func.call([&[stride.clone(), check.call(vec![time.clone()])], rest].concat()))
 }
 
 /// Rounds the average of decimals, which would be truncated, by computing one more place.

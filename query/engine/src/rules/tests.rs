@@ -134,12 +134,17 @@ fn a_time_that_cannot_be_binned_is_an_error() {
     let bin =
         |time: &str| format!("date_bin(INTERVAL '1 day', '{time} 10:00'::timestamp(6))::date");
     assert!(evaluate(&bin("2026-03-01"), Vec::new()).unwrap().starts_with("2026-03-01,"));
-    assert!(evaluate(&bin("9999-12-31"), Vec::new()).unwrap_err().message().contains("2261"));
+    let of_column = "(SELECT date_bin(INTERVAL '1 day', _time) FROM (VALUES ('9999-12-31'::timestamp(6))) t(_time))";
+    for call in [&bin("9999-12-31"), of_column] {
+        assert!(evaluate(call, Vec::new()).unwrap_err().message().contains("2261"), "{call}");
+    }
+    let of_nulls = "date_bin(INTERVAL '1 day', day::timestamp)::date";
+    assert_eq!(evaluate(of_nulls, Vec::new()).unwrap(), "2024-02-29,2024-03-01,2024-03-02,");
 }
 
 #[test]
 fn a_date_in_another_form_is_not_ordered_as_text() {
-    for date in ["20240301", "03/01/2024", "Mar 1 2024", "1.3.2024"] {
+    for date in ["20240301", "03/01/2024", "Mar 1 2024", "1.3.2024", "06/01/24", "10:00"] {
         let failure = evaluate(&format!("day >= '{date}'"), Vec::new()).unwrap_err();
         assert!(failure.message().contains("is not a timestamp"), "{failure:?}");
     }
