@@ -187,6 +187,10 @@ impl Subscription {
             let change = event.change().filter(|it| it.table == self.root.source)?;
             (&*change.op, change.before.as_ref(), change.after.as_ref())
         };
+        if operation == "end" {
+            let text = "the change feed was dropped here, so later changes may be missing: read the table again";
+            return Some(Response::failed(Error::new("FeedInterrupted", text)));
+        }
         let matches = |row: &Row| {
             self.filter
                 .iter()
@@ -241,7 +245,8 @@ impl Event {
     fn change(&self) -> Option<&Change> {
         let decode = || {
             let change: Change = serde_json::from_str(self.content[1].as_ref()?).ok()?;
-            matches!(&*change.op, "insert" | "update" | "delete" | "truncate").then_some(change)
+            matches!(&*change.op, "insert" | "update" | "delete" | "truncate" | "end")
+                .then_some(change)
         };
         self.change.get_or_init(decode).as_ref()
     }

@@ -250,6 +250,9 @@ impl<'a> Ddl<'a> {
 
     fn drop_tables(&mut self, tables: &[Arc<Table>], cascades: bool) -> Result<()> {
         for table in tables {
+            if let Some(log) = &table.feed {
+                self.transaction.publish(feed::end(log, table))?;
+            }
             self.transaction.remove_table(&table.name)?;
             table.indexes.iter().try_for_each(|index| self.discard(index.id))?;
         }

@@ -27,6 +27,9 @@ use crate::storage::{Database, Isolation};
 /// The header whose value is `CLUSTER-LOG:POSITION`: the ids of the cluster and the database's log, and the event's position.
 const POSITION_HEADER: &str = "pyralog.position";
 
+/// The key of the event that ends a feed. It differs from the keys of rows and truncations, so that compaction keeps those.
+const END_KEY: &str = r#""end""#;
+
 /// Splits an update of the primary key into a delete and an insert, so that compaction of the feed keeps no row under the old key.
 pub(crate) fn changes<'a>(
     table: &Table,
@@ -38,8 +41,7 @@ pub(crate) fn changes<'a>(
     is_moved.then_some([old, None]).into_iter().chain([[old.filter(|_| !is_moved), new]])
 }
 
-/// Encodes the change from one row to another as three cells: the feed, the key and the value of its record. A change
-/// without rows is a truncation.
+/// Returns the event for the change from one row to another. A change without rows is a truncation.
 pub(crate) fn event(log: &str, table: &Table, rows: [Option<&Bytes>; 2]) -> Result<Bytes> {
     let operation = match rows {
         [None, Some(_)] => "insert",
@@ -49,15 +51,25 @@ pub(crate) fn event(log: &str, table: &Table, rows: [Option<&Bytes>; 2]) -> Resu
     };
     let all: Vec<_> = table.visible().map(|(slot, _)| slot).collect();
     let [before, after] = rows.map(|row| object(table, &all, row));
+    let key = object(table, &table.primary().slots, rows[1].or(rows[0]))?;
+    Ok(encode(log, table, operation, [&key, &before?, &after?]))
+}
+
+/// Returns the last event of a feed. It shows readers the gap before a later feed into the same log.
+pub(crate) fn end(log: &str, table: &Table) -> Bytes {
+    encode(log, table, "end", [END_KEY, "null", "null"])
+}
+
+/// Encodes an event as three cells: the feed, the key and the value of its record.
+fn encode(log: &str, table: &Table, operation: &str, [key, before, after]: [&str; 3]) -> Bytes {
     let name = serde_json::Value::from(&*table.name);
     let value =
-        format!(r#"{{"op":"{operation}","table":{name},"before":{},"after":{}}}"#, before?, after?);
-    let key = object(table, &table.primary().slots, rows[1].or(rows[0]))?;
+        format!(r#"{{"op":"{operation}","table":{name},"before":{before},"after":{after}}}"#);
     let mut event = Vec::new();
-    for part in [log, &key, &value] {
+    for part in [log, key, &value] {
         cell::push_bytes(&mut event, part.as_bytes());
     }
-    Ok(event.into())
+    event.into()
 }
 
 /// Returns some columns of a row as a JSON object.
@@ -142,6 +154,13 @@ async fn append(database: &Database, log: &str, events: &[(u64, Bytes)]) -> Resu
     let client = &database.follower.client;
     let source = format!("{:x}-{}:", client.server().cluster, database.follower.log_id());
     if matches!(client.metadata(log).await, Err(ClientError::UnknownLog { .. })) {
+        let is_end = |event: &Bytes| {
+            cell::bytes(cell::cell(event, 1)).is_some_and(|key| *key == *END_KEY.as_bytes())
+        };
+        // The log of a dropped feed stays deleted.
+        if events.iter().all(|(_, event)| is_end(event)) {
+            return Ok(());
+        }
         create_feed_log(database, log).await?;
     }
     let (mut writer, feed) = (

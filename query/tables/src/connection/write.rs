@@ -25,7 +25,7 @@ use crate::dialect::{last_name, name, table_name};
 use crate::error::{Result, fail};
 use crate::execution::{Execution, Outcome};
 use crate::expression::Planner;
-use crate::feed::create_feed_log;
+use crate::feed::{self, create_feed_log};
 use crate::graph::call::statement_arguments;
 use crate::provider::TableScan;
 use crate::search::SearchFiles;
@@ -441,7 +441,7 @@ impl View {
                 rights.require(Permission::Manage, pyralog_client::Scope::Log, log)?;
                 create_feed_log(&database.storage, log).await?;
             }
-            (Some(_), None) => {}
+            (Some(log), None) => self.transaction.publish(feed::end(log, &table))?,
         }
         let tag = if feed.is_some() { "CREATE CHANGEFEED" } else { "DROP CHANGEFEED" };
         self.transaction.save_table(Table { feed, ..(*table).clone() }).map(|_| tag)

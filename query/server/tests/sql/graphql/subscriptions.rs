@@ -160,6 +160,23 @@ fn a_subscription_ends_if_its_column_or_its_next_record_is_gone() {
 }
 
 #[test]
+fn a_subscription_reports_the_gap_between_two_feeds() {
+    let api = Api::start("CREATE TABLE t (n INT); CREATE CHANGEFEED FOR t", &[]);
+    let field = "tChanges(from: EARLIEST, where: {n: [2]}, op: [INSERT]) { after { n } }";
+    let mut changes = Socket::subscribe(&api.program, None, field).started();
+    for gap in
+        ["DROP CHANGEFEED FOR t; INSERT INTO t VALUES (2)", "DROP TABLE t; CREATE TABLE t (n INT)"]
+    {
+        api.sql(&format!(
+            "BEGIN; {gap}; CREATE CHANGEFEED FOR t; INSERT INTO t VALUES (2); COMMIT"
+        ));
+        let error = &changes.next()["payload"]["errors"][0];
+        assert_eq!(error["extensions"]["code"], "FeedInterrupted", "{gap}");
+        assert_eq!(changes.event(), json!({ "after": { "n": 2 } }));
+    }
+}
+
+#[test]
 fn a_subscription_ends_before_the_first_change_of_a_renamed_column() {
     let api = Api::start(
         "CREATE TABLE t (id INT); CREATE CHANGEFEED FOR t; INSERT INTO t VALUES (1)",
