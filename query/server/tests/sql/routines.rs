@@ -174,6 +174,24 @@ fn every_kind_of_document_keeps_its_kind_in_an_expression() {
 }
 
 #[test]
+fn a_keyword_in_a_literal_collection_is_rejected_unless_it_is_unquoted() {
+    let shop = Shop::new(
+        "USE shop; CREATE TABLE t (s TEXT, j JSONB); INSERT INTO t VALUES ('s', NULL), ('a', NULL)",
+    );
+    for program in [
+        "(update! :t {:j {:name :s}} true)",
+        "(update! :t {:j [1 {:names [:s]}]} true)",
+        r#"(execute (from :t (where (in "a" [:s]))))"#,
+    ] {
+        let error = shop.batuta(program);
+        assert!(error.contains("cannot contain columns"), "{program}: {error}");
+    }
+    let program =
+        r#"(let [o {:n 1}] (update! :t {:j {:n (:n o) :z :json/null}} (in :s ~[:s]) [:s :j]))"#;
+    assert_eq!(shop.batuta(program), r#"[{:j {:n 1, :z nil}, :s "s"}]"#);
+}
+
+#[test]
 fn a_procedure_that_fails_changes_nothing_if_another_one_calls_it() {
     let shop = Shop::new(
         r#"USE shop; CREATE TABLE t (id INT PRIMARY KEY, n INT); INSERT INTO t VALUES (1, 100);
