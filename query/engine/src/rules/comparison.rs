@@ -11,7 +11,7 @@ use datafusion::logical_expr::expr::{
 };
 use datafusion::logical_expr::{
     BinaryExpr, Cast, Distinct, Expr, ExprSchemable as _, LogicalPlan, Operator, Subquery, TryCast,
-    WindowFrame, WindowFrameBound, WindowFrameUnits, binary_expr, cast, lit, not,
+    WindowFrame, WindowFrameBound, WindowFrameUnits, binary_expr, cast, lit, not, when,
 };
 
 use super::arithmetic::Step;
@@ -231,10 +231,20 @@ impl Scope<'_> {
             Expr::Case(Case { expr: Some(value), when_then_expr, else_expr })
                 if has_keys(&value) || when_then_expr.iter().any(|it| has_keys(&it.0)) =>
             {
-                let branches = when_then_expr.into_iter().map(|(when, then)| {
-                    Ok((Box::new(self.compare((*value).clone(), Operator::Eq, *when)?), then))
+                let branches = when_then_expr.into_iter().map(|(other, then)| {
+                    Ok((Box::new(self.compare((*value).clone(), Operator::Eq, *other)?), then))
                 });
                 Expr::Case(Case::new(None, branches.collect::<Result<_>>()?, else_expr))
+            }
+            Expr::ScalarFunction(ref call)
+                if let ("nullif", [value, other @ Expr::Literal(text, _)]) =
+                    (call.name(), &call.args[..])
+                    && has_keys(value)
+                    && text.data_type().is_string()
+                    && self.operand(other) == Operand::Timestamp =>
+            {
+                let is_equal = self.compare(value.clone(), Operator::Eq, other.clone())?;
+                when(is_equal, Expr::default()).otherwise(value.clone())?
             }
             Expr::ScalarFunction(call) => self.rewrite_call(call)?,
             expr => expr,

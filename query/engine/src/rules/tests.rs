@@ -162,6 +162,8 @@ fn dates_in_strings_compare_as_instants() {
         ("day >= '2024-03-01 00:00:01'", "false,false,true,"),
         ("day <= '2024-03-01T00:30:00+01:00'", "true,false,false,"),
         ("day = '2024-03-01T01:00:00+01:00'", "false,true,false,"),
+        ("nullif(day, '2024-03-01T01:00:00+01:00') IS NULL", "false,true,false,true"),
+        ("nullif(day, '2024-03-01 00:00:00') > '2024-03-01T01:00:00+02:00'", "false,,true,"),
         ("'2024-03-01 12:00:00' > day", "true,true,false,"),
         ("day < seen", "false,,false,"),
         ("day <= seen", "false,,true,"),

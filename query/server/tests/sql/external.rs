@@ -133,6 +133,18 @@ fn a_doubtful_column_causes_a_warning() {
 }
 
 #[test]
+fn a_partition_column_that_is_not_declared_last_causes_a_warning() {
+    for (columns, is_moved) in [("m INT, id INT", true), ("id INT, m INT", false)] {
+        let mut local = Local::new();
+        local.csv(&format!(
+            "CREATE EXTERNAL TABLE t ({columns}) STORED AS PARQUET PARTITIONED BY (m) LOCATION '@/d/';
+             INSERT INTO t SELECT 1, 2"
+        ));
+        assert_eq!(local.warnings().contains("`m` follows `id`"), is_moved, "{columns}");
+    }
+}
+
+#[test]
 fn declared_names_do_not_hide_another_order_of_columns() {
     let mut local = Local::new();
     local.write("a.csv", "x,y\n1,2\n");

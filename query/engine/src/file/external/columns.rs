@@ -35,6 +35,7 @@ impl Columns {
         let partitions = partitions.map(|(name, it)| Arc::new(Field::new(name, it.clone(), true)));
         let stored = file_schema(table).fields.to_vec();
         let mut all = Self { stored, partitions: partitions.collect(), warnings: Vec::new() };
+        all.warnings.extend(moved_partition(command));
         // A reader may fail for lack of the table's options. The columns then stay as they are.
         if command.schema.fields().is_empty() {
             all.number_partitions(&files);
@@ -106,6 +107,17 @@ impl Columns {
         }
         Ok(())
     }
+}
+
+/// Returns a warning if a partition column is declared before another column. The table has it last, which changes the meaning of positions.
+fn moved_partition(command: &CreateExternalTable) -> Option<String> {
+    let is_partition = |name: &&String| command.table_partition_cols.contains(name);
+    let mut names = command.schema.fields().iter().map(|it| it.name());
+    let partition = names.find(is_partition)?;
+    let stored = names.find(|it| !is_partition(it))?;
+    Some(format!(
+        "the partition column `{partition}` follows `{stored}` in SELECT * and INSERT; declare the partition columns last"
+    ))
 }
 
 fn named<'a>(fields: &'a [FieldRef], name: &str) -> Option<&'a FieldRef> {

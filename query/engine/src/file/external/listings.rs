@@ -25,9 +25,12 @@ pub(crate) async fn check_files(
 ) -> Result<()> {
     let mut tables = Vec::new();
     plan.apply_with_subqueries(|node| {
-        if let LogicalPlan::TableScan(scan) = node {
-            tables.extend(source_as_provider(&scan.source));
-        }
+        let source = match node {
+            LogicalPlan::TableScan(scan) => Some(&scan.source),
+            LogicalPlan::Dml(change) => Some(&change.target),
+            _ => None,
+        };
+        tables.extend(source.and_then(|it| source_as_provider(it).ok()));
         Ok(TreeNodeRecursion::Continue)
     })?;
     for table in &tables {
