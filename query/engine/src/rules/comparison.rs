@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use datafusion::arrow::datatypes::DataType;
 use datafusion::common::{JoinConstraint, Result, plan_err};
+use datafusion::functions::core::expr_fn::coalesce;
 use datafusion::functions_aggregate::array_agg::array_agg_udaf;
 use datafusion::functions_nested::expr_fn::{array_sort, array_to_string};
 use datafusion::logical_expr::expr::{
@@ -300,6 +301,18 @@ impl Scope<'_> {
         if !is_equality && operands == [Operand::Text(TextClass::Times); 2] {
             return Ok(instants::order_columns(left, operator, right));
         }
+        let [forward, backward] =
+            [Some(operator), operator.swap()].map(|it| matches!(it, Some(Gt | GtEq)));
+        let period = first_day(&right).map(|day| (&left, forward, day));
+        if !is_equality
+            && operands.contains(&Operand::Text(TextClass::Times))
+            && let Some((time, is_later, day)) =
+                period.or_else(|| Some((&right, backward, first_day(&left)?)))
+        {
+            // As in the order of text, a year or a month precedes all of its times.
+            let as_time = self.compare(time.clone(), if is_later { GtEq } else { Lt }, day)?;
+            return Ok(coalesce(vec![as_time, binary_expr(left, operator, right)]));
+        }
         // The other text may come from a subquery or another table.
         let is_variable_text = |it: &Expr| {
             it.as_literal().is_none() && self.operand(it) == Operand::Text(TextClass::Plain)
@@ -445,7 +458,14 @@ impl Scope<'_> {
     }
 }
 
-/// Returns a hint if a text seems to mean a time, although it is not one. The start of one, such as `2024-06`, sorts correctly as text.
+/// Returns the first day of a literal that is a year or a month, such as `2024-06`.
+fn first_day(literal: &Expr) -> Option<Expr> {
+    let text = literal.as_literal()?.try_as_str()?.filter(|it| matches!(it.len(), 4 | 7))?;
+    let day = text.replace('/', "-") + &"YYYY-01-01"[text.len()..];
+    is_timestamp(day.as_bytes()).then(|| lit(day))
+}
+
+/// Returns a hint if a text seems to mean a time, although it is neither one nor the start of one.
 fn hint_for_time(text: &str) -> Option<&'static str> {
     if ["now", "today", "tomorrow", "yesterday"].contains(&&*text.to_lowercase()) {
         return Some("use now() or current_date");

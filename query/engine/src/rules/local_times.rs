@@ -143,6 +143,7 @@ fn read_before_cast(expr: &mut Expr, zone: &str, schema: &DFSchema) {
 /// Casts the strings and local times that an expression reads as instants to the zone of `zoned`, and keeps the type of the expression.
 fn read_in_zone(mut expr: Expr, zoned: &DataType, schema: &DFSchema) -> Expr {
     let is_text = |it: &Expr| it.get_type(schema).is_ok_and(|it| it.is_string());
+    let is_instant = |it: &Expr| matches!(it.get_type(schema), Ok(DataType::Timestamp(_, Some(_))));
     let read = |text: &mut Expr| *text = cast(std::mem::take(text), zoned.clone());
     // Arrow subtracts a local time from an instant as if it were in UTC.
     if let Expr::BinaryExpr(BinaryExpr { left, op: Operator::Minus, right }) = &mut expr
@@ -162,10 +163,7 @@ fn read_in_zone(mut expr: Expr, zoned: &DataType, schema: &DFSchema) -> Expr {
         match (function.name(), &mut call.args[..]) {
             ("date_part", [_, time]) | ("to_char", [time, _]) if is_text(time) => read(time),
             ("to_date", [time]) if is_text(time) => *time = cast(time.clone(), DataType::Date32),
-            ("date_bin", [_, time, origin])
-                if is_text(origin)
-                    && matches!(time.get_type(schema), Ok(DataType::Timestamp(_, Some(_)))) =>
-            {
+            ("date_bin", [_, time, origin]) if is_instant(time) && !is_instant(origin) => {
                 read(origin);
             }
             _ => {}

@@ -145,6 +145,26 @@ fn a_partition_column_that_is_not_declared_last_causes_a_warning() {
 }
 
 #[test]
+fn a_column_is_null_in_the_files_that_lack_it() {
+    let found = Local::new().csv(
+        "COPY (SELECT 1 AS a) TO '@/d/1.parquet'; COPY (SELECT 2 AS a, 5 AS b) TO '@/d/2.parquet';
+         CREATE EXTERNAL TABLE t STORED AS PARQUET LOCATION '@/d/'; SELECT * FROM t WHERE b IS NULL",
+    );
+    assert_eq!(found, "a,b\n1,\n");
+}
+
+#[test]
+fn json_files_with_other_extensions_are_not_omitted_silently() {
+    let mut local = Local::new();
+    local.csv(
+        "COPY (SELECT 1 AS n) TO '@/d/a.json'; COPY (SELECT 2 AS n) TO '@/d/b.jsonl'; COPY (SELECT 3 AS n) TO '@/d/c.ndjson';
+         CREATE EXTERNAL TABLE t STORED AS JSON LOCATION '@/d/'; SELECT * FROM t",
+    );
+    let found = local.warnings();
+    assert!(found.contains("b.jsonl is not read") && found.contains("c.ndjson is not"), "{found}");
+}
+
+#[test]
 fn declared_names_do_not_hide_another_order_of_columns() {
     let mut local = Local::new();
     local.write("a.csv", "x,y\n1,2\n");

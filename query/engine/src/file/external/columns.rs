@@ -39,6 +39,8 @@ impl Columns {
         // A reader may fail for lack of the table's options. The columns then stay as they are.
         if command.schema.fields().is_empty() {
             all.number_partitions(&files);
+            // A column that one file requires may be missing from another.
+            all.stored.iter_mut().for_each(|it| Arc::make_mut(it).set_nullable(true));
             // Our own reader would take a marker of nulls for text.
             if is_text(table) && !command.options.contains_key("format.null_regex") {
                 all.infer(files, options.format.get_ext() == "csv", state).await.ok();

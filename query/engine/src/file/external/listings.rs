@@ -46,7 +46,12 @@ pub(crate) async fn check_files(
                 let directory = ListingTableUrl::try_new(url.get_url().clone(), None)?;
                 for file in list(&directory, "", &context.state()).await? {
                     let name = file.location.as_ref();
-                    if !name.ends_with(&format) && format_extension(name) == format {
+                    // `jsonl` and `ndjson` are also JSON.
+                    if !name.ends_with(&format!(".{format}"))
+                        && format_extension(name).contains(&format)
+                    {
+                        let name =
+                            FileLocation::listed(&context.runtime_env().object_store(url)?, &file);
                         warn(format!(
                             "{name} is not read, because its name does not end with .{format}"
                         ));
