@@ -9,7 +9,8 @@ use std::sync::Arc;
 
 use datafusion::arrow::json::writer::make_encoder;
 use pyralog_client::{
-    ClientError, ConditionalConfig, ConditionalOutcome, LogChanges, Offset, Record, StateLog,
+    ClientError, ConditionalConfig, ConditionalOutcome, LogChanges, Offset, Record, StartFrom,
+    StateLog,
 };
 use pyralog_engine::JsonEncoders;
 use pyralog_state::replay;
@@ -116,6 +117,22 @@ pub(crate) async fn create_feed_log(database: &Database, log: &str) -> Result<()
     Ok(())
 }
 
+/// Returns whether a log has records, but no recent event of this database. They may be from a database that was dropped.
+pub(crate) async fn has_other_source(database: &Database, log: &str) -> Result<bool> {
+    let client = &database.follower.client;
+    let end = client.find_offset(log, 0, StartFrom::Latest).await?.offset;
+    if end == Offset::ZERO {
+        return Ok(false);
+    }
+    let feed = StateLog::open(client, log).await?;
+    Ok(last_position(&feed, end, &source(database), &[]).await?.is_none())
+}
+
+/// Returns the start of the [`POSITION_HEADER`] of a database's events.
+fn source(database: &Database) -> String {
+    format!("{:x}-{}:", database.follower.client.server().cluster, database.follower.log_id())
+}
+
 /// Moves the events from position `from` on to their feeds. Returns the position from which to continue.
 pub(crate) async fn relay(database: &Database, mut from: u64) -> Result<u64> {
     loop {
@@ -151,8 +168,7 @@ pub(crate) async fn relay(database: &Database, mut from: u64) -> Result<u64> {
 
 /// Appends the events that a feed lacks.
 async fn append(database: &Database, log: &str, events: &[(u64, Bytes)]) -> Result<()> {
-    let client = &database.follower.client;
-    let source = format!("{:x}-{}:", client.server().cluster, database.follower.log_id());
+    let (client, source) = (&database.follower.client, source(database));
     if matches!(client.metadata(log).await, Err(ClientError::UnknownLog { .. })) {
         let is_end = |event: &Bytes| {
             cell::bytes(cell::cell(event, 1)).is_some_and(|key| *key == *END_KEY.as_bytes())

@@ -503,6 +503,14 @@ fn a_table_keeps_its_name_while_it_has_a_change_feed() {
 }
 
 #[test]
+fn a_feed_marks_the_gap_after_the_events_of_a_dropped_database() {
+    let fill = "USE shop; CREATE TABLE t (n INT); CREATE CHANGEFEED FOR t INTO feed; INSERT INTO t VALUES (1)";
+    let shop = Shop::new(fill);
+    shop.run(&format!("USE pyralog; DROP DATABASE shop; CREATE DATABASE shop; {fill}")).unwrap();
+    shop.check("SELECT op FROM feed ORDER BY _offset", "op\ninsert\nend\ninsert\n");
+}
+
+#[test]
 fn statements_that_would_misread_a_log_are_rejected() {
     let shop = Shop::new("");
     shop.served.fill("l", 1, []);

@@ -440,6 +440,9 @@ impl View {
             (None, Some(log)) => {
                 rights.require(Permission::Manage, pyralog_client::Scope::Log, log)?;
                 create_feed_log(&database.storage, log).await?;
+                if Box::pin(feed::has_other_source(&database.storage, log)).await? {
+                    self.transaction.publish(feed::end(log, &table))?;
+                }
             }
             (Some(log), None) => self.transaction.publish(feed::end(log, &table))?,
         }
