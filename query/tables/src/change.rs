@@ -12,7 +12,7 @@ use datafusion::sql::sqlparser::ast::{
 
 use pyralog_engine::distinct_names;
 use pyralog_engine::statement::{
-    CONFLICT_EXPRESSION, CONFLICT_PREDICATE, INSERT_ALIAS, INSERT_OVERRIDING,
+    CONFLICT_EXPRESSION, CONFLICT_PREDICATE, INSERT_ALIAS, INSERT_OVERRIDING, arguments,
 };
 
 use crate::array_literal::unnested_rows;
@@ -25,7 +25,7 @@ use crate::dialect::{
 };
 use crate::error::{Result, fail, unsupported};
 use crate::expression::{Expression, Planner, Scope};
-use crate::json::indexed_form;
+use crate::json::{indexed_form, is_json};
 use crate::lookup::{Lookup, Projection};
 use crate::module::Modules;
 use crate::provider::KEY_COLUMN;
@@ -297,6 +297,20 @@ fn plan_value(scope: Scope<'_>, table: &Table, slot: usize, expr: &Expr) -> Resu
         return Ok(Value::Default);
     }
     let value = scope.value(expr)?;
+    // The query server wraps a parameter in `arrow_cast`.
+    let is_computed = |it: &Expr| match it {
+        Expr::Function(call) => last_name(&call.name) != "arrow_cast",
+        other => !matches!(other, Expr::Value(_)),
+    };
+    if table.columns[slot].column_type == ColumnType::Jsonb
+        && matches!(value.field.data_type(), DataType::Utf8 | DataType::Utf8View)
+        && !is_json(&value.field)
+        && alternatives(expr).into_iter().any(is_computed)
+    {
+        let text = format!("text cannot be assigned to the jsonb column `{}`", table.label(slot));
+        return Err(fail("42804", text)
+            .hint("use to_jsonb for a JSON string, or cast the text to jsonb to parse it"));
+    }
     check_writable(table, slot, value.field.data_type()).map(|()| Value::Planned(value))
 }
 
@@ -518,13 +532,19 @@ fn conflict_slots(scope: Scope<'_>, element: &Ident) -> Result<(Vec<usize>, bool
     Ok((slots.collect(), predicate.is_some()))
 }
 
-/// Returns the results of a `CASE`, or else the expression itself.
+/// Returns the results of a `CASE` or `coalesce`, or else the expression itself.
 fn alternatives(expr: &Expr) -> Vec<&Expr> {
     match expr {
         Expr::Nested(inner) => alternatives(inner),
         Expr::Case { conditions, else_result, .. } => {
             let results = conditions.iter().map(|it| &it.result).chain(else_result.as_deref());
             results.flat_map(alternatives).collect()
+        }
+        Expr::Function(call)
+            if last_name(&call.name) == "coalesce"
+                && let Some(values) = arguments(call) =>
+        {
+            values.into_iter().flat_map(alternatives).collect()
         }
         _ => vec![expr],
     }

@@ -174,6 +174,38 @@ fn every_kind_of_document_keeps_its_kind_in_an_expression() {
 }
 
 #[test]
+fn a_member_of_a_document_keeps_its_kind_in_every_position() {
+    let shop = Shop::new(
+        r#"USE shop; CREATE TABLE t (id INT, s TEXT, j JSONB, r JSONB); INSERT INTO t VALUES (1, '7', '{"a": 1, "z": "12"}')"#,
+    );
+    let assign =
+        |value| shop.batuta(&format!("(:r (first (update! :t {{:r {value}}} true [:r])))"));
+    for (value, expected) in [
+        (r#"(jsonb_build_object (if true "k" "l") (if (= :id 1) ["a"] []))"#, r#"{:k ["a"]}"#),
+        (
+            r#"(jsonb-build-array (coalesce nil {:a 1}) (if true "12" (-> :j "a")))"#,
+            r#"[{:a 1} "12"]"#,
+        ),
+        (r#"(json_build_array (if (= :id 2) [1] :s))"#, r#"["7"]"#),
+        ("(to_jsonb (if true {:a 1} 2))", "{:a 1}"),
+        (r#"(coalesce (-> :j "none") "12")"#, r#""12""#),
+        (r#"(jsonb_set :j "{a}" (if (= :id 1) "3" "vip"))"#, r#"{:a "3", :z "12"}"#),
+        (r#"(jsonb-set :j ["a"] (->> :j "z"))"#, r#"{:a "12", :z "12"}"#),
+        (r#"(jsonb_set :j "{a}" nil)"#, r#"{:a nil, :z "12"}"#),
+        (r#"(- :j ["a" "b"])"#, r#"{:z "12"}"#),
+        (r#"(- :j "a" ~[:z])"#, "{}"),
+        (r#"(to_jsonb (str (-> :j "a") "3" :id))"#, r#""131""#),
+        (r#"(cast :s "jsonb")"#, "7"),
+    ] {
+        assert_eq!(assign(value), expected, "{value}");
+    }
+    for value in [":s", r#"(->> :j "z")"#, r#"(if true :s "1")"#] {
+        let error = assign(value);
+        assert!(error.contains("text cannot be assigned to the jsonb column"), "{value}: {error}");
+    }
+}
+
+#[test]
 fn a_keyword_in_a_literal_collection_is_rejected_unless_it_is_unquoted() {
     let shop = Shop::new(
         "USE shop; CREATE TABLE t (s TEXT, j JSONB); INSERT INTO t VALUES ('s', NULL), ('a', NULL)",
