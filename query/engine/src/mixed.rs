@@ -17,7 +17,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::sync::Arc;
 
-use chrono::{DateTime, FixedOffset, Utc};
+use chrono::{DateTime, FixedOffset, TimeDelta, Utc};
 use datafusion::arrow::array::timezone::Tz;
 use datafusion::arrow::array::{ArrayRef, AsArray as _, ListArray, StringViewBuilder, StructArray};
 use datafusion::arrow::compute::cast;
@@ -329,6 +329,21 @@ pub(crate) fn parse_timestamp(text: &str, zone: Tz) -> Option<DateTime<Utc>> {
     parse_rfc_3339(text, zone).or_else(|| parse_rfc_3339(&to_rfc_3339(text)?, zone))
 }
 
+/// Returns the first day of a year or a month, such as `2026` or `2026-03`.
+pub(crate) fn first_day(text: &str) -> Option<String> {
+    let is_period = matches!(text.len(), 4 | 7) && text.starts_with(['1', '2']);
+    let day = is_period.then(|| text.replace('/', "-") + &"YYYY-01-01"[text.len()..])?;
+    is_timestamp(day.as_bytes()).then_some(day)
+}
+
+/// Returns the instant by which a string is ordered. As in the order of text, a year directly precedes its first month, and a month its first day.
+pub(crate) fn sort_instant(text: &str, zone: Tz) -> Option<DateTime<Utc>> {
+    parse_timestamp(text, zone).or_else(|| {
+        let start = parse_timestamp(&first_day(text)?, zone)?;
+        Some(start - TimeDelta::nanoseconds(if text.len() == 4 { 2 } else { 1 }))
+    })
+}
+
 fn parse_rfc_3339(text: &str, zone: Tz) -> Option<DateTime<Utc>> {
     if !starts_with_date(text.as_bytes()) {
         return None;
@@ -347,7 +362,7 @@ fn parse_rfc_3339(text: &str, zone: Tz) -> Option<DateTime<Utc>> {
 
 /// Writes the key of a timestamp. Writes nothing for other text.
 fn write_timestamp(text: &str, zone: Tz, out: &mut String) -> Option<()> {
-    let time = parse_timestamp(text, zone)?;
+    let time = sort_instant(text, zone)?;
     // This equals `write!(out, "5{key:019x}")`, which would take longer than parsing the text.
     let seconds = u128::try_from(time.timestamp() + (1 << 42)).ok()?;
     let key = 5 << 76 | seconds << 32 | u128::from(time.timestamp_subsec_nanos());
@@ -423,7 +438,7 @@ mod tests {
     fn keys_sort_numbers_then_timestamps_then_text() {
         let ascending = [
             "-Infinity|-1e999|-100|-9.5|-9|-0.001|0|1e-5|9|100|1234567890123456789",
-            "1234567890123456790|1e999|Infinity|NaN|0001-01-01|2026-03-01T11:30:00+02:00",
+            "1234567890123456790|1e999|Infinity|NaN|0001-01-01|2026-02-28|2026-03|2026-03-01|2026-03-01T11:30:00+02:00",
             "2026-03-01T10:00:00Z|2026-03-01 11:00:01|2026-03-29 02:30:00||1e|a|a b",
         ]
         .join("|");

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use datafusion::arrow::datatypes::{DataType, Schema};
 use datafusion::common::{Result, exec_err};
+use datafusion::datasource::file_format::FileFormat;
 use datafusion::datasource::listing::{
     ListingOptions, ListingTable, ListingTableConfig, ListingTableUrl,
 };
@@ -31,8 +32,7 @@ pub(super) async fn table(
     let Some(format) = files.iter().find_map(format_of) else { return Ok(None) };
     let files: Vec<_> = files.iter().filter(|it| format_of(it) == Some(format)).collect();
     let listing = Listing::new(name, &files, state).await?;
-    let (store, objects) = (&listing.store, &listing.objects);
-    if objects.is_empty() {
+    if listing.objects.is_empty() {
         return exec_err!("{name} is empty");
     }
     let factory = state.get_file_format_factory(format).expect("both formats are built in");
@@ -40,14 +40,14 @@ pub(super) async fn table(
     let schema = if format == "parquet" {
         // The metadata identifies mixed columns. It is skipped by default, because that of two files can conflict.
         let options = HashMap::from([("format.skip_metadata".to_owned(), "false".to_owned())]);
-        let inferred = factory.create(state, &options)?.infer_schema(state, store, objects).await;
+        let inferred = listing.schema(&*factory.create(state, &options)?, state).await;
         inferred.ok().map(|it| only_classes(&it))
     } else {
         merged_footers(&files).await?
     };
     let mut schema = match schema {
         Some(schema) => schema,
-        None => Arc::unwrap_or_clone(reader.infer_schema(state, store, objects).await?),
+        None => listing.schema(&*reader, state).await?,
     };
     if files.len() > 1 {
         // A column that is required in one file may be missing from another.
@@ -89,6 +89,20 @@ impl Listing {
         }
         objects.retain(|it| it.size > 0);
         Ok(Self { urls, suffix, store, objects })
+    }
+
+    /// Returns the columns of all files.
+    async fn schema(&self, reader: &dyn FileFormat, state: &SessionState) -> Result<Schema> {
+        if let Ok(schema) = reader.infer_schema(state, &self.store, &self.objects).await {
+            return Ok(Arc::unwrap_or_clone(schema));
+        }
+        // The reader gives all text one type, but only after it has merged the schemas of the files.
+        let mut schemas = Vec::new();
+        for file in self.objects.chunks(1) {
+            schemas
+                .push(Arc::unwrap_or_clone(reader.infer_schema(state, &self.store, file).await?));
+        }
+        Ok(Schema::try_merge(schemas)?)
     }
 }
 

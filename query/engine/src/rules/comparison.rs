@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use datafusion::arrow::datatypes::DataType;
 use datafusion::common::{JoinConstraint, Result, plan_err};
-use datafusion::functions::core::expr_fn::coalesce;
 use datafusion::functions_aggregate::array_agg::array_agg_udaf;
 use datafusion::functions_nested::expr_fn::{array_sort, array_to_string};
 use datafusion::logical_expr::expr::{
@@ -22,7 +21,7 @@ use super::{
     convert_with_rows, instants, lists, operands, overflow, rewrite_expressions, sum,
     text_operands,
 };
-use crate::mixed::{Classes, KeyConversion, TextClass, is_timestamp};
+use crate::mixed::{Classes, KeyConversion, TextClass, first_day, is_timestamp};
 use crate::time_text::to_rfc_3339;
 
 pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
@@ -298,27 +297,21 @@ impl Scope<'_> {
             _ => return Ok(binary_expr(left, operator, right)),
         };
         let operands = [self.operand(&left), self.operand(&right)];
-        if !is_equality && operands == [Operand::Text(TextClass::Times); 2] {
-            return Ok(instants::order_columns(left, operator, right));
-        }
-        let [forward, backward] =
-            [Some(operator), operator.swap()].map(|it| matches!(it, Some(Gt | GtEq)));
-        let period = first_day(&right).map(|day| (&left, forward, day));
+        let times = Operand::Text(TextClass::Times);
+        let is_period =
+            |it: &Expr| it.as_literal().and_then(|it| first_day(it.try_as_str()??)).is_some();
         if !is_equality
-            && operands.contains(&Operand::Text(TextClass::Times))
-            && let Some((time, is_later, day)) =
-                period.or_else(|| Some((&right, backward, first_day(&left)?)))
+            && (operands == [times; 2]
+                || operands.contains(&times) && (is_period(&left) || is_period(&right)))
         {
-            // As in the order of text, a year or a month precedes all of its times.
-            let as_time = self.compare(time.clone(), if is_later { GtEq } else { Lt }, day)?;
-            return Ok(coalesce(vec![as_time, binary_expr(left, operator, right)]));
+            return Ok(instants::order_columns(left, operator, right));
         }
         // The other text may come from a subquery or another table.
         let is_variable_text = |it: &Expr| {
             it.as_literal().is_none() && self.operand(it) == Operand::Text(TextClass::Plain)
         };
         if !is_equality
-            && operands.contains(&Operand::Text(TextClass::Times))
+            && operands.contains(&times)
             && (is_variable_text(&left) || is_variable_text(&right))
         {
             return Ok(instants::order_with_text(left, operator, right));
@@ -456,13 +449,6 @@ impl Scope<'_> {
             _ => Operand::Other,
         }
     }
-}
-
-/// Returns the first day of a literal that is a year or a month, such as `2024-06`.
-fn first_day(literal: &Expr) -> Option<Expr> {
-    let text = literal.as_literal()?.try_as_str()?.filter(|it| matches!(it.len(), 4 | 7))?;
-    let day = text.replace('/', "-") + &"YYYY-01-01"[text.len()..];
-    is_timestamp(day.as_bytes()).then(|| lit(day))
 }
 
 /// Returns a hint if a text seems to mean a time, although it is neither one nor the start of one.

@@ -19,7 +19,7 @@ use datafusion::logical_expr::{
 use datafusion::physical_expr_common::datum::apply_cmp;
 
 use super::{input_schema, rewrite_expressions};
-use crate::mixed::{KeyConversion, TextClass, parse_timestamp};
+use crate::mixed::{KeyConversion, TextClass, parse_timestamp, sort_instant};
 
 pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
     let schema = input_schema(&node);
@@ -150,7 +150,7 @@ impl TimeComparison {
     fn keys<'a>(&self, texts: &'a StringViewArray, zone: Tz) -> Vec<Option<TimeKey<'a>>> {
         let key = |text| {
             let other = self.orders_text.then_some(TimeKey::Text(text));
-            parse_timestamp(text, zone).map(TimeKey::Instant).or(other)
+            sort_instant(text, zone).map(TimeKey::Instant).or(other)
         };
         texts.iter().map(|text| text.and_then(key)).collect()
     }

@@ -165,7 +165,7 @@ fn dates_in_strings_compare_as_instants() {
         ("nullif(day, '2024-03-01T01:00:00+01:00') IS NULL", "false,true,false,true"),
         ("nullif(day, '2024-03-01 00:00:00') > '2024-03-01T01:00:00+02:00'", "false,,true,"),
         ("'2024-03-01 12:00:00' > day", "true,true,false,"),
-        ("seen >= '2024-03'", "false,true,true,"),
+        ("seen >= '2024-03'", "false,,true,"),
         ("'2024' < seen AND day <= '2024/03'", "true,false,false,"),
         ("day < seen", "false,,false,"),
         ("day <= seen", "false,,true,"),

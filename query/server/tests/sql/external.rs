@@ -154,6 +154,36 @@ fn a_column_is_null_in_the_files_that_lack_it() {
 }
 
 #[test]
+fn the_files_of_a_directory_may_have_different_types_of_text() {
+    let found = Local::new().csv(
+        "COPY (SELECT arrow_cast('a', 'Utf8') AS s) TO '@/d/1.parquet';
+         CREATE EXTERNAL TABLE t STORED AS PARQUET LOCATION '@/d/'; INSERT INTO t (s) VALUES ('b');
+         SELECT s FROM '@/d/' ORDER BY s",
+    );
+    assert_eq!(found, "s\na\nb\n");
+}
+
+#[test]
+fn years_and_months_are_ordered_among_dates() {
+    let (mut local, dates) =
+        (Local::new(), ["2018-12-31", "2019", "2019-01", "2019-01-01", "2019-05", "2020-01-01"]);
+    local.write("a.json", dates.map(|it| format!("{{\"d\": \"{it}\"}}\n")).concat());
+    for (query, expected) in [
+        ("d FROM '@/a.json' ORDER BY d", &dates[..]),
+        ("max(d) AS d FROM '@/a.json'", &dates[5..]),
+        ("d FROM '@/a.json' WHERE d BETWEEN '2019-01' AND '2019-12-31'", &dates[2..5]),
+        ("d FROM '@/a.json' WHERE d = '2019-01-01'", &dates[3..4]),
+        ("d FROM '@/a.json' WHERE d <= '2019'", &dates[..2]),
+    ] {
+        assert_eq!(
+            local.csv(&format!("SELECT {query}")),
+            format!("d\n{}\n", expected.join("\n")),
+            "{query}"
+        );
+    }
+}
+
+#[test]
 fn json_files_with_other_extensions_are_not_omitted_silently() {
     let mut local = Local::new();
     local.csv(
