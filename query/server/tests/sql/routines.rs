@@ -186,7 +186,7 @@ fn a_member_of_a_document_keeps_its_kind_in_every_position() {
             r#"(jsonb-build-array (coalesce nil {:a 1}) (if true "12" (-> :j "a")))"#,
             r#"[{:a 1} "12"]"#,
         ),
-        (r#"(json_build_array (if (= :id 2) [1] :s))"#, r#"["7"]"#),
+        ("(json_build_array (if (= :id 2) [1] :s))", r#"["7"]"#),
         ("(to_jsonb (if true {:a 1} 2))", "{:a 1}"),
         (r#"(coalesce (-> :j "none") "12")"#, r#""12""#),
         (r#"(jsonb_set :j "{a}" (if (= :id 1) "3" "vip"))"#, r#"{:a "3", :z "12"}"#),
@@ -194,6 +194,8 @@ fn a_member_of_a_document_keeps_its_kind_in_every_position() {
         (r#"(jsonb_set :j "{a}" nil)"#, r#"{:a nil, :z "12"}"#),
         (r#"(- :j ["a" "b"])"#, r#"{:z "12"}"#),
         (r#"(- :j "a" ~[:z])"#, "{}"),
+        (r#"(- :j (if (= :id 1) ["a"] ["z"]))"#, r#"{:z "12"}"#),
+        (r#"(jsonb_set :j (coalesce nil ["a"]) 7)"#, r#"{:a 7, :z "12"}"#),
         (r#"(to_jsonb (str (-> :j "a") "3" :id))"#, r#""131""#),
         (r#"(cast :s "jsonb")"#, "7"),
     ] {
@@ -219,7 +221,7 @@ fn a_keyword_in_a_literal_collection_is_rejected_unless_it_is_unquoted() {
         assert!(error.contains("cannot contain columns"), "{program}: {error}");
     }
     let program =
-        r#"(let [o {:n 1}] (update! :t {:j {:n (:n o) :z :json/null}} (in :s ~[:s]) [:s :j]))"#;
+        "(let [o {:n 1}] (update! :t {:j {:n (:n o) :z :json/null}} (in :s ~[:s]) [:s :j]))";
     assert_eq!(shop.batuta(program), r#"[{:j {:n 1, :z nil}, :s "s"}]"#);
 }
 
