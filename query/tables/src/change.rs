@@ -12,13 +12,12 @@ use datafusion::sql::sqlparser::ast::{
 
 use pyralog_engine::distinct_names;
 use pyralog_engine::statement::{
-    CONFLICT_EXPRESSION, CONFLICT_PREDICATE, INSERT_ALIAS, INSERT_OVERRIDING, arguments,
+    CONFLICT_EXPRESSION, CONFLICT_PREDICATE, INSERT_ALIAS, INSERT_OVERRIDING,
 };
 
 use crate::array_literal::unnested_rows;
 use crate::catalog::{Fill, Identity, Privilege, Table};
 use crate::column_type::ColumnType;
-use crate::compared::compared_parameters;
 use crate::dialect::{
     cast_values, contains, has_subquery, last_name, literal, name, parameter, parse_expression,
     parse_query, quoted,
@@ -28,6 +27,7 @@ use crate::expression::{Expression, Planner, Scope};
 use crate::json::{indexed_form, is_json};
 use crate::lookup::{Lookup, Projection};
 use crate::module::Modules;
+use crate::parameters::alternatives;
 use crate::provider::KEY_COLUMN;
 use crate::sequence;
 
@@ -74,7 +74,7 @@ pub(crate) struct Upsert {
 /// The clauses that the three statements share.
 pub(crate) struct Clauses<'a> {
     pub(crate) table: &'a ObjectName,
-    alias: String,
+    pub(crate) alias: String,
     assignments: Option<&'a [Assignment]>,
     others: &'a [TableWithJoins],
     condition: Option<&'a Expr>,
@@ -530,72 +530,4 @@ fn conflict_slots(scope: Scope<'_>, element: &Ident) -> Result<(Vec<usize>, bool
             && rules.fills[*slot].as_ref().is_some_and(|it| it.logical == wanted)
     });
     Ok((slots.collect(), predicate.is_some()))
-}
-
-/// Returns the results of a `CASE` or `coalesce`, or else the expression itself.
-fn alternatives(expr: &Expr) -> Vec<&Expr> {
-    match expr {
-        Expr::Nested(inner) => alternatives(inner),
-        Expr::Case { conditions, else_result, .. } => {
-            let results = conditions.iter().map(|it| &it.result).chain(else_result.as_deref());
-            results.flat_map(alternatives).collect()
-        }
-        Expr::Function(call)
-            if last_name(&call.name) == "coalesce"
-                && let Some(values) = arguments(call) =>
-        {
-            values.into_iter().flat_map(alternatives).collect()
-        }
-        _ => vec![expr],
-    }
-}
-
-/// Returns the parameters that a change assigns directly to a column, each with the column's slot.
-pub(crate) fn assigned_parameters(sql: &Sql, table: &Table) -> Result<Vec<(usize, usize)>> {
-    let (mut pairs, mut condition) = (Vec::new(), None);
-    if let Sql::Update(update) = sql {
-        pairs = assigned(table, &update.assignments)?;
-    } else if let Sql::Insert(insert) = sql {
-        let slots = listed_slots(table, columns(insert))?;
-        match insert.source.as_ref().map(|query| &*query.body) {
-            Some(SetExpr::Values(values)) => pairs
-                .extend(values.rows.iter().flat_map(|row| slots.iter().copied().zip(row.iter()))),
-            Some(SetExpr::Select(select)) => {
-                pairs.extend(slots.iter().zip(&select.projection).map_while(|(slot, item)| {
-                    match item {
-                        SelectItem::UnnamedExpr(expr) | SelectItem::ExprWithAlias { expr, .. } => {
-                            Some((*slot, expr))
-                        }
-                        _ => None,
-                    }
-                }));
-            }
-            _ => {}
-        }
-        if let Some(OnInsert::OnConflict(OnConflict {
-            action: OnConflictAction::DoUpdate(update),
-            ..
-        })) = &insert.on
-        {
-            pairs.extend(assigned(table, &update.assignments)?);
-            condition = update.selection.as_ref();
-        }
-    }
-    let alias = Clauses::of(sql).map(|it| it.alias).unwrap_or_default();
-    // The select list of `INSERT … SELECT` has the columns of other tables.
-    let is_own = !matches!(sql, Sql::Insert(it) if it.source.as_ref().is_some_and(|it| it.body.as_select().is_some()));
-    let own = pairs.iter().map(|it| it.1).filter(|_| is_own).chain(condition);
-    let compared: Vec<_> = own.flat_map(|it| compared_parameters(it, table, &alias)).collect();
-    let operands = pairs.into_iter().flat_map(|(slot, expr)| match expr {
-        // Neither operand has a type of its own that the other could take.
-        Expr::BinaryOp { left, right, .. }
-            if table.columns[slot].column_type.is_vector()
-                || table.columns[slot].column_type.is_number()
-                    && parameter(left).and(parameter(right)).is_some() =>
-        {
-            vec![(slot, &**left), (slot, &**right)]
-        }
-        _ => alternatives(expr).into_iter().map(|it| (slot, it)).collect(),
-    });
-    Ok(operands.filter_map(|(slot, expr)| Some((parameter(expr)?, slot))).chain(compared).collect())
 }

@@ -14,11 +14,12 @@ use pyralog_engine::bridge::SharedCell;
 use pyralog_engine::walk::{visit_expressions, visit_expressions_mut};
 
 use crate::catalog::Table;
-use crate::change::{Change, Clauses, assigned_parameters, plain_table};
+use crate::change::{Change, Clauses, plain_table};
 use crate::dialect::{contains, literal, parameter, parse_query, table_name};
 use crate::expression::{Planner, Scope};
 use crate::limits::{PLAN_SQL_BYTES_MAX, PLANS_MAX};
 use crate::lookup::{Lookup, Projection};
+use crate::parameters::assigned_parameters;
 use crate::search::point::{NearestSelect, distance_operands, sort_key};
 
 /// A statement on one table whose varying literals have been replaced with further parameters.

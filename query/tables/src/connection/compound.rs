@@ -16,7 +16,7 @@ use pyralog_engine::session::{Description, Session, Sink};
 
 use super::read::{Attached, query_statement};
 use super::{Connection, View};
-use crate::change::{Action, Change, Clauses, assigned_parameters};
+use crate::change::{Action, Change, Clauses};
 use crate::ddl::Ddl;
 use crate::dialect::table_name;
 use crate::error::{Result, too_large, unsupported};
@@ -24,6 +24,7 @@ use crate::execution::{Execution, Outcome};
 use crate::expression::Planner;
 use crate::graph::call::statement_arguments;
 use crate::limits::RETURNED_BYTES_MAX;
+use crate::parameters::assigned_parameters;
 use crate::sequence::{Restart, Sequences};
 use crate::statement::change_in;
 use crate::writer::{Writer, check_immediate};

@@ -26,7 +26,7 @@ use super::attempts::Attempts;
 use super::control::{Modes, OpenTransaction};
 use super::{Connection, Interface, State, View};
 use crate::cell::{self, StorageId};
-use crate::change::{Clauses, assigned_parameters};
+use crate::change::Clauses;
 use crate::column_type::ColumnType;
 use crate::databases::log_name;
 use crate::dialect::{last_name, parse_expression, parse_query, quoted, table_name};
@@ -35,6 +35,7 @@ use crate::execution::Outcome;
 use crate::expression::Planner;
 use crate::limits::{TRIGGER_ROUNDS_MAX, TRIGGER_TIME_MAX};
 use crate::module::{Invocation, Modules, RoutineKind, RoutineName, Work, result_columns};
+use crate::parameters::assigned_parameters;
 
 impl Connection {
     /// Runs a job for a scheduled time in microseconds, unless it has run for that time or a later one. The time commits with the
