@@ -55,11 +55,15 @@ pub(crate) enum Op {
     /// Jumps unless the relation holds.
     Branch(Register, Register, Relation, u16),
     BranchInt(Register, i64, Relation, u16),
+    /// Compares a value with the length of a collection.
+    BranchCount(Register, Register, Relation, u16),
     BranchTest(Register, TestFn, u16),
     /// Jumps backward, and charges a step.
     Loop(u16),
     /// Adds an integer to a register, and then acts as `Loop`.
     AddIntLoop(Register, i64, u16),
+    /// The same for the value of a second register.
+    AddLoop(Register, Register, u16),
     /// Tests whether a value has the type of an annotation.
     HasType(Register, Register, u16),
     /// Stops the program unless a value has the type of an annotation.

@@ -12,7 +12,7 @@ use std::time::Duration;
 use clap::{Args, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
 use crate::error::{Error, Result, Source, error};
-use crate::{Host, Interpreter, Limits, Meter, NoHost, Value};
+use crate::{Host, Interpreter, JsonReader, Limits, Meter, NoHost, Value};
 
 /// The extension of source files.
 const EXTENSION: &str = "ba";
@@ -174,9 +174,9 @@ impl Session {
     fn transform(&mut self, function: String) -> Result<()> {
         let function = self.interpreter.eval(Source::new("--each", function), &mut self.console)?;
         let (mut task, mut json) = (self.interpreter.task(), String::new());
+        let mut reader = JsonReader::default();
         let mut transform = |line: &str, console: &mut Console| {
-            let record =
-                Value::from_json(line, &mut Meter::new(self.limits))?.with_source(line.trim());
+            let record = reader.read(line, &mut Meter::new(self.limits))?.with_source(line.trim());
             let result = task.call(&function, [record], console)?;
             if matches!(result, Value::Nil) {
                 return Ok(());

@@ -3,15 +3,51 @@
 //! Objects are maps with keywords as keys, arrays are vectors, and long numbers stay exact. A general JSON library would round
 //! them, and would run outside the limits of the sandbox.
 
+use std::mem;
+
 use crate::error::{Error, Result, error};
 use crate::memory::Cells;
 use crate::meter::{Meter, Metered};
 use crate::number;
 use crate::reader::unescape;
-use crate::value::{Map, Style, Text, Value, print, print_string};
+use crate::value::{Map, Style, Text, Value, needs_escape, print, print_string};
 
 /// The significant digits that every float preserves.
 const FLOAT_DIGITS: usize = 15;
+
+/// The digits that always fit 64 bits.
+const INT_DIGITS: usize = 18;
+
+/// The number of keys that a [`JsonReader`] remembers, and the longest of them.
+const KEYS_MAX: usize = 128;
+const KEY_BYTES_MAX: usize = 64;
+
+/// The keys and values of a typical record, which then needs no reallocation.
+const RECORD_CELLS: usize = 16;
+
+/// Parses a stream of JSON documents. They share their keys, which saves most of the allocations for a small record.
+#[derive(Debug)]
+pub struct JsonReader {
+    /// The last key with each hash.
+    keys: Vec<Option<Text>>,
+}
+
+impl Default for JsonReader {
+    fn default() -> Self {
+        Self { keys: vec![None; KEYS_MAX] }
+    }
+}
+
+impl JsonReader {
+    /// Parses one document.
+    ///
+    /// # Errors
+    /// Fails like [`Value::from_json`].
+    pub fn read(&mut self, text: &str, meter: &mut Meter) -> Result<Value> {
+        Parser { keys: &mut self.keys, capacity: RECORD_CELLS, ..Parser::new(text, meter) }
+            .document()
+    }
+}
 
 impl Value {
     /// The name of the keyword that is written as `null`. A host uses it where `nil` means that there is no document.
@@ -22,7 +58,7 @@ impl Value {
     /// # Errors
     /// Fails with [`Syntax`](crate::ErrorKind::Syntax) if the text is not JSON, or if parsing exceeds a limit of `meter`.
     pub fn from_json(text: &str, meter: &mut Meter) -> Result<Self> {
-        Parser { text, at: 0, has_floats: true, meter }.document()
+        Parser::new(text, meter).document()
     }
 
     /// Like [`Self::from_json`], but every number with a fraction or an exponent is a decimal.
@@ -30,7 +66,7 @@ impl Value {
     /// # Errors
     /// Fails like [`Self::from_json`].
     pub fn from_json_with_decimals(text: &str, meter: &mut Meter) -> Result<Self> {
-        Parser { text, at: 0, has_floats: false, meter }.document()
+        Parser { has_floats: false, ..Parser::new(text, meter) }.document()
     }
 
     /// Appends the value to `out` as JSON. A value with a [source](Self::with_source) is written as that. Otherwise keys are sorted,
@@ -92,6 +128,10 @@ struct Parser<'a> {
     at: usize,
     /// Whether a number is a float if that keeps its digits.
     has_floats: bool,
+    /// The keys of a [`JsonReader`], or nothing.
+    keys: &'a mut [Option<Text>],
+    /// The cells to allocate for the outermost collection.
+    capacity: usize,
     meter: &'a mut Meter,
 }
 
@@ -101,7 +141,11 @@ impl Metered for Parser<'_> {
     }
 }
 
-impl Parser<'_> {
+impl<'a> Parser<'a> {
+    fn new(text: &'a str, meter: &'a mut Meter) -> Self {
+        Self { text, at: 0, has_floats: true, keys: &mut [], capacity: 0, meter }
+    }
+
     fn document(mut self) -> Result<Value> {
         self.meter.scan(self.text)?;
         let value = self.value()?;
@@ -120,16 +164,16 @@ impl Parser<'_> {
             }
             Some(b'{') => {
                 let entries = self.members(b'}', |parser, cells| {
-                    cells.push(Value::Keyword(parser.string()?));
+                    cells.push(Value::Keyword(parser.key()?));
                     parser.expect(b':')?;
                     cells.push(parser.value()?);
                     Ok(())
                 })?;
                 Map::from_cells(entries, self.meter).map(Value::Map)
             }
-            _ if self.accept("null") => Ok(Value::Nil),
-            _ if self.accept("true") => Ok(Value::True),
-            _ if self.accept("false") => Ok(Value::False),
+            Some(b'n') if self.accept("null") => Ok(Value::Nil),
+            Some(b't') if self.accept("true") => Ok(Value::True),
+            Some(b'f') if self.accept("false") => Ok(Value::False),
             _ => self.number(),
         }
     }
@@ -138,11 +182,11 @@ impl Parser<'_> {
     fn members(
         &mut self,
         close: u8,
-        member: fn(&mut Self, &mut Cells) -> Result<()>,
+        member: impl Fn(&mut Self, &mut Cells) -> Result<()>,
     ) -> Result<Cells> {
         self.at += 1;
         self.nested(|parser| {
-            let mut cells = Cells::default();
+            let mut cells = Cells::from(Vec::with_capacity(mem::take(&mut parser.capacity)));
             while parser.peek() != Some(close) {
                 if !cells.is_empty() {
                     parser.expect(b',')?;
@@ -155,22 +199,47 @@ impl Parser<'_> {
         })
     }
 
+    fn key(&mut self) -> Result<Text> {
+        let start = self.string_start()?;
+        if start.len() > KEY_BYTES_MAX || self.keys.is_empty() || !self.accept("\"") {
+            return self.string_end(start);
+        }
+        let hash =
+            start.bytes().fold(0_usize, |hash, byte| hash.wrapping_mul(31) ^ usize::from(byte));
+        Ok(match &mut self.keys[hash % KEYS_MAX] {
+            Some(known) if **known == *start => known.clone(),
+            other => other.insert(start.into()).clone(),
+        })
+    }
+
     fn string(&mut self) -> Result<Text> {
+        self.string_start().and_then(|start| self.string_end(start))
+    }
+
+    /// Reads a string up to its closing quote or its first escape.
+    fn string_start(&mut self) -> Result<&'a str> {
         self.expect(b'"')?;
+        Ok(self.unescaped())
+    }
+
+    fn string_end(&mut self, start: &str) -> Result<Text> {
         let mut text = String::new();
-        loop {
-            let rest = &self.text[self.at..];
-            let is_special = |byte: u8| byte == b'"' || byte == b'\\' || byte < b' ';
-            let plain = &rest[..rest.bytes().position(is_special).unwrap_or(rest.len())];
-            self.at += plain.len();
-            self.meter.write(&mut text, plain)?;
-            if self.accept("\"") {
-                return Ok(text.into());
-            }
+        self.meter.write(&mut text, start)?;
+        while !self.accept("\"") {
             let (c, len) = unescape(&self.text[self.at..]).ok_or_else(|| self.invalid())?;
             text.push(c);
             self.at += len;
+            let plain = self.unescaped();
+            self.meter.write(&mut text, plain)?;
         }
+        Ok(text.into())
+    }
+
+    fn unescaped(&mut self) -> &'a str {
+        let rest = &self.text[self.at..];
+        let plain = &rest[..rest.bytes().position(needs_escape).unwrap_or(rest.len())];
+        self.at += plain.len();
+        plain
     }
 
     fn number(&mut self) -> Result<Value> {
@@ -190,6 +259,11 @@ impl Parser<'_> {
             self.digits()?;
         }
         let text = &self.text[start..self.at];
+        if self.at == integer_end && text.len() <= INT_DIGITS {
+            let digits = text.bytes().filter(u8::is_ascii_digit);
+            let int = digits.fold(0, |int, digit| 10 * int + i64::from(digit - b'0'));
+            return Ok(Value::Int(if text.starts_with('-') { -int } else { int }));
+        }
         if self.at == integer_end {
             return number::parse_integer(text, 10, self.meter)?.ok_or_else(|| self.invalid());
         }
@@ -201,9 +275,11 @@ impl Parser<'_> {
     }
 
     fn digits(&mut self) -> Result<()> {
-        let count = self.text[self.at..].bytes().take_while(u8::is_ascii_digit).count();
-        self.at += count;
-        if count == 0 { Err(self.invalid()) } else { Ok(()) }
+        let start = self.at;
+        while self.text.as_bytes().get(self.at).is_some_and(u8::is_ascii_digit) {
+            self.at += 1;
+        }
+        if self.at == start { Err(self.invalid()) } else { Ok(()) }
     }
 
     /// Skips whitespace and returns the next byte.

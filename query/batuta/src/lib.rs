@@ -43,6 +43,7 @@ mod value;
 
 pub use error::{Error, ErrorKind, Location, Result, Source};
 pub use interpreter::Interpreter;
+pub use json::JsonReader;
 pub use meter::{Cancellation, Limits, Meter};
 pub use task::{Host, NoHost, Progress, Task};
 pub use value::{Char, Elements, Float, Handle, List, Map, Symbol, Text, Value, Vector};

@@ -18,7 +18,7 @@ use std::sync::Arc;
 pub use list::{Elements, List};
 pub use map::Map;
 pub(crate) use order::{equal, order};
-pub(crate) use print::{CHARACTER_NAMES, Style, print, print_float, print_string};
+pub(crate) use print::{CHARACTER_NAMES, Style, needs_escape, print, print_float, print_string};
 pub use vector::Vector;
 pub use word::{Char, Float};
 

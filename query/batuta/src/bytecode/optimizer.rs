@@ -84,7 +84,7 @@ impl Function {
     }
 }
 
-/// Merges a conditional jump into the test at the end of `block`, and an integer operand into that test.
+/// Merges a conditional jump into the test at the end of `block`, and an integer operand or a count into that test.
 fn merge_branch(block: &mut [Option<Op>], test: Register, target: u16, live: Registers) -> bool {
     match block {
         [.., load @ Some(Op::Int(..)), Some(last)]
@@ -95,6 +95,15 @@ fn merge_branch(block: &mut [Option<Op>], test: Register, target: u16, live: Reg
                 && !live.contains(operand) =>
         {
             (*load, *last) = (None, Op::BranchInt(a, int, relation, target));
+        }
+        [.., load @ Some(Op::Count(..)), Some(last)]
+            if let (Some(Op::Count(operand, collection)), Op::Compare(to, a, b, relation)) =
+                (*load, *last)
+                && (to, b) == (test, operand)
+                && ![a, collection].contains(&b)
+                && !live.contains(operand) =>
+        {
+            (*load, *last) = (None, Op::BranchCount(a, collection, relation, target));
         }
         [.., Some(last)] => match *last {
             Op::Compare(to, a, b, relation) if to == test => {
@@ -110,15 +119,12 @@ fn merge_branch(block: &mut [Option<Op>], test: Register, target: u16, live: Reg
 
 /// Merges a backward jump into the increment at the end of `block`.
 fn merge_loop(block: &mut [Option<Op>], target: u16) -> bool {
-    match block.iter_mut().flatten().next_back() {
-        Some(last)
-            if let Op::AddInt(to, a, int) = *last
-                && to == a =>
-        {
-            *last = Op::AddIntLoop(a, int, target);
-        }
+    let Some(last) = block.iter_mut().flatten().next_back() else { return false };
+    *last = match *last {
+        Op::AddInt(to, a, int) if to == a => Op::AddIntLoop(a, int, target),
+        Op::Add(to, a, b) if to == a => Op::AddLoop(a, b, target),
         _ => return false,
-    }
+    };
     true
 }
 
@@ -145,9 +151,11 @@ fn live_after(code: &[Op], meter: &mut Meter) -> Result<Vec<Registers>> {
     while mem::take(&mut has_changed) {
         meter.charge(code.len())?;
         for (at, op) in code.iter().enumerate().rev() {
-            let next =
-                (!matches!(op, Op::Return(_) | Op::Jump(_) | Op::Loop(_) | Op::AddIntLoop(..)))
-                    .then_some(at + 1);
+            let next = (!matches!(
+                op,
+                Op::Return(_) | Op::Jump(_) | Op::Loop(_) | Op::AddIntLoop(..) | Op::AddLoop(..)
+            ))
+            .then_some(at + 1);
             let successors = next.into_iter().chain(op.target().map(usize::from));
             after[at] =
                 successors.map(|it| before[it]).fold(Registers::default(), Registers::union);
@@ -211,6 +219,8 @@ impl Op {
             | Self::Compare(_, a, b, _)
             | Self::Nth(_, a, b)
             | Self::Binary(_, a, b, _)
+            | Self::AddLoop(a, b, _)
+            | Self::BranchCount(a, b, ..)
             | Self::Branch(a, b, ..) => none.with(a).with(b),
             Self::Short(_, arguments, _) => arguments
                 .registers
@@ -281,6 +291,8 @@ impl Op {
             | Self::JumpUnless(_, target)
             | Self::Branch(.., target)
             | Self::BranchInt(.., target)
+            | Self::BranchCount(.., target)
+            | Self::AddLoop(.., target)
             | Self::BranchTest(.., target) => Some(target),
             _ => None,
         }

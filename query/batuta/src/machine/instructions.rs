@@ -16,6 +16,7 @@ use crate::value::{Value, equal};
 
 /// Executes the code of a closure from `next` on, until a call, a return or a pause. Returns that instruction.
 #[expect(clippy::inline_always, reason = "`next` then stays in a register of the CPU")]
+#[expect(clippy::too_many_lines, reason = "it has one arm for each instruction")]
 #[inline(always)]
 pub(super) fn execute<'a>(
     closure: &Arc<Closure>,
@@ -71,6 +72,10 @@ pub(super) fn execute<'a>(
                 Value::Int(a) => jump_unless(relation.accepts(a.cmp(&int)), target, next),
                 a => jump_unless(holds(a, &Value::Int(int), relation, meter)?, target, next),
             },
+            Op::BranchCount(a, b, relation, target) => {
+                let count = builtins::count(r.get(b))?.into();
+                compare(r.get(a), &count, relation, meter, |it| jump_unless(it, target, next))?;
+            }
             Op::Loop(target) => {
                 meter.charge(1)?;
                 next.jump(target);
@@ -80,6 +85,14 @@ pub(super) fn execute<'a>(
             }
             Op::AddIntLoop(a, int, target) => {
                 r.add(a, a, int, meter)?;
+                meter.charge(1)?;
+                next.jump(target);
+                if meter.should_pause {
+                    return Ok(op);
+                }
+            }
+            Op::AddLoop(a, b, target) => {
+                r.arithmetic([a, a, b], &ADD, meter)?;
                 meter.charge(1)?;
                 next.jump(target);
                 if meter.should_pause {

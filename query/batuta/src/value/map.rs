@@ -124,14 +124,9 @@ impl Map {
     }
 
     /// Creates a map from alternating keys and values. The last value of a key wins.
-    pub(crate) fn from_cells(cells: Cells, meter: &mut Meter) -> Result<Self> {
-        let (pairs, len) = (cells.as_chunks::<2>().0, cells.len());
-        // The keys of a literal are usually in order, and then the cells are a valid leaf.
-        let mut is_leaf = pairs.len() < ABBREVIATED_MIN;
-        for adjacent in pairs.windows(2) {
-            is_leaf = is_leaf && order(&adjacent[0][0], &adjacent[1][0], meter)?.is_lt();
-        }
-        if is_leaf {
+    pub(crate) fn from_cells(mut cells: Cells, meter: &mut Meter) -> Result<Self> {
+        let len = cells.len();
+        if len < 2 * ABBREVIATED_MIN && sort_distinct(cells.as_chunks_mut().0, meter)? {
             return Ok(Self(Arc::new(Node::leaf(cells))));
         }
         let mut map = Self::default();
@@ -323,6 +318,20 @@ impl Node {
         }
         Ok(())
     }
+}
+
+/// Sorts a few entries in place. Returns `false` at a repeated key, whose entries keep their order.
+fn sort_distinct(pairs: &mut [[Value; 2]], meter: &mut Meter) -> Result<bool> {
+    for end in 1..pairs.len() {
+        for at in (0..end).rev() {
+            match order(&pairs[at][0], &pairs[at + 1][0], meter)? {
+                Ordering::Less => break,
+                Ordering::Equal => return Ok(false),
+                Ordering::Greater => pairs.swap(at, at + 1),
+            }
+        }
+    }
+    Ok(true)
 }
 
 fn as_node(child: &Value) -> &Node {

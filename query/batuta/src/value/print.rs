@@ -105,10 +105,15 @@ fn decimal(int: i64, buffer: &mut [u8; 20]) -> &str {
     str::from_utf8(&buffer[start - usize::from(int < 0)..]).expect("digits are ASCII")
 }
 
+#[inline]
+pub(crate) fn needs_escape(byte: u8) -> bool {
+    matches!(byte, ..b' ' | b'"' | b'\\')
+}
+
 /// Prints a string literal that is valid in both Batuta and JSON.
 pub(crate) fn print_string(mut text: &str, out: &mut String, meter: &mut Meter) -> Result<()> {
     out.push('"');
-    while let Some(at) = text.bytes().position(|byte| byte < b' ' || b"\"\\".contains(&byte)) {
+    while let Some(at) = text.bytes().position(needs_escape) {
         meter.write(out, &text[..at])?;
         let escape = match text.as_bytes()[at] {
             b'"' => "\\\"",

@@ -1,7 +1,7 @@
 //! Seeded random input. Any result is acceptable, but no input may panic or overflow the stack.
 
 use fastrand::Rng;
-use pyralog_batuta::{Interpreter, Limits, Meter, NoHost, Value};
+use pyralog_batuta::{Interpreter, JsonReader, Limits, Meter, NoHost, Value};
 
 use crate::{eval_in, eval_with, limits, on_small_stack};
 
@@ -105,17 +105,21 @@ fn printed_data_reads_back() {
 
 #[test]
 fn json_agrees_with_serde_json() {
-    let document =
-        r#"{"a":[0,-12,1.5,2E+2,true,null,{}], "é":"\"\\\/\n\u00e9\ud83d\ude00", "b":{"c":[]}}"#;
+    let document = r#"{"a":[0,-12,1.5,2E+2,true,null,{}], "é":"\"\\\/\n\u00e9\ud83d\ude00", "b":{"c":[],"a":-999999999999999999,"c\n":1,"a":2},"a1":3}"#;
     let (mut meter, alphabet) =
         (Meter::new(limits()), "\"\\,:[]{}.-+eEu019 \n\u{1}".chars().collect::<Vec<_>>());
+    let mut reader = JsonReader::default();
     for mut rng in seeds() {
         let mut chars: Vec<char> = document.chars().collect();
         let (at, removed) = (rng.usize(..chars.len()), rng.usize(..2));
         chars.splice(at..at + removed, rng.choice(alphabet.clone()).filter(|_| rng.bool()));
         let (text, mut written) = (String::from_iter(chars), String::new());
-        let ours = Value::from_json(&text, &mut meter)
-            .and_then(|it| it.write_json(&mut written, &mut meter));
+        let ours = if rng.bool() {
+            reader.read(&text, &mut meter)
+        } else {
+            Value::from_json(&text, &mut meter)
+        };
+        let ours = ours.and_then(|it| it.write_json(&mut written, &mut meter));
         let parse = |text: &str| serde_json::from_str::<serde_json::Value>(text).ok();
         // `serde_json` reads the integer -0 as a float.
         let expected = parse(&text.replace("[-0,", "[0,"));
