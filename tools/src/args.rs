@@ -25,10 +25,11 @@ mod sql;
 mod tls;
 mod txn;
 
+use std::ffi::OsString;
 use std::path::PathBuf;
 
 use clap::builder::styling::{AnsiColor, Styles};
-use clap::{Args, Parser, Subcommand, ValueEnum};
+use clap::{Args, FromArgMatches as _, Parser, Subcommand, ValueEnum};
 use pyralog_perf::BenchArgs;
 
 pub(crate) use account::{
@@ -116,6 +117,21 @@ pub(crate) struct Cli {
     /// Flags that every command accepts.
     #[command(flatten)]
     pub(crate) global: GlobalArgs,
+}
+
+impl Cli {
+    /// Parses the arguments of this process, or exits with a message.
+    pub(crate) fn from_arguments() -> Self {
+        Self::of_batuta(std::env::args_os()).unwrap_or_else(Self::parse)
+    }
+
+    /// Parses a valid `batuta` command. Building the parser of all commands would take longer than a short program runs.
+    fn of_batuta(arguments: impl IntoIterator<Item = OsString>) -> Option<Self> {
+        let batuta = BatutaArgs::augment_args(clap::Command::new("batuta"));
+        let parser = clap::Command::new("pyralog").version("").propagate_version(true);
+        let parser = GlobalArgs::augment_args(parser).subcommand(batuta);
+        Self::from_arg_matches(&parser.try_get_matches_from(arguments).ok()?).ok()
+    }
 }
 
 /// Flags that every command accepts.
@@ -421,5 +437,18 @@ mod tests {
             }
         }
         words
+    }
+
+    #[test]
+    fn the_parser_of_batuta_agrees_with_the_full_one() {
+        let words = |line: &str| line.split(' ').map(OsString::from).collect::<Vec<_>>();
+        for line in ["pyralog batuta run -e 1 --json", "pyralog --config a batuta --json repl"] {
+            let (short, full) =
+                (Cli::of_batuta(words(line)).unwrap(), Cli::parse_from(words(line)));
+            assert_eq!(format!("{short:?}"), format!("{full:?}"));
+        }
+        for line in ["pyralog", "pyralog batuta --help", "pyralog batuta -V", "pyralog sql 1"] {
+            assert!(Cli::of_batuta(words(line)).is_none(), "{line}");
+        }
     }
 }

@@ -50,7 +50,7 @@ mod txn;
 
 use std::process::ExitCode;
 
-use clap::{CommandFactory, Parser};
+use clap::CommandFactory;
 use pyralog_text::exit::{Failure, Status};
 
 use args::{Cli, Command, CompletionsArgs, GlobalArgs};
@@ -59,7 +59,7 @@ use pyralog_client::ChangeAccount;
 use session::Session;
 
 fn main() -> ExitCode {
-    let cli = Cli::parse();
+    let cli = Cli::from_arguments();
     let output = Output::new(cli.global.json, cli.global.color);
     let outcome = Session::open(&cli.global, output)
         .and_then(|session| run(cli.command, &cli.global, session));
