@@ -136,6 +136,21 @@ class Questions:
             f"ORDER BY {key} NULLS LAST, id LIMIT {self.random.randint(1, 50)}"
         )
 
+    def computed_key(self) -> str:
+        """Sort rows, a window or the input of an aggregate by a formula or a condition that is not selected."""
+        number, source = self.number(1), f"{TABLE}{self.where()}"
+        formulas = [f"sqrt(abs({number})) + small", f"-ln(abs({number}) + 1)", f"{number} * 1.5 - abs(small)"]
+        key = self.random.choice([*formulas, self.condition(1), f"{self.text()} < name"])
+        order = f"ORDER BY {key} NULLS LAST, id"
+        return self.random.choice(
+            [
+                f"SELECT id FROM {source} {order} LIMIT {self.random.randint(1, 50)}",
+                f"SELECT id, row_number() OVER ({order}) AS n, count(*) OVER (PARTITION BY {key}) AS c FROM {source}",
+                f"SELECT id, sum(small) OVER (PARTITION BY {key} ORDER BY id) AS s FROM {source}",
+                f"SELECT small, array_to_string(array_agg(id {order}), ' ') AS l FROM {source} GROUP BY 1",
+            ]
+        )
+
     def arithmetic(self) -> str:
         """Divide decimals, and add a time to a date."""
         divisor, hours = self.random.choice([3, 7, 11]), self.random.randint(-50, 50)
@@ -266,6 +281,6 @@ class Questions:
             self.rows, self.first_rows, self.groups, self.groups, self.join, self.window, self.sets, self.nested,
             self.messy, self.messy, self.mixed_order, self.mixed_order, self.mixed_numbers,
             self.hidden_column, self.arithmetic, lambda: subquery(self.random), lambda: subquery(self.random),
-            Layers(self.random).query, Layers(self.random).query,
+            Layers(self.random).query, Layers(self.random).query, self.computed_key,
         ]  # fmt: skip
         return self.random.choice(kinds)()

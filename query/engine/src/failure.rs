@@ -273,6 +273,10 @@ fn explain_text(status: Status, text: &str) -> Failure {
         return Failure::usage(format!("there is no function {call}"))
             .hint("use TRY_CAST(column AS DOUBLE) to convert numeric text to a number");
     }
+    if text.contains("Plan: [\"") {
+        return Failure::new(status, "the optimizer cannot find a valid plan for this query")
+            .hint("compute its sort keys and partition keys in a subquery");
+    }
     let prefixes = [
         "Error during planning: ",
         "Execution error: ",

@@ -8,7 +8,6 @@ use datafusion::arrow::array::ArrayRef;
 use datafusion::arrow::datatypes::{DataType, Field, FieldRef};
 use datafusion::common::{Result, ScalarValue};
 use datafusion::logical_expr::expr::ScalarFunction;
-use datafusion::logical_expr::interval_arithmetic::Interval;
 use datafusion::logical_expr::{
     ColumnarValue, Expr, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature,
     TypeSignature, Volatility,
@@ -177,14 +176,6 @@ impl ScalarUDFImpl for Function {
         }
         let first = || Field::new(&self.name, call.arg_fields[0].data_type().clone(), true).into();
         Ok(self.result.clone().unwrap_or_else(first))
-    }
-
-    // The default range has no type. A date cannot be added to it, so `ORDER BY day + n` would fail.
-    fn evaluate_bounds(&self, _: &[&Interval]) -> Result<Interval> {
-        let result = self.result.as_ref().map(|it| it.data_type());
-        Interval::make_unbounded(
-            result.filter(|it| matches!(it, DataType::Interval(_))).unwrap_or(&DataType::Null),
-        )
     }
 
     fn invoke_with_args(&self, call: ScalarFunctionArgs) -> Result<ColumnarValue> {

@@ -10,10 +10,12 @@ mod casts;
 mod chains;
 mod classes;
 mod clauses;
+mod coercion;
 mod comparison;
 mod counted;
 mod date_bin;
 mod differences;
+mod digits;
 mod distances;
 mod distinct_rows;
 mod equal_values;
@@ -30,6 +32,7 @@ mod lists;
 mod literals;
 mod local_times;
 mod long_literals;
+mod mean;
 mod nans;
 mod numbers;
 mod nvl;
@@ -54,6 +57,7 @@ mod selects;
 mod sets;
 mod simplifier;
 mod sliding;
+mod sort_keys;
 mod statistics;
 mod subquery;
 mod sum;
@@ -81,8 +85,8 @@ use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::simplify::SimplifyContext;
 use datafusion::logical_expr::utils::merge_schema;
 use datafusion::logical_expr::{
-    Aggregate, BinaryExpr, Expr, LogicalPlan, LogicalPlanBuilder, Operator, Projection, ScalarUDF,
-    Subquery, Window,
+    Aggregate, AggregateUDF, BinaryExpr, Expr, LogicalPlan, LogicalPlanBuilder, Operator,
+    Projection, ScalarUDF, Subquery, Window,
 };
 use datafusion::optimizer::AnalyzerRule;
 use datafusion::optimizer::analyzer::resolve_grouping_function::ResolveGroupingFunction;
@@ -188,6 +192,7 @@ pub(crate) fn all() -> Vec<Arc<dyn AnalyzerRule + Send + Sync>> {
         Arc::new(Rule("apply_time_zone", zones::rewrite)),
         Arc::new(local_times::ReadInSessionZone),
         Arc::new(Rule("order_equal_values", equal_values::before_coercion)),
+        Arc::new(Rule("prepare_coercion", coercion::prepare)),
         Arc::new(casts::CheckedCoercion),
         Arc::new(Rule("keep_integers", rounding::keep_integers)),
         Arc::new(Rule("round_quotients", quotients::rewrite)),
@@ -365,11 +370,38 @@ fn call_parts(call: &mut Expr) -> Option<(&str, &mut [Expr], Option<&Expr>)> {
     }
 }
 
+/// Returns a call of an aggregate or window function with another function.
+fn with_function(call: &Expr, function: Arc<AggregateUDF>) -> Expr {
+    let mut call = call.clone();
+    match &mut call {
+        Expr::AggregateFunction(it) => it.func = function,
+        Expr::WindowFunction(it) => it.fun = function.into(),
+        _ => {}
+    }
+    call
+}
+
+/// Further calls that the conversion of a result needs.
+struct Companions {
+    /// The number of the node's own columns.
+    first: usize,
+    calls: Vec<Expr>,
+}
+
+impl Companions {
+    /// Adds a call to the node, and returns the column of its result.
+    fn add(&mut self, call: Expr) -> Expr {
+        let name = format!("__companion_{}", self.first + self.calls.len());
+        self.calls.push(call.alias(&name));
+        Column::from_name(name).into()
+    }
+}
+
 /// Lets `convert` change each call of an aggregate or window function of a node. It gets the call and its result type.
 /// A projection above the node applies the conversions that it returns.
 fn convert_aggregates(
     node: LogicalPlan,
-    convert: impl Fn(&mut Expr, &DataType) -> Result<Option<ResultConversion>>,
+    convert: impl Fn(&mut Expr, &DataType, &mut Companions) -> Result<Option<ResultConversion>>,
 ) -> Result<LogicalPlan> {
     let (LogicalPlan::Aggregate(Aggregate { aggr_expr: calls, .. })
     | LogicalPlan::Window(Window { window_expr: calls, .. })) = &node
@@ -379,14 +411,16 @@ fn convert_aggregates(
     let (schema, mut calls, mut is_changed) = (Arc::clone(node.schema()), calls.clone(), false);
     let mut outputs: Vec<Expr> = schema.columns().into_iter().map(Expr::Column).collect();
     let first = outputs.len() - calls.len();
+    let mut companions = Companions { first: outputs.len(), calls: Vec::new() };
     for (index, call) in (first..).zip(&mut calls) {
         let (mut converted, field) = (call.clone().unalias_nested().data, schema.field(index));
-        if let Some(conversion) = convert(&mut converted, field.data_type())? {
+        if let Some(conversion) = convert(&mut converted, field.data_type(), &mut companions)? {
             *call = converted.alias(field.name());
             outputs[index] = conversion(Column::from_name(field.name()).into()).alias(field.name());
             is_changed = true;
         }
     }
+    calls.extend(companions.calls);
     let node = match node {
         LogicalPlan::Aggregate(it) if is_changed => {
             LogicalPlan::Aggregate(Aggregate::try_new(it.input, it.group_expr, calls)?)

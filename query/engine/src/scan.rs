@@ -2,6 +2,7 @@
 
 mod portable;
 
+use std::collections::HashSet;
 use std::fmt;
 use std::sync::Arc;
 
@@ -259,6 +260,11 @@ impl ExecutionPlan for Scan {
         &self,
         projection: &ProjectionExec,
     ) -> Result<Option<Arc<dyn ExecutionPlan>>> {
+        // A projection knows that two copies of a column are equal, and the plan above may rely on that.
+        let mut seen = HashSet::new();
+        if !projection.expr().iter().all(|it| seen.insert(it.expr.to_string())) {
+            return Ok(None);
+        }
         let fields = projection.schema();
         let picked = projection.expr().iter().zip(fields.fields()).map(|(picked, field)| {
             let source = picked_source(&picked.expr, &self.output.columns)?;

@@ -246,6 +246,19 @@ pub fn arguments(call: &Function) -> Option<Vec<&Expr>> {
     arguments.collect()
 }
 
+/// Returns those arguments of a call that are plain expressions.
+pub fn arguments_mut(call: &mut Function) -> impl Iterator<Item = &mut Expr> {
+    let list = if let FunctionArguments::List(list) = &mut call.args {
+        &mut list.args[..]
+    } else {
+        &mut []
+    };
+    list.iter_mut().filter_map(|argument| match argument {
+        FunctionArg::Unnamed(FunctionArgExpr::Expr(expr)) => Some(expr),
+        _ => None,
+    })
+}
+
 /// Returns a call of a function.
 #[must_use]
 pub fn call(name: &str, arguments: Vec<Expr>) -> Expr {

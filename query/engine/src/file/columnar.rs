@@ -4,7 +4,7 @@
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
-use datafusion::arrow::datatypes::{DataType, Schema};
+use datafusion::arrow::datatypes::{DataType, FieldRef, Fields, Schema};
 use datafusion::common::{Result, exec_err};
 use datafusion::datasource::file_format::FileFormat;
 use datafusion::datasource::listing::{
@@ -96,14 +96,36 @@ impl Listing {
         if let Ok(schema) = reader.infer_schema(state, &self.store, &self.objects).await {
             return Ok(Arc::unwrap_or_clone(schema));
         }
-        // The reader gives all text one type, but only after it has merged the schemas of the files.
+        // The programs that wrote the files may have chosen different encodings of a type.
         let mut schemas = Vec::new();
         for file in self.objects.chunks(1) {
-            schemas
-                .push(Arc::unwrap_or_clone(reader.infer_schema(state, &self.store, file).await?));
+            let schema = reader.infer_schema(state, &self.store, file).await?;
+            let fields: Fields = schema.fields().iter().map(with_plain_encoding).collect();
+            schemas.push(Schema::new_with_metadata(fields, schema.metadata().clone()));
         }
         Ok(Schema::try_merge(schemas)?)
     }
+}
+
+/// Returns a field without dictionaries, and with one type each for all texts and all lists of variable length.
+fn with_plain_encoding(field: &FieldRef) -> FieldRef {
+    fn plain(data_type: &DataType) -> DataType {
+        match data_type {
+            DataType::Utf8 | DataType::LargeUtf8 => DataType::Utf8View,
+            DataType::Dictionary(_, values) => plain(values),
+            DataType::List(item) | DataType::LargeList(item) => {
+                DataType::new_list(plain(item.data_type()), true)
+            }
+            DataType::Map(entries, is_sorted) => {
+                DataType::Map(with_plain_encoding(entries), *is_sorted)
+            }
+            DataType::Struct(all) => {
+                DataType::Struct(all.iter().map(with_plain_encoding).collect())
+            }
+            other => other.clone(),
+        }
+    }
+    Arc::new((**field).clone().with_data_type(plain(field.data_type())))
 }
 
 fn format_of(file: &FileLocation) -> Option<&'static str> {
@@ -129,12 +151,18 @@ fn only_classes(schema: &Schema) -> Schema {
 }
 
 /// Applies [`in_zone`] if a zone is set, and replaces `LargeUtf8`, which stands for `jsonb`, with the usual type of text.
+/// So it does with a dictionary of text whose keys may be too narrow for the values of several files.
 fn with_usual_types(
     table: Arc<dyn TableProvider>,
     zone: Option<&str>,
 ) -> Result<Arc<dyn TableProvider>> {
     let usual = |own: &DataType| match (own, zone) {
         (DataType::LargeUtf8, _) => Some(DataType::Utf8View),
+        (DataType::Dictionary(key, values), _)
+            if key.primitive_width() < Some(4) && values.is_string() =>
+        {
+            Some(DataType::Utf8View)
+        }
         (_, zone) => Some(in_zone(own, zone?)).filter(|it| it != own),
     };
     let schema = table.schema();

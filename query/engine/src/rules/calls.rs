@@ -10,11 +10,12 @@ use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::helpers::attached_token::AttachedToken;
 use datafusion::sql::sqlparser::ast::{
     CaseWhen, Expr, FunctionArg, FunctionArgExpr, FunctionArguments, GroupByExpr, Query, Select,
-    SelectItem, SetExpr, Value, VisitMut, VisitorMut,
+    SelectItem, SetExpr, SetQuantifier, Value, VisitMut, VisitorMut,
 };
 
 use super::clauses::is_same;
 use super::selects::{column_name, each_select, quoted};
+use crate::statement::visit;
 use crate::walk::visit_expressions_mut;
 
 /// The functions that are separated also without a window.
@@ -117,6 +118,45 @@ pub(crate) fn separate_items(statement: &mut Statement) {
             *item = SelectItem::ExprWithAlias { expr: expr.clone(), alias: quoted(&alias) };
         }
     });
+    visit(statement, &mut NameRightOperands);
+}
+
+/// Names the expressions in the right operand of a set operation. They would get the names of the left operand, which one of
+/// its own columns may have, as in `SELECT a, b … UNION SELECT 1, a …`.
+struct NameRightOperands;
+
+impl VisitorMut for NameRightOperands {
+    type Break = ();
+
+    fn post_visit_query(&mut self, query: &mut Query) -> ControlFlow<()> {
+        use SetQuantifier::{AllByName, ByName, DistinctByName};
+        let mut operands = vec![(&mut *query.body, false)];
+        while let Some((operand, is_right)) = operands.pop() {
+            match operand {
+                SetExpr::SetOperation { left, right, set_quantifier, .. } => {
+                    let is_positional =
+                        !matches!(set_quantifier, ByName | AllByName | DistinctByName);
+                    operands.extend([
+                        (&mut **left, is_right && is_positional),
+                        (&mut **right, is_positional),
+                    ]);
+                }
+                SetExpr::Query(inner) if is_right => operands.push((&mut inner.body, true)),
+                SetExpr::Select(select) if is_right && select.projection.len() > 1 => {
+                    for (item, position) in select.projection.iter_mut().zip(1..) {
+                        if let SelectItem::UnnamedExpr(expr) = item
+                            && !matches!(expr, Expr::Identifier(_))
+                        {
+                            let alias = quoted(&format!("__item_{position}"));
+                            *item = SelectItem::ExprWithAlias { expr: expr.clone(), alias };
+                        }
+                    }
+                }
+                _ => {}
+            }
+        }
+        Continue(())
+    }
 }
 
 /// Renames the longer of each two keys with the same name. Returns the renamed keys, in the order of their numbers.

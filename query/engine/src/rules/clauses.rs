@@ -7,7 +7,7 @@ use datafusion::execution::SessionState;
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{
     Distinct, DuplicateTreatment, Expr, Fetch, Function, FunctionArg, FunctionArgExpr,
-    FunctionArgumentClause, FunctionArguments, GroupByExpr, Ident, LimitClause,
+    FunctionArgumentClause, FunctionArguments, GroupByExpr, Ident, JoinOperator, LimitClause,
     NamedWindowDefinition, NamedWindowExpr, OrderBy, OrderByKind, Query, Select, SelectItem,
     SetExpr, TableFactor, Value, VisitorMut, WindowSpec, WindowType,
 };
@@ -103,6 +103,13 @@ impl VisitorMut for CheckClauses<'_> {
                 other => vec![other],
             };
             *keys = std::mem::take(keys).into_iter().flat_map(columns).collect();
+        }
+        for join in select.from.iter_mut().flat_map(|it| &mut it.joins) {
+            match &join.join_operator {
+                JoinOperator::Semi(on) => join.join_operator = JoinOperator::LeftSemi(on.clone()),
+                JoinOperator::Anti(on) => join.join_operator = JoinOperator::LeftAnti(on.clone()),
+                _ => {}
+            }
         }
         // The planner would take a position for a constant, and return one row.
         if let Some(Distinct::On(keys)) = &mut select.distinct {

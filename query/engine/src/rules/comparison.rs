@@ -58,7 +58,7 @@ pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
         }
         _ => {}
     }
-    convert_aggregates(node, |call, result| scope.convert_aggregate(call, result))?
+    convert_aggregates(node, |call, result, _| scope.convert_aggregate(call, result))?
         .recompute_schema()
 }
 

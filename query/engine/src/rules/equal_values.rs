@@ -193,7 +193,7 @@ pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
         _ => {}
     }
     let convert =
-        |node| convert_aggregates(node, |call, result| convert_call(call, result, &schema));
+        |node| convert_aggregates(node, |call, result, _| convert_call(call, result, &schema));
     if let LogicalPlan::Aggregate(groups) = &node
         && let Some((groups, columns)) = group_by_keys(groups)?
     {

@@ -53,7 +53,7 @@ pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
         }
         // The extremes of groups start at the largest finite number, and forget all values before a NaN.
         LogicalPlan::Aggregate(it) if !it.group_expr.is_empty() => {
-            convert_aggregates(node, |call, result| {
+            convert_aggregates(node, |call, result, _| {
                 let Some(("min" | "max", [value], _)) =
                     call_parts(call).filter(|_| result.is_floating())
                 else {

@@ -43,7 +43,7 @@ pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
         let expr = if ignores_bits { expr.map_children(unconverted)?.data } else { expr };
         Ok(if is_source { canonical(expr) } else { expr })
     })?;
-    convert_aggregates(node, |call, result| {
+    convert_aggregates(node, |call, result, _| {
         let computes = call_parts(call).is_some_and(|(name, ..)| !SELECTIONS.contains(&name));
         Ok((computes && result.is_floating()).then(|| Box::new(canonical) as _))
     })

@@ -2,7 +2,7 @@
 
 use datafusion::common::tree_node::{Transformed, TreeNode as _, TreeNodeRecursion};
 use datafusion::common::{Result, ScalarValue};
-use datafusion::logical_expr::expr_rewriter::NamePreserver;
+use datafusion::logical_expr::expr_rewriter::{NamePreserver, normalize_col};
 use datafusion::logical_expr::{
     BinaryExpr, Expr, LogicalPlan, Operator, WindowFrameBound, WindowFrameUnits,
 };
@@ -10,8 +10,8 @@ use datafusion::optimizer::extract_equijoin_predicate::ExtractEquijoinPredicate;
 use datafusion::optimizer::{OptimizerContext, OptimizerRule as _};
 
 use super::counted::as_array;
-use super::rewrite_expressions;
 use super::simplifier::hide;
+use super::{rewrite_expressions, sort_keys};
 
 /// Prepares an optimized plan for physical planning.
 pub(crate) fn correct_optimized(plan: LogicalPlan) -> Result<LogicalPlan> {
@@ -19,6 +19,13 @@ pub(crate) fn correct_optimized(plan: LogicalPlan) -> Result<LogicalPlan> {
         if matches!(&node, LogicalPlan::Join(it) if it.on.is_empty()) {
             // `IS NOT DISTINCT FROM` has been kept in the filter until now.
             node = ExtractEquijoinPredicate.rewrite(node, &OptimizerContext::new())?.data;
+        }
+        if let LogicalPlan::Join(join) = &mut node {
+            // A computed key is found by its name, in which every column has its table. An extracted field has none yet.
+            for (left, right) in &mut join.on {
+                *left = normalize_col(std::mem::take(left), &join.left)?;
+                *right = normalize_col(std::mem::take(right), &join.right)?;
+            }
         }
         if matches!(node, LogicalPlan::Projection(_) | LogicalPlan::Sort(_)) {
             let names = NamePreserver::new(&node);
@@ -32,7 +39,7 @@ pub(crate) fn correct_optimized(plan: LogicalPlan) -> Result<LogicalPlan> {
         if !node.inputs().is_empty() && has_list_or_window(&node)? {
             node = rewrite_expressions(node, |it| Ok(correct_window(correct_list(it))))?;
         }
-        Ok(Transformed::yes(node))
+        sort_keys::project(node).map(Transformed::yes)
     });
     Ok(corrected?.data)
 }

@@ -3,32 +3,35 @@
 use std::sync::Arc;
 
 use datafusion::common::tree_node::{Transformed, TreeNode as _};
-use datafusion::common::{JoinType, NullEquality, Result};
+use datafusion::common::{JoinType, NullEquality, Result, ScalarValue};
 use datafusion::logical_expr::utils::conjunction;
-use datafusion::logical_expr::{Expr, LogicalPlan, Operator, Projection, binary_expr, lit};
+use datafusion::logical_expr::{
+    BinaryExpr, Expr, LogicalPlan, Operator, Projection, binary_expr, lit,
+};
 use datafusion::optimizer::{ApplyOrder, Optimizer, OptimizerConfig, OptimizerRule};
 
 use super::time_limit::TimeLimited;
 
 type Rule = Arc<dyn OptimizerRule + Send + Sync>;
+type Rewrite<'a> = dyn Fn(LogicalPlan) -> Result<Transformed<LogicalPlan>> + 'a;
 
 /// Returns `DataFusion`'s rules with ours. Most of them check the time limit at each node.
 pub(crate) fn optimizer_rules() -> Vec<Rule> {
     let corrected = Optimizer::new().rules.into_iter().flat_map(|rule| match rule.name() {
         "optimize_projections" => vec![Arc::new(DistinguishProjections), rule],
-        "extract_equijoin_predicate" => vec![Arc::new(OnlyEqualities(rule)) as Rule],
-        "push_down_filter" => vec![Arc::new(Except(rule, filters_unusual_groups)) as Rule],
-        "push_down_leaf_projections" => vec![Arc::new(Except(rule, reuses_a_name)) as Rule],
+        "extract_equijoin_predicate" => vec![Arc::new(Corrected(rule, extract_equalities)) as Rule],
+        "push_down_filter" => vec![Arc::new(Corrected(rule, push_down_filter)) as Rule],
+        "push_down_leaf_projections" => vec![Arc::new(Corrected(rule, push_down_fields)) as Rule],
         _ => vec![rule],
     });
     corrected.map(|it| Arc::new(TimeLimited(it)) as _).collect()
 }
 
-/// A rule, and a test for the nodes that it would rewrite wrongly.
+/// A rule, and a function that applies it to one node.
 #[derive(Debug)]
-struct Except(Rule, fn(&LogicalPlan) -> bool);
+struct Corrected(Rule, fn(LogicalPlan, &Rewrite<'_>) -> Result<Transformed<LogicalPlan>>);
 
-impl OptimizerRule for Except {
+impl OptimizerRule for Corrected {
     fn name(&self) -> &str {
         self.0.name()
     }
@@ -42,33 +45,60 @@ impl OptimizerRule for Except {
         node: LogicalPlan,
         config: &dyn OptimizerConfig,
     ) -> Result<Transformed<LogicalPlan>> {
-        if self.1(&node) { Ok(Transformed::no(node)) } else { self.0.rewrite(node, config) }
+        self.1(node, &|node| self.0.rewrite(node, config))
     }
 }
 
-/// The rule that finds the keys of joins, except for `IS NOT DISTINCT FROM`. A join has one treatment of nulls for all its keys, and
-/// other rules add keys or move them to another join.
-#[derive(Debug)]
-struct OnlyEqualities(Rule);
+/// Finds the keys of a join, except for `IS NOT DISTINCT FROM`. A join has one treatment of nulls for all its keys, and other rules add
+/// keys or move them to another join.
+fn extract_equalities(node: LogicalPlan, rule: &Rewrite<'_>) -> Result<Transformed<LogicalPlan>> {
+    null_keys_as_filter(node).transform_data(rule)?.transform_data(|it| Ok(null_keys_as_filter(it)))
+}
 
-impl OptimizerRule for OnlyEqualities {
-    fn name(&self) -> &str {
-        self.0.name()
+fn push_down_filter(node: LogicalPlan, rule: &Rewrite<'_>) -> Result<Transformed<LogicalPlan>> {
+    if filters_unusual_groups(&node) {
+        return Ok(Transformed::no(node));
     }
+    normalize_filters(node)?.transform_data(rule)
+}
 
-    fn apply_order(&self) -> Option<ApplyOrder> {
-        self.0.apply_order()
-    }
+fn push_down_fields(node: LogicalPlan, rule: &Rewrite<'_>) -> Result<Transformed<LogicalPlan>> {
+    if reuses_a_name(&node) { Ok(Transformed::no(node)) } else { rule(node) }
+}
 
-    fn rewrite(
-        &self,
-        node: LogicalPlan,
-        config: &dyn OptimizerConfig,
-    ) -> Result<Transformed<LogicalPlan>> {
-        let extracted =
-            null_keys_as_filter(node).transform_data(|it| self.0.rewrite(it, config))?;
-        extracted.transform_data(|it| Ok(null_keys_as_filter(it)))
+/// Writes each comparison of a column with a literal as `x < 1`, in a filter and in those directly below it.
+///
+/// The pushdown merges the comparisons of a column, and expects this form. It would find that `x = 1` contradicts `1 = x`, that
+/// `x >= 1` implies `1 < x`, and that `x > 1` implies `x > NULL`. It creates the other forms itself, from the constants of a subquery.
+fn normalize_filters(node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
+    use Operator::{Eq, Gt, GtEq, Lt, LtEq};
+    if !matches!(node, LogicalPlan::Filter(_)) {
+        return Ok(Transformed::no(node));
     }
+    let normalize = |condition: Expr| {
+        let Expr::BinaryExpr(BinaryExpr { left, op: op @ (Eq | Gt | GtEq | Lt | LtEq), right }) =
+            &condition
+        else {
+            return Ok(Transformed::no(condition));
+        };
+        let (column, op, value) = match (&**left, op.swap(), &**right) {
+            (column @ Expr::Column(_), _, Expr::Literal(value, _)) => (column, *op, value),
+            (Expr::Literal(value, _), Some(op), column @ Expr::Column(_)) => (column, op, value),
+            _ => return Ok(Transformed::no(condition)),
+        };
+        // The new literal has no metadata, which would make equal values differ.
+        let normal = if value.is_null() {
+            lit(ScalarValue::Boolean(None))
+        } else {
+            binary_expr(column.clone(), op, lit(value.clone()))
+        };
+        Ok(if normal == condition { Transformed::no(condition) } else { Transformed::yes(normal) })
+    };
+    let node = node.map_expressions(|it| it.transform_up(normalize))?;
+    if !matches!(node.data.inputs()[..], [LogicalPlan::Filter(_)]) {
+        return Ok(node);
+    }
+    node.transform_data(|it| it.map_children(normalize_filters))
 }
 
 fn null_keys_as_filter(mut node: LogicalPlan) -> Transformed<LogicalPlan> {

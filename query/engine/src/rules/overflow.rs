@@ -1,4 +1,4 @@
-//! Makes integer overflow and lossy implicit conversions errors, and rounds in explicit casts to integers. `DataFusion`
+//! Makes overflow and lossy implicit conversions errors, and rounds in explicit casts to integers. `DataFusion`
 //! wraps around or truncates instead.
 
 use std::borrow::Cow;
@@ -23,6 +23,8 @@ use datafusion::physical_expr_common::datum::apply;
 
 use super::arithmetic::Step;
 use super::differences::convert_sum;
+use super::digits::{check_arithmetic, check_sum};
+use super::mean::average_integers;
 use super::numbers::INTERVAL;
 use super::{call_parts, convert_aggregates, input_schema, rewrite_expressions};
 use crate::bridge::check_time_limit;
@@ -31,6 +33,9 @@ use crate::json::is_double;
 
 /// The name of the function that [`lossless`] returns.
 pub(crate) const LOSSLESS: &str = "lossless";
+
+/// The type in which 64-bit integers are added.
+pub(super) const WIDE_INTEGER: DataType = DataType::Decimal128(20, 0);
 
 const ROUND_MIXED: &str = "round_mixed";
 
@@ -57,19 +62,22 @@ pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
                 Some(data_type) => checked(Operator::Minus, cast(lit(0), data_type), *value),
                 None => Expr::Negative(value),
             },
-            expr => expr,
+            expr => check_arithmetic(expr, &schema),
         })
     })?;
     // The sum is computed in a type that cannot overflow, and the cast back fails if the result is too large.
-    convert_aggregates(node, |call, result| {
+    convert_aggregates(node, |call, result, companions| {
         let Some((function, [argument], _)) = call_parts(call) else { return Ok(None) };
         let wide = match (function, result) {
-            ("sum", DataType::Int64 | DataType::UInt64) => DataType::Decimal128(20, 0),
+            ("sum", DataType::Int64 | DataType::UInt64) => WIDE_INTEGER,
             ("sum", DataType::Decimal128(38, scale)) => DataType::Decimal256(38, *scale),
             ("sum", &INTERVAL | DataType::Duration(_)) => {
                 return Ok(Some(convert_sum(argument, result.clone())));
             }
-            _ => return Ok(None),
+            _ => {
+                return Ok(check_sum(call, companions, &schema)
+                    .or_else(|| average_integers(call, companions, &schema)));
+            }
         };
         *argument = widen(argument.clone(), argument.get_type(&schema)?, wide);
         let result = result.clone();

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use datafusion::common::Result;
 use datafusion::common::config::ConfigOptions;
 use datafusion::common::tree_node::{Transformed, TreeNode as _, TreeNodeRecursion};
+use datafusion::physical_expr::OrderingRequirements;
 use datafusion::physical_expr_common::physical_expr::is_volatile;
 use datafusion::physical_optimizer::PhysicalOptimizerRule;
 use datafusion::physical_optimizer::filter_pushdown::FilterPushdown;
@@ -36,6 +37,8 @@ pub(crate) fn physical_rules() -> Vec<Arc<dyn PhysicalOptimizerRule + Send + Syn
     rules.insert(selection.expect("joins are selected") + 1, Arc::new(hide));
     let pushdown = rules.iter().position(|rule| rule.name() == "FilterPushdown");
     rules[pushdown.expect("filters are pushed down")] = Arc::new(FilterScans);
+    let check = rules.iter().position(|rule| rule.name() == "SanityCheckPlan");
+    rules.insert(check.expect("plans are checked"), Arc::new(Rule("restore_sorts", restore_sorts)));
     rules.insert(0, Arc::new(Rule("filter_volatile_values", filter_volatile_values)));
     rules.insert(0, Arc::new(Rule("sort_above_offsets", sort_above_offsets)));
     rules.insert(0, Arc::new(Rule("skip_sorted_rows", skip_sorted_rows)));
@@ -163,6 +166,24 @@ fn sort_above_offsets(node: Plan) -> Result<Transformed<Plan>> {
                 Transformed::no(child)
             })
         })
+    })
+}
+
+/// Sorts the inputs that no longer count as sorted. A sort omits keys that are constant or equal, and later rules can lose such facts.
+fn restore_sorts(node: Plan) -> Result<Transformed<Plan>> {
+    let mut required = node.required_input_ordering().into_iter();
+    node.map_children(|input| {
+        match required.next().flatten().map(OrderingRequirements::into_single) {
+            Some(order)
+                if !input
+                    .equivalence_properties()
+                    .ordering_satisfy_requirement(order.clone())? =>
+            {
+                let sort = SortExec::new(order.into(), input).with_preserve_partitioning(true);
+                Ok(Transformed::yes(Arc::new(sort) as _))
+            }
+            _ => Ok(Transformed::no(input)),
+        }
     })
 }
 

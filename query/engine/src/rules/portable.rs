@@ -17,8 +17,8 @@ use datafusion::logical_expr::{AggregateUDF, Expr, Operator, ScalarUDF, cast, li
 
 use super::arithmetic::Step;
 use super::{
-    casts, counted, floats, hidden_values, instants, nans, overflow, rounding, simplifier,
-    statistics, sum,
+    casts, counted, digits, floats, hidden_values, instants, mean, nans, overflow, rounding,
+    simplifier, statistics, sum,
 };
 use crate::json;
 use crate::mixed::{KeyConversion, TextClass};
@@ -63,6 +63,7 @@ fn internal_calls() -> Vec<Expr> {
     use KeyConversion::{Comparable, Number, Reversible, Timestamp, Value};
     let double = || cast(Expr::default(), Float64);
     let unary = [
+        digits::magnitude,
         floats::rank,
         floats::unrank,
         hidden_values::cleared,
@@ -78,6 +79,7 @@ fn internal_calls() -> Vec<Expr> {
     calls.extend(operators.map(|it| overflow::checked(it, double(), double())));
     let steps = [Step::CheckFraction, Step::FitsDouble, Step::RoundText, Step::Precise];
     calls.extend(steps.map(|it| it.of(double())));
+    calls.extend([digits::checked(Vec::new()), mean::divide(double(), double())]);
     for rounded in [round, trunc].map(|call| call(vec![double(), lit(0)])) {
         calls.extend(rounding::round_double(&rounded, &DFSchema::empty()));
     }

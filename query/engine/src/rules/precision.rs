@@ -42,7 +42,7 @@ pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
         ];
         Ok(replacements.iter().find_map(|it| it(&expr, &schema)).unwrap_or(expr))
     })?;
-    convert_aggregates(node, |call, result| {
+    convert_aggregates(node, |call, result, _| {
         Ok(percentile(call, result).or_else(|| average(call, result, &schema)))
     })
 }

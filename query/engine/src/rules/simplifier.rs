@@ -186,12 +186,20 @@ fn evaluated_once(Between { expr, negated, low, high }: Between) -> Expr {
 }
 
 fn protect_operands(BinaryExpr { left, op, right }: &mut BinaryExpr, schema: &DFSchema) {
-    use Operator::{And, BitwiseXor, Modulo, Or};
+    use Operator::{And, BitwiseXor, Minus, Modulo, Or};
     match op {
         // `x ^ x` would be 0 for null.
         BitwiseXor if !left.column_refs().is_disjoint(&right.column_refs()) => hide(right),
         // `x % 1` would be 0.
         Modulo if left.get_type(schema).is_ok_and(|it| it.is_decimal()) => hide(left),
+        // From the statistics of a file, the range of the difference would be computed as a duration, and fail to match its type.
+        Minus
+            if right
+                .get_type(schema)
+                .is_ok_and(|it| matches!(it, DataType::Date32 | DataType::Date64)) =>
+        {
+            hide(if left.any_column_refs() { left } else { right });
+        }
         // Lists that exclude each other would become false for null, and the negation of that true.
         And | Or => {
             if let Some((a, b)) = membership(left).zip(membership(right))

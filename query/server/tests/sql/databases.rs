@@ -69,10 +69,15 @@ impl Shop {
 fn a_columnar_file_keeps_nan_and_a_sum_keeps_its_digits() {
     let shop = Shop::new("USE shop; CREATE TABLE t (d DOUBLE PRECISION, n NUMERIC)");
     let nines = "9".repeat(32);
-    shop.run(&format!("INSERT INTO t VALUES ('NaN', '{nines}'), (1, 1)")).unwrap();
-    shop.check("SELECT sum(n) FROM t", &format!("\n1{}\n", "0".repeat(32)));
+    shop.run(&format!("INSERT INTO t VALUES ('NaN', '{nines}'), (1, -1)")).unwrap();
+    shop.check("SELECT sum(n) FROM t", &format!("\n{}8\n", &nines[1..]));
     shop.run("INSERT INTO t (d) SELECT 1.5 FROM range(70000); ANALYZE t").unwrap();
     shop.check("SELECT count(*) FROM t WHERE d > 2", "\n1\n");
+    // The first sum has 33 digits, and the second would wrap around to 31.
+    for sum in ["sum(abs(n)) FROM t", "sum(n) FROM t, range(12) WHERE n > 1"] {
+        let failure = shop.run(&format!("SELECT {sum}")).unwrap_err();
+        assert!(failure.contains("decimal overflow"), "{failure}");
+    }
 }
 
 #[test]

@@ -469,3 +469,145 @@ fn unusual_operands_have_results() {
         ],
     );
 }
+
+#[test]
+fn a_key_can_be_any_expression() {
+    // The filter spreads the rows over several streams.
+    let setup = "COPY (SELECT value AS id, chr(100 - value) AS s FROM range(5)) TO '@/t.ndjson';
+        CREATE VIEW t AS SELECT * FROM '@/t.ndjson' WHERE id > 0";
+    check(
+        setup,
+        &[
+            ("SELECT id FROM t ORDER BY 1 - sqrt(id)", "4 3 2 1"),
+            ("SELECT id FROM t ORDER BY -ln(id) LIMIT 2", "4 3"),
+            ("SELECT id FROM t ORDER BY upper(s) > 'A', id", "3 1 2 4"),
+            ("SELECT id FROM t ORDER BY id + 1 < (SELECT max(id) FROM t), id", "3 4 1 2"),
+            ("SELECT rank() OVER (ORDER BY id + 1 < 4) FROM t ORDER BY id", "3 3 1 1"),
+            ("SELECT sum(id) OVER (PARTITION BY abs(id) < 2) FROM t ORDER BY id", "1 9 9 9"),
+            (
+                "SELECT sum(id) OVER w + count(*) OVER w FROM t WINDOW w AS (PARTITION BY abs(id) < 3 ORDER BY -abs(id)) ORDER BY id",
+                "5 3 9 5",
+            ),
+            ("SELECT string_agg(s, '' ORDER BY abs(id) < 3, id) FROM t GROUP BY id > 0", "a`cb"),
+            (
+                "SELECT array_to_string(array_agg(DISTINCT abs(id) < 3 ORDER BY abs(id) < 3), '/') FROM t",
+                "false/true",
+            ),
+            ("SELECT DISTINCT ON (abs(id) < 3) id FROM t ORDER BY abs(id) < 3, id", "3 1"),
+        ],
+    );
+}
+
+#[test]
+fn a_constant_of_a_subquery_can_be_either_operand() {
+    let count = |inner: &str, outer: &str| {
+        format!(
+            "SELECT count(*) FROM (SELECT x, 2 AS c, NULL::BIGINT AS n FROM '@/t.ndjson' WHERE {inner}) WHERE {outer}"
+        )
+    };
+    check(
+        "COPY (SELECT value AS x FROM range(5)) TO '@/t.ndjson'",
+        &[
+            (&count("x = 2", "c = x"), "1"),
+            (&count("x = 2", "x = c"), "1"),
+            (&count("x = 3", "c = x"), "0"),
+            (&count("x >= 2", "c < x"), "2"),
+            (&count("x > 2", "c <= x"), "2"),
+            (&count("x <= 2", "c > x"), "2"),
+            (&count("x < 2", "c >= x"), "2"),
+            (&count("x > 2", "x > n"), "0"),
+            (&count("x > 2", "n < x"), "0"),
+        ],
+    );
+}
+
+#[test]
+fn the_average_of_integers_comes_from_their_exact_sum() {
+    check(
+        "CREATE VIEW t AS SELECT * FROM (VALUES (1, 9007199254740993), (2, -9007199254740992), (3, NULL), (4, NULL)) v(id, b)",
+        &[
+            (
+                "SELECT avg(b), avg(DISTINCT id % 2), avg(b) FILTER (WHERE id > 2) FROM t",
+                "0.5,0.5,",
+            ),
+            ("SELECT avg(-b) FROM t GROUP BY id < 3 ORDER BY 1 LIMIT 1", "-0.5"),
+            (
+                "SELECT avg(b) OVER (ORDER BY id ROWS 1 PRECEDING) IS NULL FROM t ORDER BY id",
+                "false false false true",
+            ),
+            ("SELECT avg(b) OVER () FROM t LIMIT 1", "0.5"),
+            (
+                "SELECT avg(b)::BIGINT FROM (VALUES (0), (9007199254740993), (9007199254740993)) v(b)",
+                "6004799503160662",
+            ),
+        ],
+    );
+}
+
+#[test]
+fn computed_dates_and_fields_work_as_filters_and_keys() {
+    let setup = "COPY (SELECT value AS id, value % 2 AS g, DATE '2024-01-01' + value AS d, {n: chr(97 + value), a: value} AS s,
+            arrow_cast(TIME '01:00:00', 'Time64(Microsecond)') AS c FROM range(3)) TO '@/t.parquet';
+        COPY (SELECT id, g, s FROM '@/t.parquet') TO '@/t.ndjson';
+        CREATE VIEW t AS SELECT * FROM '@/t.parquet'";
+    check(
+        setup,
+        &[
+            ("SELECT id FROM t WHERE d - DATE '2024-01-01' = 1", "1"),
+            ("SELECT id FROM t WHERE DATE '2024-01-03' - d > 1", "0"),
+            ("SELECT count(*) FROM t WHERE c BETWEEN TIME '01:00:00' AND TIME '02:00:00'", "3"),
+            ("SELECT d + 1, count(*) FROM t WHERE id = 0 GROUP BY ROLLUP (d + 1) ORDER BY 1", "2024-01-02,1 ,1"),
+            ("SELECT grouping(d - id) FROM t GROUP BY CUBE (d - id) ORDER BY 1", "0 1"),
+            ("SELECT a.id FROM '@/t.ndjson' a JOIN t b ON a.s.a + 2 = b.id", "0"),
+            ("SELECT count(*) FROM t WHERE c < '01:00:00.0000001'", "3"),
+            ("SELECT id, g FROM t WHERE id = 1 UNION ALL SELECT 3, id FROM t WHERE id = 2 ORDER BY 1", "1,1 3,2"),
+            ("SELECT id, g FROM t INTERSECT (SELECT s.a, id FROM t) ORDER BY 1", "0,0 1,1"),
+            ("SELECT a.id FROM t a SEMI JOIN t b ON a.id = b.id + 2", "2"),
+            ("SELECT a.id FROM t a ANTI JOIN t b ON a.id = b.id + 1", "0"),
+            (
+                "SELECT q.j FROM '@/t.ndjson' a, LATERAL (SELECT b.id AS j FROM '@/t.ndjson' b WHERE b.g = a.g
+                 ORDER BY (SELECT count(*) FROM '@/t.ndjson' z WHERE z.g = b.g), b.id LIMIT 1) q ORDER BY a.id",
+                "0 1 0",
+            ),
+        ],
+    );
+}
+
+#[test]
+fn the_dictionaries_of_several_files_can_exceed_their_keys() {
+    let copy = |n| {
+        format!(
+            "COPY (SELECT arrow_cast((value + {n})::TEXT, 'Dictionary(Int8, Utf8)') AS s FROM range(100)) TO '@/{n}.parquet'"
+        )
+    };
+    check(
+        &[0, 100, 200].map(copy).join(";"),
+        &[("SELECT count(*) FROM (SELECT s FROM '@/*.parquet' GROUP BY s)", "300")],
+    );
+}
+
+#[test]
+fn files_can_encode_a_column_differently() {
+    check(
+        "COPY (SELECT 'a' AS s, ['b'] AS l, {n: 'c'} AS o) TO '@/1.parquet';
+        COPY (SELECT arrow_cast('d', 'Dictionary(Int32, Utf8)') AS s, arrow_cast(['e'], 'LargeList(LargeUtf8)') AS l,
+            {n: arrow_cast('f', 'LargeUtf8')} AS o) TO '@/2.parquet'",
+        &[
+            ("SELECT s, l[1], o.n FROM '@/*.parquet' ORDER BY s", "a,b,c d,e,f"),
+            ("SELECT s FROM '@/*.parquet' WHERE s > 'a' AND o.n = 'f' AND array_has(l, 'e')", "d"),
+        ],
+    );
+}
+
+#[test]
+fn a_sort_by_equal_or_constant_keys_is_planned() {
+    check(
+        "COPY (SELECT value AS id FROM range(12)) TO '@/t.ndjson';
+        CREATE VIEW p AS SELECT id % 4 AS b, id % 3 AS c FROM '@/t.ndjson' WHERE id < 9",
+        &[(
+            "SELECT * FROM (SELECT c AS a, b, b AS c FROM (SELECT c + 1 AS a, c % 2 AS b, b AS c FROM p WHERE c = 2) t WHERE b = a - 3) z
+             WHERE a <> 1 ORDER BY c, b, a LIMIT 50",
+            "0,0,0 2,0,0",
+        )],
+    );
+}
