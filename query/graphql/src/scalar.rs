@@ -127,6 +127,8 @@ impl Scalar {
             (Self::Int | Self::BigInt, Input::Number(text) | Input::Text(text)) => {
                 Parameter::Integer(text.parse().map_err(|_| invalid())?)
             }
+            // The database would drop the time.
+            (Self::Date, Input::Text(text)) if text.contains(':') => return Err(invalid()),
             (Self::Bytes, Input::Text(digits)) => Parameter::Text(format!("\\x{digits}")),
             (Self::Decimal | Self::Real | Self::Double, Input::Number(text))
             | (_, Input::Text(text)) => Parameter::Text(text.clone()),

@@ -141,6 +141,8 @@ fn values_of_every_type_are_stored_compared_and_paged() {
         names.join(" ")
     );
     assert_eq!(data(api.with(&create, &json!({ "rows": rows })))["createT"]["rows"], json!(rows));
+    let noon = r#"{ t(where: {c10: {gte: "2026-01-01T12:00:00Z"}}) { id } }"#;
+    assert!(api.error(noon).contains("is not a valid Date"));
     for (name, (_, values)) in names.iter().zip(&columns) {
         let filter =
             json!({ "a": { name: { "eq": values[0] } }, "b": { name: { "in": [values[1]] } } });
