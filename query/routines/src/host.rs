@@ -15,7 +15,7 @@ use tokio::runtime::Handle;
 use tokio::time::sleep;
 
 use crate::limits::{CANCELLATION_PAUSE, TRANSACTION_ATTEMPTS_MAX};
-use crate::parameters::Places;
+use crate::parameters::{Places, STRING_HINT};
 use crate::values::{self, failure, host_error, located};
 
 /// The names of the functions that [`DatabaseHost`] executes.
@@ -164,11 +164,10 @@ impl DatabaseHost {
     ) -> Result<(), Failure> {
         let parameters = match statement {
             Statement::Sql(sql) => {
-                let mut places = self.runtime.block_on(Places::of(sql, &self.connection));
-                let parameters = places.prepare(sql, values, meter)?;
+                let places = self.runtime.block_on(Places::of(sql, &self.connection));
                 let planner = (&self.connection, &mut self.session);
-                self.runtime.block_on(places.check_strings(sql, &parameters, planner))?;
-                parameters
+                self.runtime.block_on(places.check_strings(sql, values, planner))?;
+                places.prepare(sql, values, meter)?
             }
             Statement::Command(_) if values.is_empty() => Vec::new(),
             Statement::Command(_) => {
@@ -243,6 +242,11 @@ impl DatabaseHost {
                 if cause.sqlstate() == Some("57014") && self.privileges != Privileges::All =>
             {
                 return Err(cause.hint("code on the server has a fixed time limit"));
+            }
+            Err(cause)
+                if cause.message().starts_with("invalid JSON") && cause.advice().is_none() =>
+            {
+                return Err(cause.hint(STRING_HINT));
             }
             result => result?,
         }

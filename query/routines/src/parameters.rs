@@ -9,18 +9,24 @@ use std::ops::ControlFlow;
 use datafusion::arrow::datatypes::DECIMAL128_MAX_PRECISION;
 use datafusion::common::ScalarValue;
 use datafusion::sql::parser::Statement;
-use datafusion::sql::sqlparser::ast::{CastKind, DataType, ExactNumberInfo, Expr, VisitorMut};
-use pyralog_batuta::{Meter, Value, Vector};
-use pyralog_engine::arguments::{index, placeholder_index, placeholders, prepare_json};
+use datafusion::sql::sqlparser::ast::{
+    BinaryOperator, CastKind, DataType, ExactNumberInfo, Expr, VisitorMut,
+};
+use pyralog_batuta::{Limits, Meter, Value, Vector};
+use pyralog_engine::arguments::{placeholder_index, prepare_json};
 use pyralog_engine::failure::{Failure, Status};
 use pyralog_engine::padded::NUMBER_SCALE;
 use pyralog_engine::session::Session;
-use pyralog_engine::statement::{arguments, dotted, visit};
-use pyralog_tables::Connection;
+use pyralog_engine::statement::{arguments, arguments_mut, dotted, visit};
+use pyralog_tables::{Connection, MIXED_TYPES};
 use serde_json::value::{RawValue, to_raw_value};
 
 use crate::limits::ARGUMENTS_BYTES_MAX;
 use crate::values::{self, failure, is_json_null};
+
+/// The advice for a string that a statement reads as JSON.
+pub(crate) const STRING_HINT: &str =
+    "write (to_jsonb v) for a JSON string, or cast it to jsonb to parse it";
 
 /// The places of a statement's parameters, by index.
 #[derive(Default)]
@@ -29,8 +35,13 @@ pub(crate) struct Places {
     is_json: BTreeMap<usize, bool>,
     /// The values from which a function builds a document, with the type of that document.
     members: BTreeMap<usize, DataType>,
-    /// The parameters that are strings, as opposed to the JSON text of a collection.
+}
+
+/// A visitor that turns these parameters into computed text where they can meet JSON. Unlike a literal, that is never parsed.
+/// Its result is only planned.
+struct Probe {
     strings: BTreeSet<usize>,
+    is_used: bool,
 }
 
 /// A visitor that casts placeholders to these types.
@@ -47,48 +58,41 @@ impl Places {
         places
     }
 
-    /// Fails if a prepared statement compares JSON with a string that it would read as another document. Other strings fail later.
+    /// Fails if a statement compares JSON with a string that it would read as another document, or chooses between the two.
+    /// Other strings fail later.
     pub(crate) async fn check_strings(
         &self,
         statement: &Statement,
-        parameters: &[ScalarValue],
+        values: &Vector,
         (connection, session): (&Connection, &mut Session),
     ) -> Result<(), Failure> {
         let is_ambiguous = |at: &usize| {
-            let text = parameters.get(*at).and_then(|it| it.try_as_str()?);
             !self.is_json.contains_key(at)
-                && self.strings.contains(at)
-                && text.is_some_and(|it| serde_json::from_str::<&RawValue>(it).is_ok())
+                && matches!(values.get(*at), Some(Value::String(it)) if serde_json::from_str::<&RawValue>(it).is_ok())
         };
-        // Only the operands of comparisons are still placeholders.
-        let names = placeholders(statement);
-        let ambiguous: BTreeSet<_> =
-            names.iter().filter_map(|it| index(it)).filter(is_ambiguous).collect();
-        if ambiguous.is_empty() {
+        let mut probe =
+            Probe { strings: (0..values.len()).filter(is_ambiguous).collect(), is_used: false };
+        if probe.strings.is_empty() {
             return Ok(());
         }
-        let mut untyped = parameters.to_vec();
-        for at in &ambiguous {
-            untyped[*at] = ScalarValue::Null;
+        let mut statement = statement.clone();
+        visit(&mut statement, &mut probe);
+        if !probe.is_used {
+            return Ok(());
         }
-        session.bind(untyped);
-        let described = Box::pin(connection.describe(session, statement)).await;
-        for (name, field) in described.into_iter().flat_map(|it| it.arguments) {
-            if let Some(at) = index(&name).filter(|it| ambiguous.contains(it))
-                && field.is_some_and(|it| values::is_document(&it))
-            {
-                let text =
-                    format!("the string {:.80} is compared with JSON", parameters[at].to_string());
-                let hint = "write (to_jsonb v) for a JSON string, or cast it to jsonb to parse it";
-                return Err(Failure::usage(text).with_sqlstate("42883").hint(hint));
+        session.bind(self.prepare(&mut statement, values, &mut Meter::new(Limits::default()))?);
+        match Box::pin(connection.describe(session, &statement)).await {
+            Err(cause) if cause.message().contains(MIXED_TYPES) => {
+                let text = "a string is compared with JSON, or is an alternative to it";
+                Err(Failure::usage(text).with_sqlstate("42883").hint(STRING_HINT))
             }
+            _ => Ok(()),
         }
-        Ok(())
     }
 
     /// Prepares the statement for its values, and returns those to bind.
     pub(crate) fn prepare(
-        &mut self,
+        &self,
         statement: &mut Statement,
         values: &Vector,
         meter: &mut Meter,
@@ -98,7 +102,6 @@ impl Places {
             let document = self.document_type(at, value);
             let is_json = document.is_some() || self.is_json.get(&at) == Some(&true);
             let mut text = values::argument(value, is_json, meter).map_err(failure)?;
-            self.strings.extend(matches!(value, Value::String(_)).then_some(at));
             casts.0.extend(document.map(|it| (at, it)));
             if value.is_decimal() && !is_json {
                 let (digits, data_type) = as_numeric(text.get());
@@ -139,13 +142,74 @@ impl VisitorMut for Places {
             let mut parameters = arguments.into_iter().flatten().map(placeholder_index);
             if name == "jsonb_set" {
                 self.is_json.extend(parameters.nth(2).flatten().map(|at| (at, true)));
-            } else if name.starts_with("to_json") || name.contains("_build_") {
+            } else if name.starts_with("to_json")
+                || name.contains("_build_")
+                || matches!(&*name, "json_agg" | "jsonb_agg")
+            {
                 let result = if name.contains("jsonb") { DataType::JSONB } else { DataType::JSON };
                 self.members.extend(parameters.flatten().map(|at| (at, result.clone())));
             }
         }
         ControlFlow::Continue(())
     }
+}
+
+impl Probe {
+    /// Returns whether an operand is one of the strings, and has been replaced.
+    fn replace(&mut self, operand: &mut Expr) -> bool {
+        let is_string = placeholder_index(operand).is_some_and(|it| self.strings.contains(&it));
+        if is_string {
+            *operand = binary(operand.clone(), BinaryOperator::StringConcat, operand.clone());
+            self.is_used = true;
+        }
+        is_string
+    }
+}
+
+impl VisitorMut for Probe {
+    type Break = ();
+
+    fn post_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
+        use BinaryOperator::{And, Eq, Gt, GtEq, Lt, LtEq, NotEq};
+        let (compared, operands): (Option<Expr>, Vec<&mut Expr>) = match expr {
+            Expr::BinaryOp { left, op: Eq | NotEq | Lt | LtEq | Gt | GtEq, right } => {
+                (None, vec![left, right])
+            }
+            Expr::InList { expr, list, .. } => (Some((**expr).clone()), list.iter_mut().collect()),
+            Expr::Between { expr, low, high, .. } => (Some((**expr).clone()), vec![low, high]),
+            Expr::InSubquery { expr, subquery, .. } => {
+                (Some(Expr::Subquery(subquery.clone())), vec![expr])
+            }
+            Expr::Case { conditions, else_result, .. } => (
+                None,
+                conditions
+                    .iter_mut()
+                    .map(|it| &mut it.result)
+                    .chain(else_result.as_deref_mut())
+                    .collect(),
+            ),
+            Expr::Function(call)
+                if matches!(
+                    &*dotted(&call.name).to_lowercase(),
+                    "coalesce" | "ifnull" | "nvl" | "nullif"
+                ) =>
+            {
+                (None, arguments_mut(call).collect())
+            }
+            _ => return ControlFlow::Continue(()),
+        };
+        let replaced = operands.into_iter().filter_map(|it| self.replace(it).then_some(it)).last();
+        // The planner checks the types of `=`, but not of these.
+        if let Some((left, right)) = compared.zip(replaced) {
+            let equality = binary(left, Eq, right.clone());
+            *expr = binary(equality, And, expr.clone());
+        }
+        ControlFlow::Continue(())
+    }
+}
+
+fn binary(left: Expr, op: BinaryOperator, right: Expr) -> Expr {
+    Expr::Nested(Box::new(Expr::BinaryOp { left: Box::new(left), op, right: Box::new(right) }))
 }
 
 impl VisitorMut for Casts {

@@ -9,7 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 
-use pyralog_batuta::{Error, ErrorKind, Host, Limits, Meter, Task, Value};
+use pyralog_batuta::{Error, ErrorKind, Host, JsonReader, Limits, Meter, Task, Value};
 use pyralog_client::{
     Client, Consumer, ConsumerConfig, Durability, FetchedBatch, FetchedRecord, GroupMember, Lease,
     LeaseConfig, Offset, PartitionId, Record, StartFrom, TransactionConfig, TransactionalProducer,
@@ -32,6 +32,7 @@ pub(crate) const EMIT: &str = "emit";
 
 /// The function of a routine, and its states.
 struct Processor {
+    reader: JsonReader,
     task: Task,
     function: Value,
     /// The initial state, if the routine is an actor.
@@ -56,6 +57,7 @@ struct Instance<'a> {
     processor: Processor,
     /// Whether a tombstone without output deletes its key in the output, which is the case for a transform into a compacted log.
     forwards_tombstones: bool,
+    output_partitions: u32,
     producer: TransactionalProducer,
     group: GroupMember,
     /// The committed offsets when the instance started. The output of the records below them exists already.
@@ -75,6 +77,7 @@ pub(crate) async fn run(
 ) -> Result<Infallible, Failure> {
     let is_actor = matches!(routine.kind, RoutineKind::Actor(_));
     let processor = Processor {
+        reader: JsonReader::default(),
         task: program.interpreter.task(),
         function: program.part(&routine.name, "function")?,
         initial: is_actor.then(|| program.part(&routine.name, "state")).transpose()?,
@@ -82,8 +85,7 @@ pub(crate) async fn run(
         output: Output::default(),
     };
     check_logs(client, routine, logs).await?;
-    let forwards_tombstones =
-        !is_actor && client.describe_log(&logs.to).await?.config.compaction.is_on;
+    let output = client.metadata(&logs.to).await?;
     let lease = acquire_lease(client, id).await?;
     // The producer comes first: it ends the transaction of the previous instance, which may change the offsets.
     let producer = client.transactional_producer(id, TransactionConfig::default()).await?;
@@ -112,7 +114,8 @@ pub(crate) async fn run(
         dead_letters,
         skipped,
         processor,
-        forwards_tombstones,
+        forwards_tombstones: !is_actor && output.config.compaction.is_on,
+        output_partitions: output.config.partitions,
         producer,
         group,
         resumed,
@@ -231,10 +234,13 @@ impl Instance<'_> {
         {
             self.producer.send(&self.logs.to, record).await?;
         } else {
+            // The producer would spread records without a key, and so lose their order.
+            let partition =
+                key.is_none().then(|| PartitionId::new(partition.get() % self.output_partitions));
             let (Output { text, ends }, mut start) = (&self.processor.output, 0);
             for &end in ends {
                 let value = Some(&text.as_bytes()[start..end]);
-                self.producer.send(&self.logs.to, Record { value, ..record }).await?;
+                self.producer.send(&self.logs.to, Record { value, partition, ..record }).await?;
                 start = end;
             }
         }
@@ -257,7 +263,7 @@ impl Processor {
         self.output.ends.clear();
         let meter = &mut Meter::new(Limits::default());
         let value = match record.value.map(str::from_utf8) {
-            Some(Ok(text)) => as_document(Value::from_json(text, meter)?, text),
+            Some(Ok(text)) => as_document(self.reader.read(text, meter)?, text),
             Some(Err(error)) => return Err(host_error(error)),
             None => Value::Nil,
         };

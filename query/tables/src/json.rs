@@ -35,6 +35,9 @@ use crate::expression::Scope;
 /// The Arrow type of `jsonb`.
 pub const JSONB: DataType = DataType::LargeUtf8;
 
+/// The end of the message for an expression that would have to parse text as JSON.
+pub const MIXED_TYPES: &str = "jsonb with another type";
+
 /// The function that returns the text which a unique index stores for a `jsonb` value.
 pub(crate) const EQUALITY_KEY: &str = "jsonb_key";
 

@@ -76,7 +76,7 @@ pub use execution::Outcome;
 pub use graph::syntax::GraphCommand;
 pub use iceberg::IcebergCatalog;
 pub use iceberg::syntax::IcebergCommand;
-pub use json::{JSONB, is_json};
+pub use json::{JSONB, MIXED_TYPES, is_json};
 pub use point::Shape;
 pub use pyralog_engine::padded::TYPE_KEY;
 pub use rdf::NOT_ACCEPTABLE;

@@ -166,6 +166,14 @@ fn every_kind_of_document_keeps_its_kind_in_an_expression() {
     for program in [
         r#"(execute (from :kinds (where (= :j "12"))))"#,
         r#"(delete! :kinds (in :j ["12"]))"#,
+        r#"(update! :kinds {:s "x"} (between :j "1" "13"))"#,
+        r#"(execute (from :d (where (= (-> :j "x") "1"))))"#,
+        r#"(execute (from :d (where (in "1" (from :kinds (select :j))))))"#,
+        r#"(execute (from :kinds (select {:v (ifnull :j "12")})))"#,
+        r#"(execute (from :kinds (select {:v (nullif :j "12")})))"#,
+        r#"(execute (from :d (where (in (-> :j "x") ["1"]))))"#,
+        r#"(execute (from :kinds (select {:v (coalesce :j "12")})))"#,
+        r#"(execute (from :kinds (select {:v (if (= :s "a") :j "null")})))"#,
         r#"(execute (from (cypher :g "MATCH (u:U) RETURN u.j AS j") (where (= :j "12"))))"#,
     ] {
         let error = shop.batuta(program);
@@ -198,6 +206,10 @@ fn a_member_of_a_document_keeps_its_kind_in_every_position() {
         (r#"(jsonb_set :j (coalesce nil ["a"]) 7)"#, r#"{:a 7, :z "12"}"#),
         (r#"(to_jsonb (str (-> :j "a") "3" :id))"#, r#""131""#),
         (r#"(cast :s "jsonb")"#, "7"),
+        (r#"(-> (if (= :id 1) {:a ["x"]} {:a 2}) "a" 0)"#, r#""x""#),
+        (r#"(jsonb_build_object "v" (-> {:a 1} "a"))"#, "{:v 1}"),
+        ("(jsonb_build_array (mod (- :id) 3) (mod :id -3) (mod 3 -3))", "[2 -2 0]"),
+        ("(to_jsonb (mod :id 9223372036854775807))", "1"),
     ] {
         assert_eq!(assign(value), expected, "{value}");
     }
@@ -205,6 +217,17 @@ fn a_member_of_a_document_keeps_its_kind_in_every_position() {
         let error = assign(value);
         assert!(error.contains("text cannot be assigned to the jsonb column"), "{value}: {error}");
     }
+    for value in
+        ["(coalesce :r :s)", "(if (= :id 2) :j :s)", "(coalesce :r :id)", r#"(nvl :r (str "1"))"#]
+    {
+        let error = assign(value);
+        assert!(
+            error.contains("cannot combine json or jsonb with another type"),
+            "{value}: {error}"
+        );
+    }
+    let members = r#"(execute (from :t (aggregate {:v (jsonb_agg (if (= :id 1) {:a 1} "1"))})))"#;
+    assert_eq!(shop.batuta(members), "[{:v [{:a 1}]}]");
 }
 
 #[test]

@@ -318,12 +318,14 @@ impl Connection {
             if let Some(query) = change.query.filter(|_| !session.parameters().is_empty()) {
                 let statement = query_statement(&part.enclose(&query)?);
                 let attached = self.attach(session, &statement, &view, Some(&change.table)).await?;
-                // Some queries can be planned only with their values.
-                session
-                    .describe(&attached.statement)
-                    .await
-                    .into_iter()
-                    .for_each(|it| all.add_parameters(it));
+                match session.describe(&attached.statement).await {
+                    Ok(description) => all.add_parameters(description),
+                    Err(failure) if failure.message().contains(crate::MIXED_TYPES) => {
+                        return Err(failure);
+                    }
+                    // Some queries can be planned only with their values.
+                    Err(_) => {}
+                }
             }
             for (number, slot) in assigned_parameters(sql, &change.table)? {
                 let field = change.table.field(slot, &planner.time_zone);

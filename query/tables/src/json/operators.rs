@@ -14,7 +14,7 @@ use pyralog_engine::error::external;
 
 use super::functions::call;
 use super::syntax::{KEEP_TYPE, ROW};
-use super::{JSONB, is_json};
+use super::{JSONB, MIXED_TYPES, is_json};
 use crate::error::fail;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -36,21 +36,32 @@ impl Operand {
         if matches!(expr, Expr::BinaryExpr(_)) {
             return Self::Other;
         }
+        // The results of a `CASE` have been cast to their common type. An explicit cast to `jsonb` is a call.
+        if let Expr::Cast(it) = expr
+            && *it.field.data_type() == JSONB
+        {
+            return Self::of(&it.expr, schema);
+        }
         let Ok((_, field)) = expr.to_field(schema) else { return Self::Untyped };
         match field.data_type() {
             &JSONB => Self::Jsonb,
             _ if is_json(&field) => Self::Json,
             DataType::Null => Self::Untyped,
-            DataType::Utf8 if is_constant(expr) => Self::Untyped,
+            DataType::Utf8 if is_literal(expr) => Self::Untyped,
             DataType::List(_) => Self::List,
             _ => Self::Other,
         }
     }
 }
 
-/// Returns whether an expression has no column. In an expression over single rows, parameters are columns named `$1` and so on.
-fn is_constant(expr: &Expr) -> bool {
-    expr.column_refs().iter().all(|it| it.name.starts_with('$'))
+/// Returns whether an expression is a literal or a parameter. In an expression over single rows, parameters are columns named `$1` and so on.
+fn is_literal(expr: &Expr) -> bool {
+    match expr {
+        Expr::Column(it) => it.name.starts_with('$'),
+        // The query server wraps a parameter in this call.
+        Expr::ScalarFunction(it) => it.name() == "arrow_cast",
+        other => matches!(other, Expr::Literal(..) | Expr::Placeholder(_)),
+    }
 }
 
 impl ExprPlanner for JsonOperators {
@@ -96,7 +107,7 @@ impl ExprPlanner for JsonOperators {
                 return Ok(PlannerResult::Planned(row(left, right == lit(true), schema)));
             }
             (Op::Custom(name), _) if name == KEEP_TYPE => {
-                return Ok(PlannerResult::Planned(keep_type(left, schema)));
+                return Ok(PlannerResult::Planned(keep_type(left, schema)?));
             }
             (Op::Arrow, [Jsonb, _]) => ("$jsonb_get", [left, right]),
             (Op::Arrow, [Json, _]) if !is_path => ("$json_get", [left, right]),
@@ -121,7 +132,7 @@ impl ExprPlanner for JsonOperators {
                 let failure = fail(
                     "42883",
                     format!(
-                        "the operator {op} cannot combine json with anything, or jsonb with another type"
+                        "the operator {op} cannot combine json with anything, or {MIXED_TYPES}"
                     ),
                 );
                 return Err(external(failure.hint("cast both operands to jsonb or to text")));
@@ -166,19 +177,28 @@ fn row(expr: Expr, is_table: bool, schema: &DFSchema) -> Expr {
     call("$json", vec![Expr::Case(Case::new(None, vec![branch], None))])
 }
 
-/// Restores the type `json` of an expression that returns one of its operands.
-fn keep_type(expr: Expr, schema: &DFSchema) -> Expr {
-    let results: Vec<&Expr> = match &expr {
+/// Restores the type `json` of an expression that returns one of its operands. Fails if coercion would parse one of them as JSON.
+fn keep_type(expr: Expr, schema: &DFSchema) -> Result<Expr> {
+    use Operand::{Json, Jsonb, List, Other};
+    // A function that is called by one of its other names has an alias.
+    let results: Vec<&Expr> = match if let Expr::Alias(it) = &expr { &*it.expr } else { &expr } {
         Expr::Case(case) => {
             case.when_then_expr.iter().map(|it| &*it.1).chain(case.else_expr.as_deref()).collect()
         }
         Expr::ScalarFunction(call) => call.args.iter().collect(),
-        Expr::WindowFunction(call) => call.params.args.iter().collect(),
+        // The second argument is an offset.
+        Expr::WindowFunction(call) => call.params.args.iter().step_by(2).collect(),
         _ => Vec::new(),
     };
-    if results.iter().any(|it| Operand::of(it, schema) == Operand::Json) {
-        call("$json", vec![expr])
-    } else {
-        expr
+    let kinds: Vec<_> = results.iter().map(|it| Operand::of(it, schema)).collect();
+    if kinds.iter().any(|it| matches!(it, Json | Jsonb))
+        && kinds.iter().any(|it| matches!(it, List | Other))
+    {
+        let failure =
+            fail("42804", format!("a choice of values cannot combine json or {MIXED_TYPES}"));
+        return Err(external(
+            failure.hint("convert the other value with to_jsonb, or the JSON with ->> or a cast"),
+        ));
     }
+    Ok(if kinds.contains(&Json) { call("$json", vec![expr]) } else { expr })
 }

@@ -4,10 +4,10 @@ use std::ops::ControlFlow;
 
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{
-    BinaryOperator as Op, DataType, DuplicateTreatment, Expr, Function, FunctionArg,
-    FunctionArgExpr, FunctionArguments, Ident, Value, VisitorMut,
+    BinaryOperator as Op, DataType, DuplicateTreatment, Expr, Function, FunctionArguments, Ident,
+    Value, VisitorMut,
 };
-use pyralog_engine::statement::{call, visit};
+use pyralog_engine::statement::{arguments_mut, call, visit};
 use pyralog_engine::walk::walk_mut;
 
 use super::functions;
@@ -94,14 +94,15 @@ impl VisitorMut for Adapter {
             }
             Expr::Case { .. } => mark(expr, KEEP_TYPE),
             Expr::Function(function) => match &*last_name(&function.name) {
-                "coalesce" | "lag" | "lead" | "first_value" | "last_value" | "nth_value" => {
+                "coalesce" | "ifnull" | "nvl" | "nullif" | "lag" | "lead" | "first_value"
+                | "last_value" | "nth_value" => {
                     mark(expr, KEEP_TYPE);
                 }
                 "json_agg" => *expr = aggregate(function),
                 "jsonb_agg" => *expr = call("$jsonb", vec![aggregate(function)]),
                 name if functions::exists(name) => {
                     if takes_rows(name) {
-                        arguments(function).for_each(mark_row);
+                        arguments_mut(function).for_each(mark_row);
                     }
                     function.name = Ident::new(name).into();
                 }
@@ -130,21 +131,9 @@ fn mark_row(expr: &mut Expr) {
     }
 }
 
-fn arguments(function: &mut Function) -> impl Iterator<Item = &mut Expr> {
-    let list = if let FunctionArguments::List(list) = &mut function.args {
-        &mut list.args[..]
-    } else {
-        &mut []
-    };
-    list.iter_mut().filter_map(|argument| match argument {
-        FunctionArg::Unnamed(FunctionArgExpr::Expr(expr)) => Some(expr),
-        _ => None,
-    })
-}
-
 /// Expresses `json_agg` with `array_agg`, which supports `ORDER BY`, `FILTER` and windows.
 fn aggregate(function: &mut Function) -> Expr {
-    for argument in arguments(function) {
+    for argument in arguments_mut(function) {
         mark_row(argument);
         *argument = call("to_json", vec![take(argument)]);
     }

@@ -127,6 +127,22 @@ fn a_record_that_a_transform_passes_on_keeps_its_bytes() {
     wait_until(|| records(&shop, "output") == [record, "null"]);
 }
 
+#[test]
+fn records_without_a_key_stay_in_one_partition() {
+    let shop = Shop::new(
+        "USE shop; CREATE MODULE m AS $$ (deftransform pass {:from :input :to :output} [it] it) $$",
+    );
+    shop.served.fill("input", 2, []);
+    shop.served.fill("output", 3, []);
+    let _server = start(&shop, "a");
+    // Each round is a transaction of its own.
+    for round in 1..=3 {
+        shop.served.fill("input", 2, [r#"{"p": 0}"#, r#"{"p": 1}"#]);
+        wait_until(|| records(&shop, "output").len() == 2 * round);
+    }
+    shop.check("SELECT count(*) FROM output WHERE _partition = p", "\n6\n");
+}
+
 /// Returns the number of a server's own actors whose path ends in this way.
 fn actors(server: &Program, ending: &str) -> usize {
     let all = server.ask("GET /actors", "", "").json();
