@@ -19,6 +19,7 @@ pub(crate) type Register = u8;
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Op {
     Int(Register, i64),
+    Boolean(Register, bool),
     Constant(Register, u16),
     Global(Register, usize),
     Capture(Register, usize),
@@ -31,6 +32,7 @@ pub(crate) enum Op {
     Add(Register, Register, Register),
     Subtract(Register, Register, Register),
     Multiply(Register, Register, Register),
+    Modulo(Register, Register, Register),
     Compare(Register, Register, Register, Relation),
     Nth(Register, Register, Register),
     Count(Register, Register),

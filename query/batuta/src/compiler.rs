@@ -343,6 +343,7 @@ impl Compiler<'_> {
     fn constant(&mut self, value: &Value, to: Register) -> Result<()> {
         let op = match value {
             Value::Int(int) => Op::Int(to, *int),
+            Value::False | Value::True => Op::Boolean(to, value.is_truthy()),
             _ => Op::Constant(to, self.intern(value)?),
         };
         self.emit(op)

@@ -219,6 +219,7 @@ impl Value {
             Self::True => Self::True,
             Self::Int(int) => Self::Int(*int),
             Self::Float(float) => Self::Float(*float),
+            Self::Map(map) => Self::Map(map.clone()),
             _ => self.clone(),
         }
     }

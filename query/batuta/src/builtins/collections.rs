@@ -32,9 +32,8 @@ pub(super) static FUNCTIONS: &[Builtin] = &[
     binary("drop", |count, v, meter| nthrest(v, count, meter)),
     binary("nthnext", nthnext),
     binary("take", |count, v, meter| match v.elements() {
-        Some(elements) => Cells::gather(elements.take(amount(count)?).cloned(), meter).map(list),
-        None => Cells::gather(v.to_vector(meter)?.elements().take(amount(count)?).cloned(), meter)
-            .map(list),
+        Some(elements) => gathered_list(elements.take(amount(count)?).cloned(), meter),
+        None => gathered_list(v.to_vector(meter)?.elements().take(amount(count)?).cloned(), meter),
     }),
     binary("cons", |first, rest, meter| Ok(Value::List(to_list(rest, meter)?.cons(first.clone())))),
     Builtin { name: "get", body: Body::Lookup { pair: get, find } },
@@ -81,9 +80,7 @@ pub(super) static FUNCTIONS: &[Builtin] = &[
     }),
     variadic("subvec", 2, 3, subvec),
     variadic("range", 1, 3, range),
-    binary("repeat", |count, v, meter| {
-        Cells::gather(std::iter::repeat_n(v, amount(count)?).map(Value::copy), meter).map(list)
-    }),
+    binary("repeat", |count, v, meter| gathered_list((0..amount(count)?).map(|_| v.copy()), meter)),
     binary("internal/look-up-all", look_up_all),
     binary("internal/sort", sort),
     binary("internal/group", group),
@@ -160,6 +157,10 @@ pub(crate) fn keyword_arguments(value: &Value, meter: &mut Meter) -> Result<Valu
 
 pub(super) fn list(cells: Cells) -> Value {
     Value::List(Vector::from(cells).into())
+}
+
+fn gathered_list(values: impl Iterator<Item = Value>, meter: &mut Meter) -> Result<Value> {
+    Ok(Value::List(Vector::gather(values, meter)?.into()))
 }
 
 fn hash_map(cells: Cells, meter: &mut Meter) -> Result<Value> {
@@ -321,7 +322,7 @@ fn subvec(arguments: &mut [Value], meter: &mut Meter) -> Result<Value> {
     };
     let range = super::bounds(&arguments[1..], vector.len())?;
     let elements = range.filter_map(|index| vector.get(index).cloned());
-    Ok(Value::Vector(Cells::gather(elements, meter)?.into()))
+    Vector::gather(elements, meter).map(Value::Vector)
 }
 
 fn range(arguments: &mut [Value], meter: &mut Meter) -> Result<Value> {
@@ -330,6 +331,9 @@ fn range(arguments: &mut [Value], meter: &mut Meter) -> Result<Value> {
         [start, end] => (start.clone(), end, &Value::Int(1)),
         _ => (Value::Int(0), &arguments[0], &Value::Int(1)),
     };
+    if let (&Value::Int(start), &Value::Int(end), Value::Int(1)) = (&next, end, step) {
+        return gathered_list((start..end).map(Value::Int), meter);
+    }
     let direction = number::compare(&Value::Int(0), step, meter)?.filter(|it| it.is_ne());
     let direction =
         direction.ok_or_else(|| error!(Argument, "a range with the step {step} has no end"))?;
@@ -347,7 +351,12 @@ fn look_up_all(callee: &Value, arguments: &Value, meter: &mut Meter) -> Result<V
     let mut results = Cells::default();
     for argument in arguments.to_vector(meter)?.elements() {
         meter.charge(1)?;
-        results.push(call_collection(callee, std::slice::from_ref(argument), meter)?);
+        results.push(match (callee, argument) {
+            (Value::Keyword(_), Value::Map(map)) => {
+                map.get(callee, meter)?.map_or(Value::Nil, Value::copy)
+            }
+            _ => call_collection(callee, std::slice::from_ref(argument), meter)?,
+        });
     }
     Ok(Value::Vector(results.into()))
 }
@@ -374,7 +383,7 @@ fn sort(keys: &Value, values: &Value, meter: &mut Meter) -> Result<Value> {
         merged.clear();
         width *= 2;
     }
-    Cells::gather(runs.into_iter().map(|(_, value)| value.clone()), meter).map(list)
+    gathered_list(runs.into_iter().map(|(_, value)| value.clone()), meter)
 }
 
 /// Returns a map from each key to a vector of the values at the positions of that key.
@@ -388,7 +397,7 @@ fn group(keys: &Value, values: &Value, meter: &mut Meter) -> Result<Value> {
             positions.insert(key.clone(), known.into(), meter)?;
             groups.push((key, Vector::default()));
         }
-        groups[known].1.push(value.clone());
+        groups[known].1.push(value.copy());
     }
     let entries = groups.into_iter().flat_map(|(key, group)| [key.clone(), Value::Vector(group)]);
     hash_map(Cells::gather(entries, meter)?, meter)

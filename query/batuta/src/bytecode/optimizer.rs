@@ -193,6 +193,7 @@ impl Op {
         let none = Registers::default();
         match self {
             Self::Int(..)
+            | Self::Boolean(..)
             | Self::Constant(..)
             | Self::Global(..)
             | Self::Capture(..)
@@ -216,6 +217,7 @@ impl Op {
             Self::Add(_, a, b)
             | Self::Subtract(_, a, b)
             | Self::Multiply(_, a, b)
+            | Self::Modulo(_, a, b)
             | Self::Compare(_, a, b, _)
             | Self::Nth(_, a, b)
             | Self::Binary(_, a, b, _)
@@ -256,6 +258,7 @@ impl Op {
     fn result_mut(&mut self) -> Option<&mut Register> {
         match self {
             Self::Int(to, _)
+            | Self::Boolean(to, _)
             | Self::Constant(to, _)
             | Self::Global(to, _)
             | Self::Capture(to, _)
@@ -266,6 +269,7 @@ impl Op {
             | Self::Add(to, ..)
             | Self::Subtract(to, ..)
             | Self::Multiply(to, ..)
+            | Self::Modulo(to, ..)
             | Self::Compare(to, ..)
             | Self::Count(to, _)
             | Self::Key(to, ..)

@@ -142,6 +142,7 @@ impl Compiler<'_> {
                     "+" => Op::Add(to, a, b),
                     "-" => Op::Subtract(to, a, b),
                     "*" => Op::Multiply(to, a, b),
+                    "mod" => Op::Modulo(to, a, b),
                     "<" => Op::Compare(to, a, b, Relation::Less),
                     "<=" => Op::Compare(to, a, b, Relation::LessOrEqual),
                     "=" => Op::Compare(to, a, b, Relation::Equal),

@@ -32,6 +32,7 @@ pub(super) fn execute<'a>(
         let op = next.rest.next().expect("the code ends with a return");
         match *op {
             Op::Int(to, int) => r.set(to, Value::Int(int)),
+            Op::Boolean(to, value) => r.set(to, value.into()),
             Op::Constant(to, index) => r.set(to, constant(index).copy()),
             Op::Global(to, slot) => r.set(to, Global::load(globals, slot, meter)?.clone()),
             Op::Capture(to, index) => r.set(to, closure.captures[index].copy()),
@@ -42,12 +43,16 @@ pub(super) fn execute<'a>(
             Op::Add(to, a, b) => r.arithmetic([to, a, b], &ADD, meter)?,
             Op::Subtract(to, a, b) => r.arithmetic([to, a, b], &SUBTRACT, meter)?,
             Op::Multiply(to, a, b) => r.arithmetic([to, a, b], &MULTIPLY, meter)?,
+            Op::Modulo(to, a, b) => match (r.get(a), r.get(b)) {
+                (&Value::Int(a), &Value::Int(b @ 1..)) => r.set(to, Value::Int(a.rem_euclid(b))),
+                (a, b) => r.set(to, number::modulo(a, b, meter)?),
+            },
             Op::Compare(to, a, b, relation) => {
                 r.set(to, compare(r.get(a), r.get(b), relation, meter, Value::from)?);
             }
             Op::Nth(to, a, b) => r.nth([to, a, b], meter)?,
             Op::Count(to, a) => r.set(to, builtins::count(r.get(a))?.into()),
-            Op::Key(to, a, key) => r.set(to, builtins::get(r.get(a), constant(key), meter)?),
+            Op::Key(to, a, key) => r.key(to, a, constant(key), meter)?,
             Op::Test(to, a, test) => r.set(to, test(r.get(a)).into()),
             Op::Unary(to, a, unary) => {
                 meter.charge(1)?;
@@ -190,6 +195,16 @@ impl Slots<'_> {
             (a, b) => builtins::nth(a, b, meter)?,
         };
         self.set(to, element);
+        Ok(())
+    }
+
+    #[inline(always)]
+    fn key(&mut self, to: Register, a: Register, key: &Value, meter: &mut Meter) -> Result<()> {
+        let found = match self.get(a) {
+            Value::Map(map) => map.get(key, meter)?.map_or(Value::Nil, Value::copy),
+            other => builtins::get(other, key, meter)?,
+        };
+        self.set(to, found);
         Ok(())
     }
 

@@ -147,8 +147,13 @@ impl Map {
 
     /// Creates a map with the keys of this [record](Self::is_record), and moves one value for each key out of a slice.
     pub(crate) fn with_values(&self, values: &mut [Value]) -> Self {
+        let keyword = |key: &Value| match key {
+            Value::Keyword(name) => Value::Keyword(name.clone()),
+            _ => unreachable!("the keys of a record are keywords"),
+        };
         let pairs = self.0.pairs().iter().zip(values);
-        let pairs: Vec<_> = pairs.map(|([key, _], value)| [key.copy(), mem::take(value)]).collect();
+        let pairs: Vec<_> =
+            pairs.map(|([key, _], value)| [keyword(key), mem::take(value)]).collect();
         Self(Arc::new(Node::leaf(pairs.into_flattened().into())))
     }
 

@@ -6,7 +6,9 @@
 use triomphe::Arc;
 
 use super::{Elements, Text, Value, unshare};
+use crate::error::Result;
 use crate::memory::Cells;
+use crate::meter::Meter;
 
 const BITS: u32 = 6;
 const WIDTH: usize = 1 << BITS;
@@ -27,6 +29,43 @@ struct Node {
 }
 
 impl Vector {
+    /// Collects values at one step each, for input whose length the program controls.
+    pub(crate) fn gather(
+        mut values: impl Iterator<Item = Value>,
+        meter: &mut Meter,
+    ) -> Result<Self> {
+        let (mut leaves, mut len) = (Cells::default(), 0);
+        loop {
+            let cells = Cells::from(values.by_ref().take(WIDTH).collect::<Vec<_>>());
+            meter.charge(cells.len())?;
+            let is_last = cells.len() < WIDTH;
+            len += cells.len();
+            match Self::from(cells) {
+                leaf if len < WIDTH => return Ok(leaf),
+                leaf if leaf.is_empty() => {}
+                leaf => leaves.push(Value::Vector(leaf)),
+            }
+            if is_last {
+                return Ok(Self::from_level(len, BITS, leaves));
+            }
+        }
+    }
+
+    /// Builds the tree above the cells of all nodes with one shift.
+    fn from_level(len: usize, mut shift: u32, mut cells: Cells) -> Self {
+        while cells.len() > WIDTH {
+            let mut level = cells.into_vec().into_iter();
+            let child = |start: usize| {
+                let cells = level.by_ref().take(WIDTH).collect::<Vec<_>>().into();
+                let len = (len - start).min(WIDTH << shift);
+                Value::Vector(Self(Arc::new(Node { len, shift, cells, source: None })))
+            };
+            cells = (0..len).step_by(WIDTH << shift).map(child).collect::<Vec<_>>().into();
+            shift += BITS;
+        }
+        Self(Arc::new(Node { len, shift, cells, source: None }))
+    }
+
     /// Returns the number of elements.
     #[must_use]
     pub fn len(&self) -> usize {
@@ -53,7 +92,23 @@ impl Vector {
     }
 
     /// Appends an element. Clones of this vector do not change.
+    #[inline]
     pub fn push(&mut self, value: Value) {
+        if self.len().is_multiple_of(WIDTH) {
+            self.add_leaf();
+        }
+        let mut node = self.edit();
+        while node.shift > 0 {
+            node.len += 1;
+            node = node.child_mut(node.cells.len() - 1);
+        }
+        node.len += 1;
+        node.cells.push(value);
+    }
+
+    /// Adds the empty nodes on the path to the next element, if all leaves are full.
+    #[cold]
+    fn add_leaf(&mut self) {
         let Node { len, shift, .. } = *self.0;
         if len == WIDTH << shift {
             let cells = vec![Value::Vector(self.clone())].into();
@@ -66,11 +121,8 @@ impl Vector {
                 let child = Node { len: 0, shift: node.shift - BITS, cells, source: None };
                 node.cells.push(Value::Vector(Self(Arc::new(child))));
             }
-            node.len += 1;
             node = node.child_mut(node.cells.len() - 1);
         }
-        node.len += 1;
-        node.cells.push(value);
     }
 
     /// Removes the last element of a vector that is not empty.
@@ -142,19 +194,8 @@ impl Node {
 }
 
 impl From<Cells> for Vector {
-    fn from(mut cells: Cells) -> Self {
-        let (len, mut shift) = (cells.len(), 0);
-        while cells.len() > WIDTH {
-            let mut level = cells.into_vec().into_iter();
-            let child = |start: usize| {
-                let cells = level.by_ref().take(WIDTH).collect::<Vec<_>>().into();
-                let len = (len - start).min(WIDTH << shift);
-                Value::Vector(Self(Arc::new(Node { len, shift, cells, source: None })))
-            };
-            cells = (0..len).step_by(WIDTH << shift).map(child).collect::<Vec<_>>().into();
-            shift += BITS;
-        }
-        Self(Arc::new(Node { len, shift, cells, source: None }))
+    fn from(cells: Cells) -> Self {
+        Self::from_level(cells.len(), 0, cells)
     }
 }
 

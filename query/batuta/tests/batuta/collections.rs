@@ -93,3 +93,23 @@ fn a_map_grows_and_shrinks_across_levels() {
         }
     }
 }
+
+#[test]
+fn a_gathered_vector_is_valid_at_the_edges_of_its_nodes() {
+    for len in [0, 1, 63, 64, 65, 128, 4096, 4097] {
+        let code = format!(
+            "(let [v (vec (range {len})) built (reduce conj [] (range 0 (+ {len} 1) 1N))]
+               [(= built (conj v {len})) (= v (pop (conj v 0))) (= [7] (conj (reduce (fn [v _] (pop v)) v v) 7))])"
+        );
+        crate::assert_results(&[(&code, "[true true true]")]);
+    }
+}
+
+#[test]
+fn merged_instructions_accept_other_types() {
+    crate::assert_results(&[
+        ("(loop [i 0.5 n 0] (if (< i (count \"abc\")) (recur (+ i 1.0) (inc n)) n))", "3"),
+        ("(let [step 1/2] (loop [i 0] (if (< i (count [1 2])) (recur (+ i step)) i)))", "2"),
+        ("(let [f (fn [a b] (mod a b))] [(f -7 3) (f 7 -3) (f 7.5 2)])", "[2 -2 1.5]"),
+    ]);
+}

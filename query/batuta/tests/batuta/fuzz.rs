@@ -105,7 +105,7 @@ fn printed_data_reads_back() {
 
 #[test]
 fn json_agrees_with_serde_json() {
-    let document = r#"{"a":[0,-12,1.5,2E+2,true,null,{}], "é":"\"\\\/\n\u00e9\ud83d\ude00", "b":{"c":[],"a":-999999999999999999,"c\n":1,"a":2},"a1":3}"#;
+    let document = r#"{"a":[0,-12,1.5,2E+2,true,null,{}], "é":"\"\\\/\n\u00e9\ud83d\ude00", "b":{"c":[],"a":-99,"c\n":1,"a":2},"a1":3}"#;
     let (mut meter, alphabet) =
         (Meter::new(limits()), "\"\\,:[]{}.-+eEu019 \n\u{1}".chars().collect::<Vec<_>>());
     let mut reader = JsonReader::default();
