@@ -391,8 +391,11 @@ struct Companions {
 impl Companions {
     /// Adds a call to the node, and returns the column of its result.
     fn add(&mut self, call: Expr) -> Expr {
-        let name = format!("__companion_{}", self.first + self.calls.len());
-        self.calls.push(call.alias(&name));
+        // The optimizer fails on a window with two equal calls.
+        let known =
+            self.calls.iter().position(|it| matches!(it, Expr::Alias(it) if *it.expr == call));
+        let name = format!("__companion_{}", self.first + known.unwrap_or(self.calls.len()));
+        self.calls.extend(known.is_none().then(|| call.alias(&name)));
         Column::from_name(name).into()
     }
 }

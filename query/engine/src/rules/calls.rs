@@ -10,7 +10,7 @@ use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::helpers::attached_token::AttachedToken;
 use datafusion::sql::sqlparser::ast::{
     CaseWhen, Expr, FunctionArg, FunctionArgExpr, FunctionArguments, GroupByExpr, Query, Select,
-    SelectItem, SetExpr, SetQuantifier, Value, VisitMut, VisitorMut,
+    SelectItem, SetExpr, SetOperator, SetQuantifier, Value, VisitMut, VisitorMut,
 };
 
 use super::clauses::is_same;
@@ -133,7 +133,11 @@ impl VisitorMut for NameRightOperands {
         let mut operands = vec![(&mut *query.body, false)];
         while let Some((operand, is_right)) = operands.pop() {
             match operand {
-                SetExpr::SetOperation { left, right, set_quantifier, .. } => {
+                SetExpr::SetOperation { op, left, right, set_quantifier } => {
+                    if *op != SetOperator::Union {
+                        number_equal_names(left);
+                        number_equal_names(right);
+                    }
                     let is_positional =
                         !matches!(set_quantifier, ByName | AllByName | DistinctByName);
                     operands.extend([
@@ -142,20 +146,54 @@ impl VisitorMut for NameRightOperands {
                     ]);
                 }
                 SetExpr::Query(inner) if is_right => operands.push((&mut inner.body, true)),
-                SetExpr::Select(select) if is_right && select.projection.len() > 1 => {
-                    for (item, position) in select.projection.iter_mut().zip(1..) {
-                        if let SelectItem::UnnamedExpr(expr) = item
-                            && !matches!(expr, Expr::Identifier(_))
-                        {
-                            let alias = quoted(&format!("__item_{position}"));
-                            *item = SelectItem::ExprWithAlias { expr: expr.clone(), alias };
-                        }
-                    }
-                }
+                SetExpr::Select(select) if is_right => name_expressions(&mut select.projection),
                 _ => {}
             }
         }
         Continue(())
+    }
+}
+
+/// Adds its position to the name of a column such as `b.id` after `a.id`. `INTERSECT` and `EXCEPT` find columns by their bare names.
+fn number_equal_names(operand: &mut SetExpr) {
+    let SetExpr::Select(select) = operand else { return };
+    let mut used = BTreeSet::new();
+    for (item, position) in select.projection.iter_mut().zip(1..) {
+        if let SelectItem::UnnamedExpr(expr) = item
+            && let Some(name) = column_name(expr).filter(|it| !used.insert(it.value.clone()))
+        {
+            let alias = quoted(&format!("{}_{position}", name.value));
+            *item = SelectItem::ExprWithAlias { expr: expr.clone(), alias };
+        }
+    }
+}
+
+fn name_expressions(items: &mut [SelectItem]) {
+    let name = |item: &SelectItem| match item {
+        SelectItem::UnnamedExpr(it) => column_name(it).cloned(),
+        SelectItem::ExprWithAlias { alias, .. } => Some(alias.clone()),
+        _ => None,
+    };
+    let names: Vec<_> = items.iter().filter_map(name).collect();
+    let has_star = items
+        .iter()
+        .any(|it| matches!(it, SelectItem::Wildcard(_) | SelectItem::QualifiedWildcard(..)));
+    if items.len() == 1 {
+        return;
+    }
+    for (item, position) in items.iter_mut().zip(1..) {
+        let SelectItem::UnnamedExpr(expr) = item else { continue };
+        let alias = match (&*expr, column_name(expr)) {
+            (_, None) => quoted(&format!("__item_{position}")),
+            // This may be the field of a struct. It keeps its name, which `ORDER BY` may use.
+            (Expr::CompoundIdentifier(_), Some(own))
+                if !has_star && names.iter().filter(|it| is_same(it, own)).count() == 1 =>
+            {
+                own.clone()
+            }
+            _ => continue,
+        };
+        *item = SelectItem::ExprWithAlias { expr: expr.clone(), alias };
     }
 }
 

@@ -11,6 +11,7 @@ use datafusion::arrow::datatypes::{
     DecimalType, FieldRef, Float64Type,
 };
 use datafusion::common::{DFSchema, Result, exec_err};
+use datafusion::functions::math::expr_fn::abs;
 use datafusion::functions_aggregate::sum::sum_udaf;
 use datafusion::logical_expr::{
     ColumnarValue, Expr, ExprSchemable as _, Operator, ReturnFieldArgs, ScalarFunctionArgs,
@@ -65,7 +66,13 @@ pub(super) fn check_sum(
         return None;
     }
     let (value, mut approximate) = (magnitude(value.clone()), with_function(call, sum_udaf()));
-    call_parts(&mut approximate)?.1[0] = value;
+    let (arguments, is_distinct) = match &mut approximate {
+        Expr::AggregateFunction(it) => (&mut it.params.args, &mut it.params.distinct),
+        Expr::WindowFunction(it) => (&mut it.params.args, &mut it.params.distinct),
+        _ => return None,
+    };
+    // Distinct values can have one magnitude, so their sum gets an upper bound instead.
+    *arguments = vec![if std::mem::take(is_distinct) { abs(value) } else { value }];
     let approximate = companions.add(approximate);
     Some(Box::new(|result| checked(vec![result, approximate])))
 }

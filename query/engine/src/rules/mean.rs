@@ -9,9 +9,12 @@ use datafusion::functions_aggregate::count::count_udaf;
 use datafusion::functions_aggregate::sum::sum_udaf;
 use datafusion::logical_expr::{Expr, ExprSchemable as _, Signature, Volatility};
 
-use super::overflow::{WIDE_INTEGER, widen};
+use super::overflow::widen;
 use super::{Companions, ResultConversion, call_parts, with_function};
 use crate::function::scalar_function;
+
+/// The type in which the integers are added. It is not that of `sum`, because the optimizer fails on a window with two equal calls.
+const SUMMAND: DataType = DataType::Decimal128(21, 0);
 
 /// Replaces a call of `avg` whose argument coercion has cast from such an integer.
 pub(super) fn average_integers(
@@ -25,7 +28,7 @@ pub(super) fn average_integers(
     let (from @ (DataType::Int64 | DataType::UInt64), DataType::Float64) = types else {
         return None;
     };
-    *value = widen((*converted.expr).clone(), from, WIDE_INTEGER);
+    *value = widen((*converted.expr).clone(), from, SUMMAND);
     let count = companions.add(with_function(call, count_udaf()));
     *call = with_function(call, sum_udaf());
     Some(Box::new(|total| divide(total, count)))

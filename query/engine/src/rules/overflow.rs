@@ -34,9 +34,6 @@ use crate::json::is_double;
 /// The name of the function that [`lossless`] returns.
 pub(crate) const LOSSLESS: &str = "lossless";
 
-/// The type in which 64-bit integers are added.
-pub(super) const WIDE_INTEGER: DataType = DataType::Decimal128(20, 0);
-
 const ROUND_MIXED: &str = "round_mixed";
 
 pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
@@ -69,7 +66,7 @@ pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
     convert_aggregates(node, |call, result, companions| {
         let Some((function, [argument], _)) = call_parts(call) else { return Ok(None) };
         let wide = match (function, result) {
-            ("sum", DataType::Int64 | DataType::UInt64) => WIDE_INTEGER,
+            ("sum", DataType::Int64 | DataType::UInt64) => DataType::Decimal128(20, 0),
             ("sum", DataType::Decimal128(38, scale)) => DataType::Decimal256(38, *scale),
             ("sum", &INTERVAL | DataType::Duration(_)) => {
                 return Ok(Some(convert_sum(argument, result.clone())));

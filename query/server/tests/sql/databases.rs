@@ -73,8 +73,12 @@ fn a_columnar_file_keeps_nan_and_a_sum_keeps_its_digits() {
     shop.check("SELECT sum(n) FROM t", &format!("\n{}8\n", &nines[1..]));
     shop.run("INSERT INTO t (d) SELECT 1.5 FROM range(70000); ANALYZE t").unwrap();
     shop.check("SELECT count(*) FROM t WHERE d > 2", "\n1\n");
-    // The first sum has 33 digits, and the second would wrap around to 31.
-    for sum in ["sum(abs(n)) FROM t", "sum(n) FROM t, range(12) WHERE n > 1"] {
+    // The first sum has 33 digits, and the others would wrap around.
+    for sum in [
+        "sum(abs(n)) FROM t",
+        "sum(n) FROM t, range(12) WHERE n > 1",
+        "sum(DISTINCT n - value) FROM t, range(12) WHERE n > 1",
+    ] {
         let failure = shop.run(&format!("SELECT {sum}")).unwrap_err();
         assert!(failure.contains("decimal overflow"), "{failure}");
     }

@@ -535,7 +535,11 @@ fn the_average_of_integers_comes_from_their_exact_sum() {
                 "SELECT avg(b) OVER (ORDER BY id ROWS 1 PRECEDING) IS NULL FROM t ORDER BY id",
                 "false false false true",
             ),
-            ("SELECT avg(b) OVER () FROM t LIMIT 1", "0.5"),
+            ("SELECT avg(b) OVER (), sum(b) OVER (), count(b) OVER () FROM t LIMIT 1", "0.5,1,2"),
+            (
+                "SELECT avg(d) OVER () * 2 = sum(d) OVER () FROM (SELECT b::DECIMAL(70, 2) AS d FROM t) LIMIT 1",
+                "true",
+            ),
             (
                 "SELECT avg(b)::BIGINT FROM (VALUES (0), (9007199254740993), (9007199254740993)) v(b)",
                 "6004799503160662",
@@ -562,6 +566,11 @@ fn computed_dates_and_fields_work_as_filters_and_keys() {
             ("SELECT count(*) FROM t WHERE c < '01:00:00.0000001'", "3"),
             ("SELECT id, g FROM t WHERE id = 1 UNION ALL SELECT 3, id FROM t WHERE id = 2 ORDER BY 1", "1,1 3,2"),
             ("SELECT id, g FROM t INTERSECT (SELECT s.a, id FROM t) ORDER BY 1", "0,0 1,1"),
+            (
+                "SELECT 5, 5 AS x UNION ALL (SELECT a.g, a.id FROM t a UNION SELECT g, id FROM t ORDER BY id LIMIT 1) ORDER BY 2",
+                "0,0 5,5",
+            ),
+            ("SELECT a.id, b.id FROM t a, t b WHERE a.id < b.id EXCEPT SELECT 0, id FROM t", "1,2"),
             ("SELECT a.id FROM t a SEMI JOIN t b ON a.id = b.id + 2", "2"),
             ("SELECT a.id FROM t a ANTI JOIN t b ON a.id = b.id + 1", "0"),
             (
