@@ -66,7 +66,12 @@ pub(crate) async fn run(arguments: RejoinArgs) -> Result<(), Failure> {
         settings: arguments.settings.clone(),
     };
     for log in &selection.logs {
-        Box::pin(rejoin(&link, log, &arguments)).await.map_err(|it| it.with_context(log))?;
+        let mut result = Box::pin(rejoin(&link, log, &arguments)).await;
+        // The server may still have been deleting the log for a run that was killed.
+        if result.is_err() && matches!(link.local.find(log).await, Ok(None)) {
+            result = Box::pin(rejoin(&link, log, &arguments)).await;
+        }
+        result.map_err(|it| it.with_context(log))?;
     }
     Ok(())
 }
