@@ -71,7 +71,7 @@ fn results_have_sql_types_or_compare_as_json() {
         "name\nAda\nCy\n",
     );
     assert_fails(&shop, &format!("SELECT 1 FROM {ages} WHERE age > 9"), "jsonb");
-    assert_fails(&shop, &format!("SELECT 1 FROM {ages} WHERE name = 'Ada'::text"), "JSON");
+    assert_fails(&shop, &format!("SELECT 1 FROM {ages} WHERE name = 'Ada'::text"), "jsonb");
     shop.check("SELECT r->'properties'->>'since' AS s FROM CYPHER(g, 'MATCH ({age: $a})-[r]->() RETURN r', a => 30 + 6)", "s\n2020-02-29\n");
     shop.check("CYPHER g 'MATCH ()-[r]->() RETURN max(r.since.year) + size($l) AS y' USING l => ARRAY[1, 2]", "y\n2022\n");
     shop.check(&format!("CREATE VIEW v AS SELECT * FROM {ages}; CYPHER g 'CREATE (:Person)'; SELECT count(*) AS n FROM v"), "n\n4\n");
