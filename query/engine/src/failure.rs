@@ -296,6 +296,9 @@ fn explain_text(status: Status, text: &str) -> Failure {
     if message.contains("Overflow happened") || message.contains("out of range Int64") {
         return failure.hint("use CAST(… AS DECIMAL(38, 0)) to compute with larger integers");
     }
+    if message.contains("using format") && message.contains("input contains invalid characters") {
+        return failure.hint("the format is a strftime pattern, such as '%Y-%m-%d %H:%M:%S'");
+    }
     if message.contains("Cannot cast string") || message.contains("arithmetic expression Utf8") {
         return failure
             .hint("use TRY_CAST, which gives null for the values that it cannot convert");
@@ -329,6 +332,9 @@ fn explain_schema(error: &SchemaError) -> Failure {
         return explain_text(Status::Usage, &error.to_string());
     };
     let failure = Failure::usage(format!("there is no column `{}`", field.name));
+    if field.relation.is_none() && field.name.eq_ignore_ascii_case("all") {
+        return failure.hint("instead of ORDER BY ALL, write the positions: ORDER BY 1, 2");
+    }
     let names: Vec<&str> = valid_fields.iter().map(Column::name).collect();
     // The parser splits an unquoted name at a dot, a hyphen or a space.
     let written = field.flat_name();

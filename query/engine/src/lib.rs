@@ -87,6 +87,9 @@ pub use json::{JsonEncoders, is_double};
 pub use mixed::is_mixed;
 pub use rules::{ExpandRowComparisons, free_names, is_volatile};
 pub use rules::{ExpandRowTests, column_subqueries, distinct_names, row_elements};
-pub use rules::{MATCHED, TRUE_DIVIDE, add_matched_columns, scale_interval, table_name};
+pub use rules::{
+    MATCHED, QUOTED_OFFSET, TRUE_DIVIDE, add_matched_columns, range_offsets, scale_interval,
+    table_name,
+};
 pub use rules::{mark_unions, regex_replacement, unify_results, unify_unions};
 pub use time_text::{format_late_times, shorten_time, with_offset};

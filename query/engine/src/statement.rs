@@ -5,8 +5,8 @@ use std::ops::ControlFlow;
 use datafusion::common::TableReference;
 use datafusion::sql::parser::{CopyToSource, Statement};
 use datafusion::sql::sqlparser::ast::{
-    AccessExpr, ExcludeSelectItem, Expr, Function, FunctionArg, FunctionArgExpr,
-    FunctionArgumentList, FunctionArguments, Ident, ObjectName, Select, SelectItem,
+    AccessExpr, BinaryOperator, ExcludeSelectItem, Expr, Function, FunctionArg, FunctionArgExpr,
+    FunctionArgumentList, FunctionArguments, Ident, ObjectName, ObjectNamePart, Select, SelectItem,
     Statement as SqlStatement, Subscript, TableFactor, Value, ValueWithSpan, VisitMut, VisitorMut,
     WildcardAdditionalOptions,
 };
@@ -86,9 +86,26 @@ impl VisitorMut for PrintableStrings {
     }
 }
 
+/// Returns the options of each `*` in a select list.
+pub(crate) fn wildcard_options(
+    select: &mut Select,
+) -> impl Iterator<Item = &mut WildcardAdditionalOptions> {
+    select.projection.iter_mut().filter_map(|item| match item {
+        SelectItem::Wildcard(options) | SelectItem::QualifiedWildcard(_, options) => Some(options),
+        _ => None,
+    })
+}
+
 /// Renames every unquoted occurrence of the column name `from` to `to`.
 pub(crate) fn rename(statement: &mut Statement, from: &str, to: &str) {
     struct Rename<'a>(&'a str, &'a str);
+    impl Rename<'_> {
+        fn rename(&self, name: &mut Ident) {
+            if name.quote_style.is_none() && name.value == self.0 {
+                self.1.clone_into(&mut name.value);
+            }
+        }
+    }
     impl VisitorMut for Rename<'_> {
         type Break = ();
 
@@ -98,10 +115,28 @@ pub(crate) fn rename(statement: &mut Statement, from: &str, to: &str) {
                 Expr::CompoundIdentifier(idents) => idents.as_mut_slice(),
                 _ => return ControlFlow::Continue(()),
             };
-            for ident in idents.iter_mut().filter(|ident| ident.quote_style.is_none()) {
-                if ident.value == self.0 {
-                    self.1.clone_into(&mut ident.value);
-                }
+            for name in idents {
+                self.rename(name);
+            }
+            ControlFlow::Continue(())
+        }
+
+        fn pre_visit_select(&mut self, select: &mut Select) -> ControlFlow<()> {
+            for options in wildcard_options(select) {
+                let excluded = options.opt_exclude.iter_mut().flat_map(|it| match it {
+                    ExcludeSelectItem::Single(name) => std::slice::from_mut(name),
+                    ExcludeSelectItem::Multiple(names) => names,
+                });
+                let excluded = excluded.flat_map(|it| &mut it.0).filter_map(|it| match it {
+                    ObjectNamePart::Identifier(name) => Some(name),
+                    ObjectNamePart::Function(_) => None,
+                });
+                let excepted = options.opt_except.iter_mut().flat_map(|it| {
+                    it.additional_elements.iter_mut().chain([&mut it.first_element])
+                });
+                let replaced = options.opt_replace.iter_mut().flat_map(|it| &mut it.items);
+                let names = excluded.chain(excepted).chain(replaced.map(|it| &mut it.column_name));
+                names.for_each(|it| self.rename(it));
             }
             ControlFlow::Continue(())
         }
@@ -257,6 +292,12 @@ pub fn arguments_mut(call: &mut Function) -> impl Iterator<Item = &mut Expr> {
         FunctionArg::Unnamed(FunctionArgExpr::Expr(expr)) => Some(expr),
         _ => None,
     })
+}
+
+/// Returns an operation without parentheses.
+#[must_use]
+pub fn binary(left: Expr, op: BinaryOperator, right: Expr) -> Expr {
+    Expr::BinaryOp { left: Box::new(left), op, right: Box::new(right) }
 }
 
 /// Returns a call of a function.

@@ -1,22 +1,23 @@
 //! Parses SQL text into statements.
 
+mod dialect;
 mod graph;
+mod misread;
 pub(crate) mod postgres;
 pub(crate) mod tensors;
 
-use std::any::TypeId;
 use std::ops::ControlFlow;
 
 use datafusion::common::Result as DfResult;
 use datafusion::sql::parser::{DFParser, DFParserBuilder, Statement};
 use datafusion::sql::sqlparser::ast::{
-    BinaryOperator, CastKind, DataType, ExactNumberInfo, Expr, Value, VisitorMut,
+    CastKind, DataType, ExactNumberInfo, Expr, Value, VisitorMut,
 };
-use datafusion::sql::sqlparser::dialect::{Dialect, GenericDialect, Precedence};
 use datafusion::sql::sqlparser::keywords::{Keyword, RESERVED_FOR_TABLE_ALIAS};
-use datafusion::sql::sqlparser::parser::{Parser, ParserError};
+use datafusion::sql::sqlparser::parser::ParserError;
 use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan, Tokenizer};
 
+use self::dialect::SqlDialect;
 use crate::declared::name_external;
 use crate::failure::{Failure, explain};
 use crate::limits::{OPERATORS_MAX, RELATIONS_MAX};
@@ -40,11 +41,11 @@ pub fn parse_with<T>(
     sql: &str,
     grammar: impl Fn(&mut DFParser<'_>) -> DfResult<T>,
 ) -> Result<Vec<T>, Failure> {
-    let tokens = Tokenizer::new(&GenericDialect {}, sql).tokenize_with_location();
+    let tokens = Tokenizer::new(&SqlDialect, sql).tokenize_with_location();
     let tokens = tokens.map_err(|error| explain(&ParserError::from(error).into()))?;
     check_depth(&tokens)?;
     let all = || {
-        let rewritten = graph::rewrite(moment::join(tokens.clone()), &tokens)?;
+        let rewritten = graph::rewrite(misread::correct(moment::join(tokens.clone()))?, &tokens)?;
         let rewritten =
             resolve_model_words(name_external(&expand_rdf_views(name_refresh(rewritten))));
         let rewritten = tensors::rewrite(rewritten)?;
@@ -232,7 +233,7 @@ fn mark_asof_joins(mut tokens: Vec<TokenWithSpan>) -> Result<Vec<TokenWithSpan>,
     Ok(tokens)
 }
 
-/// Protects two kinds of tokens that the planner would misread.
+/// Protects the syntax that the planner would misread.
 struct PreserveMeaning;
 
 impl VisitorMut for PreserveMeaning {
@@ -268,118 +269,4 @@ pub fn long_integer(number: &str) -> Option<Expr> {
             format: None,
         }
     })
-}
-
-/// The generic dialect, in which the operators for JSON, strings and bits have one precedence between comparisons and arithmetic,
-/// as in `PostgreSQL`. Those that select a part of a document bind more tightly than arithmetic.
-#[derive(Debug)]
-struct SqlDialect;
-
-/// Forwards methods to the generic dialect. The trait has no way to inherit them.
-macro_rules! forward {
-    ($($method:ident)*) => {
-        $(fn $method(&self) -> bool { GenericDialect.$method() })*
-    };
-}
-
-impl Dialect for SqlDialect {
-    fn dialect(&self) -> TypeId {
-        GenericDialect.dialect()
-    }
-
-    fn get_next_precedence(&self, parser: &Parser<'_>) -> Option<Result<u8, ParserError>> {
-        use Token::{
-            Ampersand, Arrow, ArrowAt, AtArrow, HashArrow, HashLongArrow, HashMinus, LongArrow,
-            Question, QuestionAnd, QuestionPipe, ShiftLeft, ShiftRight, StringConcat,
-        };
-        match parser.peek_token_ref().token {
-            Arrow | LongArrow | HashArrow | HashLongArrow | HashMinus => {
-                Some(Ok(self.prec_value(Precedence::AtTz) + 1))
-            }
-            Token::AtSign => Some(Ok(self.prec_value(Precedence::MulDivModOp))),
-            Token::CustomBinaryOperator(_)
-            | AtArrow
-            | ArrowAt
-            | Question
-            | QuestionAnd
-            | QuestionPipe
-            | StringConcat
-            | Ampersand
-            | ShiftLeft
-            | ShiftRight => Some(Ok(self.prec_value(Precedence::Pipe))),
-            _ => None,
-        }
-    }
-
-    /// The parser would make `user` a function, which the rewrites of column names skip. As in `DuckDB`, it can be a column.
-    fn parse_prefix(&self, parser: &mut Parser<'_>) -> Option<Result<Expr, ParserError>> {
-        let is_user = keyword(parser.peek_token_ref()) == Keyword::USER;
-        is_user.then(|| parser.parse_identifier().map(Expr::Identifier))
-    }
-
-    /// The parser lacks `@` and `BETWEEN SYMMETRIC`, and would take everything after `IS DISTINCT FROM` as its operand, even `AND` and `OR`.
-    fn parse_infix(
-        &self,
-        parser: &mut Parser<'_>,
-        left: &Expr,
-        precedence: u8,
-    ) -> Option<Result<Expr, ParserError>> {
-        use Keyword::{BETWEEN, DISTINCT, FROM, IS, NOT, SYMMETRIC};
-        if parser.consume_token(&Token::AtSign) {
-            let (left, op) =
-                (Box::new(left.clone()), BinaryOperator::Custom(tensors::MATRIX_PRODUCT.into()));
-            let right = parser.parse_subexpr(precedence).map(Box::new);
-            return Some(right.map(|right| Expr::BinaryOp { left, op, right }));
-        }
-        let negated = parser.parse_keywords(&[NOT, BETWEEN, SYMMETRIC]);
-        if negated || parser.parse_keywords(&[BETWEEN, SYMMETRIC]) {
-            return Some(parser.parse_between(left.clone(), negated).map(postgres::symmetric));
-        }
-        let comparison = if parser.parse_keywords(&[IS, DISTINCT, FROM]) {
-            Expr::IsDistinctFrom
-        } else if parser.parse_keywords(&[IS, NOT, DISTINCT, FROM]) {
-            Expr::IsNotDistinctFrom
-        } else {
-            return None;
-        };
-        let right = parser.parse_subexpr(precedence);
-        Some(right.map(|right| comparison(Box::new(left.clone()), Box::new(right))))
-    }
-
-    fn supports_alter_column_type_using(&self) -> bool {
-        true
-    }
-
-    fn is_identifier_start(&self, letter: char) -> bool {
-        GenericDialect.is_identifier_start(letter)
-    }
-
-    fn is_identifier_part(&self, letter: char) -> bool {
-        GenericDialect.is_identifier_part(letter)
-    }
-
-    forward! {
-        supports_unicode_string_literal supports_partition_by_after_order_by supports_array_join_syntax
-        supports_group_by_expr supports_group_by_with_modifier supports_left_associative_joins_without_parens
-        supports_connect_by supports_match_recognize supports_pipe_operator supports_start_transaction_modifier
-        supports_window_function_null_treatment_arg supports_dictionary_syntax
-        supports_window_clause_named_window_reference supports_parenthesized_set_variables
-        supports_select_wildcard_except support_map_literal_syntax allow_extract_custom
-        allow_extract_single_quotes supports_extract_comma_syntax supports_create_view_comment_syntax
-        supports_parens_around_table_factor supports_values_as_table_factor supports_create_index_with_clause
-        supports_explain_with_utility_options supports_limit_comma supports_update_order_by
-        supports_from_first_select supports_projection_trailing_commas supports_asc_desc_in_column_definition
-        supports_try_convert supports_bitwise_shift_operators supports_comment_on supports_load_extension
-        supports_named_fn_args_with_assignment_operator supports_struct_literal supports_empty_projections
-        supports_nested_comments supports_multiline_comment_hints supports_user_host_grantee
-        supports_string_escape_constant supports_array_typedef_with_brackets supports_match_against
-        supports_set_names supports_comma_separated_set_assignments supports_filter_during_aggregation
-        supports_select_wildcard_exclude supports_data_type_signed_suffix supports_interval_options
-        supports_quote_delimited_string supports_select_wildcard_replace supports_select_wildcard_ilike
-        supports_select_wildcard_rename supports_optimize_table supports_install supports_detach
-        supports_prewhere supports_with_fill supports_limit_by supports_interpolate supports_settings
-        supports_select_format supports_comment_optimizer_hint supports_constraint_keyword_without_name
-        supports_key_column_option supports_comma_separated_trim supports_cte_without_as
-        supports_select_item_multi_column_alias supports_xml_expressions
-    }
 }

@@ -475,3 +475,23 @@ SELECT c::bytea AS a, v::bytea AS b FROM job;
 CREATE TABLE due (id int, at timestamp DEFAULT '2026-01-01 00:00+05', day date DEFAULT '2026-01-01 12:00');
 ALTER TABLE due ALTER at TYPE timestamptz, ALTER day TYPE timestamp;
 INSERT INTO due (id) VALUES (1) RETURNING *;
+
+-- Offsets of frames, and jsonb beside other types
+CREATE TABLE e (id int, ts timestamp, sm smallint, j jsonb, s text, x json);
+INSERT INTO e VALUES (1, '2024-01-01', 1, '{"a":1}', '9', '1'), (2, '2024-01-02', 2, '{"a":1.0}', 'a', '2'), (3, '2024-06-01', NULL, '9', '1', '3');
+SELECT id, count(*) OVER (ORDER BY ts RANGE INTERVAL '3600' PRECEDING) AS a, count(*) OVER (ORDER BY ts RANGE 'P1D' PRECEDING) AS b,
+    count(*) OVER (ORDER BY ts::date RANGE '23:00:00'::interval PRECEDING) AS c, count(*) OVER (ORDER BY ts RANGE INTERVAL '1' DAY PRECEDING) AS d,
+    count(*) OVER (ORDER BY sm RANGE BETWEEN CURRENT ROW AND 32767 FOLLOWING) AS e, count(*) OVER (ORDER BY sm RANGE '1' PRECEDING) AS f FROM e;
+SELECT id, nullif(ts::date, TIMESTAMP '2024-01-02') AS a, concat('a', j) AS b, lag(j, 1, '{"b":1,"a":2}') OVER (ORDER BY id) AS c FROM e;
+SELECT lag(j, 1, 'none') OVER (ORDER BY id) AS a FROM e;
+SELECT '9.0' INTERSECT SELECT j FROM e WHERE id = 1;
+SELECT to_jsonb(row(id, s)) AS a, row_to_json(row(1, row(j, id))) AS b, id ISNULL AS c, sm NOTNULL AS d FROM e;
+SELECT count(*) OVER (ORDER BY x RANGE 1.4 PRECEDING) AS a, count(*) OVER (ORDER BY x RANGE 'infinity' PRECEDING) AS b
+    FROM (VALUES (0.1::real), (1.5::real)) v (x), e WHERE id = 1;
+SELECT j FROM e WHERE id = 3 UNION SELECT '9.0' UNION SELECT NULL EXCEPT SELECT '9';
+SELECT id FROM e WHERE j IN ('9', '"a"') AND j IS DISTINCT FROM '1' AND j = (SELECT to_jsonb(9));
+SELECT j FROM e UNION SELECT s FROM e;
+SELECT id AS a, id AS b, count(*) AS n FROM e GROUP BY GROUPING SETS ((1), (2), ());
+SELECT count(*) OVER (ORDER BY (id / 2.0)::numeric(8,2) RANGE 0.495 PRECEDING) AS a FROM e;
+SELECT nullif(x, '1') AS a FROM e;
+SELECT string_agg(s, ',' ORDER BY s) AS a, string_agg(id::text, ',' ORDER BY id DESC) AS b FROM e;

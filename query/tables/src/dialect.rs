@@ -8,10 +8,11 @@ use datafusion::common::ScalarValue;
 use datafusion::execution::FunctionRegistry as _;
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{
-    BinaryOperator, DataType as SqlType, Expr, Ident, ObjectName, Query, SelectItem, SetExpr,
-    Statement as Sql, TableFactor, UnaryOperator, Value, VisitorMut,
+    DataType as SqlType, Expr, Ident, ObjectName, Query, SelectItem, SetExpr, Statement as Sql,
+    TableFactor, UnaryOperator, Value, VisitorMut,
 };
 use pyralog_engine::session::{Session, parse};
+pub(crate) use pyralog_engine::statement::binary;
 use pyralog_engine::statement::{KEYSPACE_SCHEMA, call, visit};
 use pyralog_engine::tensors::Budget;
 use pyralog_engine::walk::visit_expressions;
@@ -73,10 +74,6 @@ pub(crate) fn quoted(name: &str) -> Ident {
 /// Moves an expression out of a syntax tree, and leaves `NULL`.
 pub(crate) fn take(expr: &mut Expr) -> Expr {
     std::mem::replace(expr, Expr::value(Value::Null))
-}
-
-pub(crate) fn binary(left: Expr, op: BinaryOperator, right: Expr) -> Expr {
-    Expr::BinaryOp { left: Box::new(left), op, right: Box::new(right) }
 }
 
 /// Parses a query that this crate has written.

@@ -2,7 +2,7 @@
 //!
 //! A `jsonb` value is its canonical text in the Arrow type [`JSONB`], which no log and no other column has. Unlike field
 //! metadata, a type survives every expression and plan node. A `json` value is its original text, tagged in the field metadata.
-//! A file can have strings of the type [`JSONB`], so [`extend`] is applied only for the statements that use JSON.
+//! [`extend`] is applied only for the statements that use JSON.
 //!
 //! [`syntax`] rewrites a statement, [`operators`] chooses functions by the types of operands, and [`comparison`] makes a plan
 //! compare `jsonb` values by their keys.
@@ -18,7 +18,9 @@ use std::sync::Arc;
 use datafusion::arrow::array::{ArrayRef, AsArray as _, LargeStringArray};
 use datafusion::arrow::compute::cast;
 use datafusion::arrow::datatypes::{DataType, Field};
+use datafusion::common::DFSchema;
 use datafusion::execution::{FunctionRegistry as _, SessionState, SessionStateBuilder};
+use datafusion::logical_expr::{Expr as Logical, ExprSchemable as _};
 use datafusion::prelude::SessionContext;
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::Expr;
@@ -69,6 +71,13 @@ pub(crate) fn indexed_form(scope: Scope<'_>, expr: &Expr) -> Result<Expr> {
     let value = scope.slot(expr).map_or_else(|| scope.plan(expr), |slot| Ok(scope.column(slot)))?;
     let expr = column.unwrap_or_else(|| expr.clone());
     Ok(if *value.field.data_type() == JSONB { call(EQUALITY_KEY, vec![expr]) } else { expr })
+}
+
+/// Gives a string literal or a parameter the type of another operand, if that is `jsonb`.
+pub(crate) fn resolve(value: &mut Logical, other: &Logical, schema: &DFSchema) {
+    if other.get_type(schema).is_ok_and(|it| it == JSONB) && operators::is_untyped(value, schema) {
+        *value = functions::call("$jsonb", vec![std::mem::take(value)]);
+    }
 }
 
 /// Converts texts to `jsonb`.

@@ -33,7 +33,6 @@ impl VisitorMut for Grouping<'_> {
         self.hidden
             .extend(query.with.iter().flat_map(|it| &it.cte_tables).map(|it| name(&it.alias.name)));
         let SetExpr::Select(select) = &mut *query.body else { return ControlFlow::Continue(()) };
-        resolve_positions(select);
         let relations = select
             .from
             .iter()
@@ -65,31 +64,6 @@ impl VisitorMut for Grouping<'_> {
             groups.extend(added);
         }
         ControlFlow::Continue(())
-    }
-}
-
-/// Replaces the positions in `ROLLUP`, `CUBE` and `GROUPING SETS` with the items of the select list.
-fn resolve_positions(select: &mut Select) {
-    let GroupByExpr::Expressions(groups, _) = &mut select.group_by else { return };
-    for group in groups {
-        let (Expr::Rollup(sets) | Expr::Cube(sets) | Expr::GroupingSets(sets)) = group else {
-            continue;
-        };
-        for key in sets.iter_mut().flatten() {
-            if let Ok(position @ 1..) = key.to_string().parse::<usize>()
-                && let Some(items) = select.projection.get(..position)
-                && let Some(items) = items.iter().map(expression).collect::<Option<Vec<_>>>()
-            {
-                *key = items[position - 1].clone();
-            }
-        }
-    }
-}
-
-fn expression(item: &SelectItem) -> Option<&Expr> {
-    match item {
-        SelectItem::UnnamedExpr(expr) | SelectItem::ExprWithAlias { expr, .. } => Some(expr),
-        _ => None,
     }
 }
 

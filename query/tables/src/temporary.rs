@@ -1,23 +1,27 @@
 //! Lets the engine's temporary tables have `numeric` and `char(n)` columns, which only the types of `PostgreSQL` can handle.
 
+use datafusion::arrow::datatypes::Field;
 use datafusion::common::TableReference;
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{
     AssignmentTarget, CaseWhen, Expr, Insert, SetExpr, Statement as Sql, TableObject, Value,
     helpers::attached_token::AttachedToken,
 };
-use pyralog_engine::padded::Form;
 use pyralog_engine::session::Session;
 
 use crate::dialect::{last_name, parse_query, quoted, take};
 use crate::error::Result;
 
-/// Returns the names of the temporary tables among `references` that have such columns.
-pub(crate) async fn padded_tables(session: &Session, references: &[TableReference]) -> Vec<String> {
+/// Returns the names of the temporary tables among `references` that have a wanted column.
+pub(crate) async fn tables_with(
+    session: &Session,
+    references: &[TableReference],
+    is_wanted: fn(&Field) -> bool,
+) -> Vec<String> {
     let mut names = Vec::new();
     for reference in references.iter().filter(|it| session.has_table(it)) {
         if let Ok(table) = session.context().table_provider(reference.clone()).await
-            && table.schema().fields().iter().any(|it| Form::Arrow.changes(it))
+            && table.schema().fields().iter().any(|it| is_wanted(it))
         {
             names.push(reference.table().to_owned());
         }

@@ -36,7 +36,7 @@ use pyralog_engine::error::external;
 use pyralog_engine::session::{Rewrites, Session, StatementRewrite};
 use pyralog_engine::statement::{arguments, call, visit};
 use pyralog_engine::tensors::Budget;
-use pyralog_engine::{ExpandRowComparisons, ExpandRowTests, TRUE_DIVIDE};
+use pyralog_engine::{ExpandRowComparisons, ExpandRowTests, QUOTED_OFFSET, TRUE_DIVIDE};
 use serde::{Deserialize, Serialize};
 
 use crate::column_type::ColumnType;
@@ -364,8 +364,15 @@ fn unmark_frame(window: &mut WindowSpec) {
     for bound in frame.end_bound.iter_mut().chain([&mut frame.start_bound]) {
         if let WindowFrameBound::Preceding(Some(offset)) | WindowFrameBound::Following(Some(offset)) =
             bound
-            && let Expr::BinaryOp { left, op: BinaryOperator::Custom(_), .. } = &mut **offset
+            && let Expr::BinaryOp { left, op: BinaryOperator::Custom(op), .. } = &mut **offset
+            && let Ok(request @ (Request::Number | Request::Cast(_))) = serde_json::from_str(op)
         {
+            if let (Request::Cast(_), Some(ScalarValue::Utf8(Some(text)))) =
+                (request, literal(left))
+            {
+                **left =
+                    string(&format!("{QUOTED_OFFSET}{}", text.trim_start_matches(QUOTED_OFFSET)));
+            }
             **offset = Expr::Interval(Interval {
                 value: Box::new(take(left)),
                 leading_field: None,

@@ -4,11 +4,13 @@ use datafusion::common::{DataFusionError, SchemaError};
 
 /// Message fragments and their codes. `DataFusion` and Arrow report these conditions only as text. The first match wins, so
 /// messages that quote a user's value come before fragments that such a value could contain.
-const FRAGMENTS: [(&str, &str); 31] = [
+const FRAGMENTS: [(&str, &str); 33] = [
     ("cannot convert the value", "22P02"),
     ("cannot add the value", "22P02"),
     ("decimal places of NUMERIC", "22003"),
     ("to value of Date", "22007"),
+    ("with a time of day", "22007"),
+    ("the clocks change", "22008"),
     ("Cannot cast string", "22P02"),
     ("Error parsing timestamp", "22007"),
     ("Invalid input syntax for type interval", "22007"),

@@ -19,7 +19,7 @@ use crate::limits::SEPARATOR_BYTES_MAX;
 
 /// The starts of the names of the aggregate functions that honor `DISTINCT`, or whose results do not depend on it.
 const WITH_DISTINCT: &str = "any_value approx_distinct approx_median array_agg avg bit_ bool_ count first_value last_value max median min \
-    percentile_ stddev string_agg sum var";
+    percentile_ string_agg sum var";
 
 /// The starts of the names of the aggregate functions whose results do not depend on the order of their input.
 const UNORDERED: &str = "approx_distinct approx_median avg bit_ bool_ corr count covar_ max median min regr_ stddev sum var";

@@ -1,4 +1,4 @@
-//! Separates calls, grouping keys and selected items that differ only in casts or parentheses, such as `max(n)` and `max(CAST(n AS TEXT))`.
+//! Separates calls and selected items that differ only in casts or parentheses, such as `max(n)` and `max(CAST(n AS TEXT))`.
 //!
 //! The planner identifies these calls by names that omit both. It rejects two aggregates with the same name, and computes only
 //! the first of two such calls of `unnest`.
@@ -9,12 +9,12 @@ use std::ops::ControlFlow::{self, Continue};
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::helpers::attached_token::AttachedToken;
 use datafusion::sql::sqlparser::ast::{
-    CaseWhen, Expr, FunctionArg, FunctionArgExpr, FunctionArguments, GroupByExpr, Query, Select,
-    SelectItem, SetExpr, SetOperator, SetQuantifier, Value, VisitMut, VisitorMut,
+    CaseWhen, Expr, FunctionArg, FunctionArgExpr, FunctionArguments, Query, SelectItem, Value,
+    VisitorMut,
 };
 
-use super::clauses::is_same;
 use super::selects::{column_name, each_select, quoted};
+use super::set_operands::SeparatePositionalItems;
 use crate::statement::visit;
 use crate::walk::visit_expressions_mut;
 
@@ -61,28 +61,6 @@ impl VisitorMut for SeparateCalls {
     }
 }
 
-/// Visits a statement before it is planned, and separates keys such as those of `GROUP BY ts::date, ts::time`.
-pub(crate) struct SeparateGroupKeys;
-
-impl VisitorMut for SeparateGroupKeys {
-    type Break = ();
-
-    fn pre_visit_query(&mut self, query: &mut Query) -> ControlFlow<()> {
-        if let SetExpr::Select(select) = &mut *query.body {
-            for (number, key) in separate_keys(select).iter().enumerate() {
-                rename_all(&mut query.order_by, key, number);
-            }
-        }
-        Continue(())
-    }
-
-    // The operands of a set operation are not queries.
-    fn pre_visit_select(&mut self, select: &mut Select) -> ControlFlow<()> {
-        separate_keys(select);
-        Continue(())
-    }
-}
-
 /// Names the items of a select list that the planner would reject as duplicates, such as those of `SELECT ts::date, ts::time`.
 /// The name is the item's text. A repeated item also gets its position.
 pub(crate) fn separate_items(statement: &mut Statement) {
@@ -118,146 +96,11 @@ pub(crate) fn separate_items(statement: &mut Statement) {
             *item = SelectItem::ExprWithAlias { expr: expr.clone(), alias: quoted(&alias) };
         }
     });
-    visit(statement, &mut NameRightOperands);
-}
-
-/// Names the expressions in the right operand of a set operation. They would get the names of the left operand, which one of
-/// its own columns may have, as in `SELECT a, b … UNION SELECT 1, a …`.
-struct NameRightOperands;
-
-impl VisitorMut for NameRightOperands {
-    type Break = ();
-
-    fn post_visit_query(&mut self, query: &mut Query) -> ControlFlow<()> {
-        use SetQuantifier::{AllByName, ByName, DistinctByName};
-        let mut operands = vec![(&mut *query.body, false)];
-        while let Some((operand, is_right)) = operands.pop() {
-            match operand {
-                SetExpr::SetOperation { op, left, right, set_quantifier } => {
-                    if *op != SetOperator::Union {
-                        number_equal_names(left);
-                        number_equal_names(right);
-                    }
-                    let is_positional =
-                        !matches!(set_quantifier, ByName | AllByName | DistinctByName);
-                    operands.extend([
-                        (&mut **left, is_right && is_positional),
-                        (&mut **right, is_positional),
-                    ]);
-                }
-                SetExpr::Query(inner) if is_right => operands.push((&mut inner.body, true)),
-                SetExpr::Select(select) if is_right => name_expressions(&mut select.projection),
-                _ => {}
-            }
-        }
-        Continue(())
-    }
-}
-
-/// Adds its position to the name of a column such as `b.id` after `a.id`. `INTERSECT` and `EXCEPT` find columns by their bare names.
-fn number_equal_names(operand: &mut SetExpr) {
-    let SetExpr::Select(select) = operand else { return };
-    let mut used = BTreeSet::new();
-    for (item, position) in select.projection.iter_mut().zip(1..) {
-        if let SelectItem::UnnamedExpr(expr) = item
-            && let Some(name) = column_name(expr).filter(|it| !used.insert(it.value.clone()))
-        {
-            let alias = quoted(&format!("{}_{position}", name.value));
-            *item = SelectItem::ExprWithAlias { expr: expr.clone(), alias };
-        }
-    }
-}
-
-fn name_expressions(items: &mut [SelectItem]) {
-    let name = |item: &SelectItem| match item {
-        SelectItem::UnnamedExpr(it) => column_name(it).cloned(),
-        SelectItem::ExprWithAlias { alias, .. } => Some(alias.clone()),
-        _ => None,
-    };
-    let names: Vec<_> = items.iter().filter_map(name).collect();
-    let has_star = items
-        .iter()
-        .any(|it| matches!(it, SelectItem::Wildcard(_) | SelectItem::QualifiedWildcard(..)));
-    if items.len() == 1 {
-        return;
-    }
-    for (item, position) in items.iter_mut().zip(1..) {
-        let SelectItem::UnnamedExpr(expr) = item else { continue };
-        let alias = match (&*expr, column_name(expr)) {
-            (_, None) => quoted(&format!("__item_{position}")),
-            // This may be the field of a struct. It keeps its name, which `ORDER BY` may use.
-            (Expr::CompoundIdentifier(_), Some(own))
-                if !has_star && names.iter().filter(|it| is_same(it, own)).count() == 1 =>
-            {
-                own.clone()
-            }
-            _ => continue,
-        };
-        *item = SelectItem::ExprWithAlias { expr: expr.clone(), alias };
-    }
-}
-
-/// Renames the longer of each two keys with the same name. Returns the renamed keys, in the order of their numbers.
-fn separate_keys(select: &mut Select) -> Vec<Expr> {
-    let mut separated = Vec::new();
-    for number in 0..group_keys(select).len() {
-        let mut keys = group_keys(select);
-        keys.sort_by_cached_key(|it| it.to_string().len());
-        let mut first = BTreeMap::new();
-        let second =
-            keys.into_iter().find(|it| *first.entry(planned_name(it)).or_insert(*it) != *it);
-        let Some(key) = second.cloned() else { break };
-        for item in &mut select.projection {
-            if matches!(item, SelectItem::UnnamedExpr(it) if *it == key) {
-                let alias = quoted(&key.to_string());
-                *item = SelectItem::ExprWithAlias { expr: key.clone(), alias };
-            }
-        }
-        rename_all(select, &key, number);
-        separated.push(key);
-    }
-    separated
-}
-
-/// Returns the keys of `GROUP BY`. A position or an alias stands for its expression.
-fn group_keys(select: &Select) -> Vec<&Expr> {
-    let selected = select.projection.iter().map_while(|item| match item {
-        SelectItem::UnnamedExpr(expr) => Some((expr, None)),
-        SelectItem::ExprWithAlias { expr, alias } => Some((expr, Some(alias))),
-        _ => None,
-    });
-    let GroupByExpr::Expressions(keys, _) = &select.group_by else {
-        return selected.map(|it| it.0).collect();
-    };
-    let keys = keys.iter().flat_map(|key| match key {
-        Expr::Rollup(sets) | Expr::Cube(sets) | Expr::GroupingSets(sets) => {
-            sets.iter().flatten().collect()
-        }
-        key => vec![key],
-    });
-    keys.map(|key| {
-        let mut items = selected.clone().zip(1_usize..);
-        let item = items.find(|((_, alias), position)| match key {
-            Expr::Identifier(name) => alias.is_some_and(|it| is_same(it, name)),
-            Expr::Value(it) => it.to_string() == position.to_string(),
-            _ => false,
-        });
-        item.map_or(key, |it| it.0.0)
-    })
-    .collect()
-}
-
-fn rename_all(node: &mut impl VisitMut, key: &Expr, number: usize) {
-    let _flow: ControlFlow<()> = visit_expressions_mut(node, |expr| {
-        if expr == key {
-            *expr = renamed(key.clone(), number);
-        }
-        Continue(())
-    });
+    visit(statement, &mut SeparatePositionalItems);
 }
 
 /// Wraps a value in a `CASE` whose condition is always true, which only changes its name.
-fn renamed(result: Expr, number: usize) -> Expr {
+pub(super) fn renamed(result: Expr, number: usize) -> Expr {
     let condition =
         Expr::IsNotNull(Box::new(Expr::value(Value::Number(number.to_string(), false))));
     Expr::Case {

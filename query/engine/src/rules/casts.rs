@@ -3,6 +3,7 @@
 
 use std::borrow::Cow;
 use std::fmt::Display;
+use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use chrono::FixedOffset;
@@ -22,6 +23,7 @@ use datafusion::common::{Result, exec_err};
 use datafusion::logical_expr::{Cast, Expr, ExprSchemable as _, LogicalPlan, TryCast, cast};
 use datafusion::optimizer::AnalyzerRule;
 use datafusion::optimizer::analyzer::type_coercion::TypeCoercion;
+use datafusion::sql::sqlparser::ast::{self, VisitorMut};
 
 use super::literals::{element, with_element};
 use super::local_times::session_zone;
@@ -38,6 +40,7 @@ const EXPLICIT: &str = "$explicit";
 /// The names of the functions that normalize text before a cast.
 const TIME: &str = "normalize_time";
 const NUMBER: &str = "normalize_number";
+const CLOCK: &str = "normalize_clock";
 const INTERVAL: &str = "normalize_interval";
 
 type Normalizer = Box<dyn Fn(&str) -> Option<String> + Send + Sync>;
@@ -174,7 +177,8 @@ fn rewrite(node: LogicalPlan, session_zone: Option<&str>) -> Result<LogicalPlan>
             DataType::Decimal128(..) | DataType::Decimal256(..) => {
                 (NUMBER.into(), Box::new(number))
             }
-            DataType::Interval(_) => (INTERVAL.into(), Box::new(interval)),
+            DataType::Interval(_) => (INTERVAL.into(), Box::new(interval_with_units)),
+            DataType::Time32(_) | DataType::Time64(_) => (CLOCK.into(), Box::new(clock)),
             _ => return Ok(expr),
         };
         if value.get_type(&schema).is_ok_and(|it| it.is_string())
@@ -259,9 +263,13 @@ fn shortest_decimals(
 }
 
 /// Returns a call of each normalization that does not depend on a time zone.
-pub(super) fn normalizations() -> [Expr; 3] {
-    let all: [(_, Normalizer); 3] =
-        [(TIME, Box::new(time)), (NUMBER, Box::new(number)), (INTERVAL, Box::new(interval))];
+pub(super) fn normalizations() -> [Expr; 4] {
+    let all: [(_, Normalizer); 4] = [
+        (CLOCK, Box::new(clock)),
+        (TIME, Box::new(time)),
+        (NUMBER, Box::new(number)),
+        (INTERVAL, Box::new(interval_with_units)),
+    ];
     all.map(|(name, normalize)| normalized(name, normalize, Expr::default()))
 }
 
@@ -314,13 +322,58 @@ fn wall_clock(text: &str, zone: Tz) -> Option<String> {
     instant.map(|it| with_offset(it.to_utc(), zone).naive_local().to_string()).or(normalized)
 }
 
-/// Gives units to the time at the end of an interval, as in `1 day -02:30:00`.
-fn interval(text: &str) -> Option<String> {
-    let (before, time) = text.rsplit_once(' ').unwrap_or(("", text));
+/// Separates the digits of a time such as `093000`. Arrow would read any integer as a number of the type's units.
+fn clock(text: &str) -> Option<String> {
+    text.parse::<i64>().ok()?;
+    Some(match text.len() {
+        4 => format!("{}:{}", &text[..2], &text[2..]),
+        6 => format!("{}:{}:{}", &text[..2], &text[2..4], &text[4..]),
+        _ => format!("{text}:"),
+    })
+}
+
+/// Gives units to the time at the end of an interval, as in `1 day -02:30:00`. Also converts a fraction of weeks to days, which Arrow
+/// would convert to hours.
+pub(super) fn interval_with_units(text: &str) -> Option<String> {
+    let mut words: Vec<String> = text.split_whitespace().map(str::to_owned).collect();
+    let mut is_changed = false;
+    for at in 1..words.len() {
+        if matches!(&*words[at].to_lowercase(), "week" | "weeks" | "w")
+            && let Some((_, fraction)) = words[at - 1].split_once('.')
+            && let Ok(weeks) = words[at - 1].parse::<f64>()
+        {
+            words[at - 1] = format!("{:.*}", fraction.len().min(9), 7.0 * weeks);
+            (words[at], is_changed) = ("days".to_owned(), true);
+        }
+    }
+    let time = words.last_mut()?;
     let sign = if time.starts_with('-') { "-" } else { "" };
-    let parts: Vec<_> = time.trim_start_matches(['+', '-']).split(':').collect();
-    let [hours, minutes, seconds] = parts[..] else { return None };
-    Some(format!("{before} {sign}{hours} hours {sign}{minutes} minutes {sign}{seconds} seconds"))
+    if let [hours, minutes, seconds] =
+        time.trim_start_matches(['+', '-']).split(':').collect::<Vec<_>>()[..]
+    {
+        *time = format!("{sign}{hours} hours {sign}{minutes} minutes {sign}{seconds} seconds");
+        is_changed = true;
+    }
+    is_changed.then(|| words.join(" "))
+}
+
+/// Applies [`interval_with_units`] to the interval literals of a statement.
+pub(crate) struct NormalizeIntervals;
+
+impl VisitorMut for NormalizeIntervals {
+    type Break = ();
+
+    fn pre_visit_expr(&mut self, expr: &mut ast::Expr) -> ControlFlow<()> {
+        if let ast::Expr::Interval(interval) = expr
+            && let ast::Expr::Value(literal) = &mut *interval.value
+            && let ast::Value::SingleQuotedString(text) = &mut literal.value
+            && interval.leading_field.is_none()
+            && let Some(normalized) = interval_with_units(text)
+        {
+            *text = normalized;
+        }
+        ControlFlow::Continue(())
+    }
 }
 
 fn number(text: &str) -> Option<String> {

@@ -6,16 +6,19 @@ use datafusion::common::{DataFusionError, not_impl_datafusion_err, plan_datafusi
 use datafusion::execution::SessionState;
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{
-    Distinct, DuplicateTreatment, Expr, Fetch, Function, FunctionArg, FunctionArgExpr,
-    FunctionArgumentClause, FunctionArguments, GroupByExpr, Ident, JoinOperator, LimitClause,
-    NamedWindowDefinition, NamedWindowExpr, OrderBy, OrderByKind, Query, Select, SelectItem,
-    SetExpr, TableFactor, Value, VisitorMut, WindowSpec, WindowType,
+    ColumnOption, Cte, Distinct, DuplicateTreatment, Expr, Fetch, Function, FunctionArg,
+    FunctionArgExpr, FunctionArgumentClause, FunctionArguments, GroupByExpr, Ident, JoinOperator,
+    LimitClause, NamedWindowDefinition, NamedWindowExpr, OrderBy, OrderByKind, Query, Select,
+    SelectItem, SetExpr, Statement as Sql, TableFactor, Value, VisitorMut, WindowSpec, WindowType,
 };
 
 use super::calls::bare;
+use super::frames::mark_offsets;
+use super::group_keys::plain_keys;
 use super::selects::{column_name, each_select, quoted};
 use super::with::VOLATILE_FUNCTIONS;
-use crate::statement::arguments;
+use super::with::reads;
+use crate::statement::{arguments, wildcard_options};
 use crate::walk::visit_expressions;
 
 type Flow = ControlFlow<DataFusionError>;
@@ -62,8 +65,28 @@ impl<'a> CheckClauses<'a> {
 impl VisitorMut for CheckClauses<'_> {
     type Break = DataFusionError;
 
+    fn pre_visit_statement(&mut self, statement: &mut Sql) -> Flow {
+        use ColumnOption::{Collation, Generated, Identity};
+        let Sql::CreateTable(table) = statement else { return Continue(()) };
+        let mut options = table.columns.iter().flat_map(|it| &it.options);
+        reject([(
+            options.any(|it| matches!(it.option, Collation(_) | Generated { .. } | Identity(_))),
+            "GENERATED or COLLATE in a temporary table",
+        )])
+    }
+
     fn pre_visit_query(&mut self, query: &mut Query) -> Flow {
+        let mut recursive =
+            query.with.iter().filter(|it| it.recursive).flat_map(|it| &it.cte_tables);
+        let is_limited = |it: &Cte| {
+            (it.query.limit_clause.is_some() || it.query.fetch.is_some())
+                && reads(&*it.query, &it.alias.name) > 0
+        };
         reject([
+            (
+                recursive.any(is_limited),
+                "LIMIT in a recursive query\nlimit the query that reads it",
+            ),
             (query.settings.is_some(), "SETTINGS"),
             (query.format_clause.is_some(), "FORMAT"),
             (query.for_clause.is_some(), "FOR JSON, XML or BROWSE"),
@@ -90,6 +113,10 @@ impl VisitorMut for CheckClauses<'_> {
     }
 
     fn pre_visit_select(&mut self, select: &mut Select) -> Flow {
+        reject([(
+            wildcard_options(select).any(|it| it.opt_ilike.is_some() || it.opt_alias.is_some()),
+            "ILIKE or an alias after *",
+        )])?;
         let (GroupByExpr::All(modifiers) | GroupByExpr::Expressions(_, modifiers)) =
             &select.group_by;
         reject([
@@ -98,11 +125,7 @@ impl VisitorMut for CheckClauses<'_> {
             (!modifiers.is_empty(), "GROUP BY … WITH\nwrite GROUP BY ROLLUP (…) or CUBE (…)"),
         ])?;
         if let GroupByExpr::Expressions(keys, _) = &mut select.group_by {
-            let columns = |key| match key {
-                Expr::Tuple(columns) if !columns.is_empty() => columns,
-                other => vec![other],
-            };
-            *keys = std::mem::take(keys).into_iter().flat_map(columns).collect();
+            *keys = std::mem::take(keys).into_iter().flat_map(plain_keys).collect();
         }
         for join in select.from.iter_mut().flat_map(|it| &mut it.joins) {
             match &join.join_operator {
@@ -163,6 +186,9 @@ impl VisitorMut for CheckClauses<'_> {
         let Expr::Function(call) = expr else { return Continue(()) };
         if let Some(window) = &mut call.over {
             resolve(window, self.windows.last().map_or(&[], Vec::as_slice))?;
+            if let WindowType::WindowSpec(window) = window {
+                mark_offsets(window)?;
+            }
         }
         self.check_aggregate_clauses(call)?;
         reject([
@@ -206,8 +232,13 @@ fn fetch_as_limit(query: &mut Query) -> Flow {
 /// Replaces each sort key that repeats a selected expression with its position. The planner does not find an expression that
 /// has an alias, and would resolve the names in it as aliases.
 fn order_by_position(query: &mut Query) {
+    // The first operand of a set operation determines its columns.
+    let mut first = &*query.body;
+    while let SetExpr::SetOperation { left, .. } = first {
+        first = left;
+    }
     let (SetExpr::Select(select), Some(OrderBy { kind: OrderByKind::Expressions(keys), .. })) =
-        (&*query.body, &mut query.order_by)
+        (first, &mut query.order_by)
     else {
         return;
     };
@@ -223,7 +254,7 @@ fn order_by_position(query: &mut Query) {
         }
     }
     // `DISTINCT ON` sorts its input, in which the planner finds aliases but no positions.
-    if let Some(Distinct::On(_)) = select.distinct {
+    if let Some(Select { distinct: Some(Distinct::On(_)), .. }) = query.body.as_select() {
         for key in keys {
             if let Some(item) = position(&key.expr).and_then(|it| item_at(&select.projection, it)) {
                 key.expr = item;

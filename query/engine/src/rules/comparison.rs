@@ -11,14 +11,14 @@ use datafusion::logical_expr::expr::{
 };
 use datafusion::logical_expr::{
     BinaryExpr, Cast, Distinct, Expr, ExprSchemable as _, LogicalPlan, Operator, Subquery, TryCast,
-    WindowFrame, WindowFrameBound, WindowFrameUnits, binary_expr, cast, lit, not, when,
+    binary_expr, cast, lit, not, when,
 };
 
 use super::arithmetic::Step;
 use super::classes::{Scope, output_classes};
 use super::{
     LOSSLESS, ResultConversion, call_parts, compared_operands, compared_values, convert_aggregates,
-    convert_with_rows, instants, lists, operands, overflow, rewrite_expressions, sum,
+    convert_with_rows, frames, instants, lists, operands, overflow, rewrite_expressions, sum,
     text_operands,
 };
 use crate::mixed::{Classes, KeyConversion, TextClass, first_day, is_timestamp};
@@ -84,6 +84,19 @@ impl Scope<'_> {
         {
             return self.convert_distinct_list(call, result.clone());
         }
+        if let Expr::AggregateFunction(call) = call
+            && let ("string_agg", [value, Expr::Literal(..)]) =
+                (call.func.name(), &call.params.args[..])
+            && !call.params.order_by.is_empty()
+            && value.get_type(&self.schema)?.is_string()
+        {
+            // Unlike `string_agg`, `array_agg` can have another order than the other calls.
+            let (value, result) = (value.clone(), result.clone());
+            let separator = call.params.args.swap_remove(1);
+            call.func = array_agg_udaf();
+            skip_nulls(call, value);
+            return Ok(Some(Box::new(move |list| cast(array_to_string(list, separator), result))));
+        }
         match call_parts(call) {
             Some((name @ ("sum" | "avg"), [value], filter))
                 if self.operand(value) == Operand::Text(TextClass::Mixed) =>
@@ -126,13 +139,7 @@ impl Scope<'_> {
         let values =
             move |keys| KeyConversion::Value.of(&classes, array_sort(keys, direction, nulls));
         let Some(separator) = rest.first().cloned() else { return Ok(Some(Box::new(values))) };
-        // `string_agg` is null if all values are null.
-        let filter = params
-            .filter
-            .take()
-            .into_iter()
-            .fold(value.clone().is_not_null(), |all, it| all.and(*it));
-        params.filter = Some(Box::new(filter));
+        skip_nulls(call, value.clone());
         Ok(Some(Box::new(move |keys| cast(array_to_string(values(keys), separator), result))))
     }
 
@@ -159,14 +166,14 @@ impl Scope<'_> {
             }
             Expr::WindowFunction(call) => {
                 let is_text = |it: &Sort| matches!(self.operand(&it.expr), Operand::Text(_));
-                if has_distance(&call.params.window_frame)
+                if !frames::range_offsets(&mut call.params.window_frame).is_empty()
                     && call.params.order_by.iter().any(is_text)
                 {
                     return plan_err!(
                         "RANGE with an offset cannot order text or mixed values\ncast the ORDER BY column to a number or a TIMESTAMP"
                     );
                 }
-                text_operands::read_offsets(&mut call.params, &self.schema);
+                frames::read_offsets(&mut call.params, &self.schema)?;
                 self.sort_by_keys(&mut call.params.order_by)?;
             }
             Expr::Cast(Cast { expr: value, field })
@@ -467,12 +474,11 @@ fn is_distinct_list(call: &AggregateFunction) -> bool {
     call.params.distinct && matches!(call.func.name(), "array_agg" | "string_agg")
 }
 
-/// Returns whether a frame has a bound at a distance from the value of the current row.
-fn has_distance(frame: &WindowFrame) -> bool {
-    let is_offset =
-        |it: &WindowFrameBound| !it.is_unbounded() && *it != WindowFrameBound::CurrentRow;
-    frame.units == WindowFrameUnits::Range
-        && (is_offset(&frame.start_bound) || is_offset(&frame.end_bound))
+/// Makes the list that replaces a `string_agg` null if all its values are.
+fn skip_nulls(call: &mut AggregateFunction, value: Expr) {
+    let filter =
+        call.params.filter.take().into_iter().fold(value.is_not_null(), |all, it| all.and(*it));
+    call.params.filter = Some(Box::new(filter));
 }
 
 fn hidden_field<T>() -> Result<T> {

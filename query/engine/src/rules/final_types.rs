@@ -11,9 +11,12 @@ use std::collections::HashMap;
 use std::ops::ControlFlow::{self, Continue};
 use std::sync::Arc;
 
-use datafusion::arrow::datatypes::{DataType, Field};
+use datafusion::arrow::array::AsArray as _;
+use datafusion::arrow::compute;
+use datafusion::arrow::datatypes::{DataType, Field, TimeUnit, TimestampMicrosecondType};
+use datafusion::arrow::temporal_conversions::MICROSECONDS_IN_DAY;
 use datafusion::common::tree_node::{Transformed, TreeNode as _, TreeNodeRecursion};
-use datafusion::common::{Column, DFSchema, Result, ScalarValue, plan_err};
+use datafusion::common::{Column, DFSchema, Result, ScalarValue, exec_err, plan_err};
 use datafusion::logical_expr::binary::type_union_coercion;
 use datafusion::logical_expr::expr::ScalarFunction;
 use datafusion::logical_expr::planner::{ExprPlanner, PlannerResult, RawBinaryExpr};
@@ -26,6 +29,7 @@ use super::differences;
 use super::literals::{Size, Stage, element, exact_column, with_element};
 use super::operands::align_results;
 use super::zones::at_time_zone;
+use crate::function::conversion;
 use crate::statement::visit;
 pub(crate) use relations::UnifyUnions;
 pub use relations::{mark_unions, unify_unions};
@@ -177,7 +181,7 @@ impl ExprPlanner for FinalTypes {
             }
             Expr::ScalarFunction(call) if CHOICES.contains(&call.name()) => {
                 self.mark_exact_columns(call.args.iter_mut().collect(), schema)?;
-                read_text_literals(call, schema);
+                read_text(call, schema);
                 // `nullif` compares its arguments, and returns only the first.
                 if call.name() != "nullif" {
                     unify_times(&mut call.args, schema)?;
@@ -256,15 +260,21 @@ pub fn unify_results(case: &mut Case, schema: &DFSchema) {
     }
 }
 
-/// Gives text literals the type of a time or a boolean among the other arguments, if the call has no type otherwise.
-fn read_text_literals(call: &mut ScalarFunction, schema: &DFSchema) {
+/// Gives text the type of a time, and literals also that of a boolean, among the other arguments, if the call has no type otherwise.
+fn read_text(call: &mut ScalarFunction, schema: &DFSchema) {
     let mut types = call.args.iter().flat_map(|it| it.get_type(schema));
     if let Some(to) = types.find(|it| it.is_temporal() || *it == DataType::Boolean)
         && Expr::ScalarFunction(call.clone()).get_type(schema).is_err()
     {
-        let is_text = |it: &&mut Expr| it.as_literal().is_some_and(|it| it.data_type().is_string());
-        for text in call.args.iter_mut().filter(is_text) {
-            *text = implicit(std::mem::take(text), to.clone());
+        for text in &mut call.args {
+            let Some(own) = text.get_type(schema).ok().filter(DataType::is_string) else {
+                continue;
+            };
+            if text.as_literal().is_some() {
+                *text = implicit(std::mem::take(text), to.clone());
+            } else if matches!(to, DataType::Date32 | DataType::Timestamp(..)) {
+                *text = implicit_cast(std::mem::take(text), &own, &to);
+            }
         }
     }
 }
@@ -300,6 +310,9 @@ fn needs_cast(from: &DataType, to: &DataType) -> bool {
 }
 
 fn implicit_cast(value: Expr, from: &DataType, to: &DataType) -> Expr {
+    if from.is_string() && *to == DataType::Date32 && value.as_literal().is_none() {
+        return whole_days(value);
+    }
     if (from.is_string() || from.is_nested()) && value.as_literal().is_none()
         || from.is_numeric() && element(to).is_floating()
         || matches!(to, DataType::Timestamp(_, Some(_)))
@@ -307,6 +320,21 @@ fn implicit_cast(value: Expr, from: &DataType, to: &DataType) -> Expr {
         return implicit(value, to.clone());
     }
     cast(value, to.clone())
+}
+
+/// Converts text to dates, and fails if that would drop a time of day.
+fn whole_days(text: Expr) -> Expr {
+    const MICROSECONDS: DataType = DataType::Timestamp(TimeUnit::Microsecond, None);
+    let convert = conversion("whole_days", [MICROSECONDS, DataType::Date32], |times| {
+        let mut all = times.as_primitive::<TimestampMicrosecondType>().iter().flatten();
+        if all.any(|it| it % MICROSECONDS_IN_DAY != 0) {
+            return exec_err!(
+                "text with a time of day is combined with a date\ncast the text to DATE, or the date to TIMESTAMP"
+            );
+        }
+        Ok(compute::cast(times, &DataType::Date32)?)
+    });
+    convert.call(vec![implicit(text, MICROSECONDS)])
 }
 
 /// Returns a cast that is marked as [`IMPLICIT`].

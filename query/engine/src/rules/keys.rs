@@ -7,52 +7,25 @@ use std::cmp::Ordering;
 use std::collections::HashSet;
 use std::fmt;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use datafusion::common::config::ConfigOptions;
 use datafusion::common::tree_node::{Transformed, TreeNode as _, TreeNodeRecursion};
 use datafusion::common::{DFSchemaRef, FunctionalDependencies, Result};
-use datafusion::logical_expr::planner::{
-    PlannedRelation, RelationPlanner, RelationPlannerContext, RelationPlanning,
-};
 use datafusion::logical_expr::{
     Expr, Extension, LogicalPlan, Projection, UserDefinedLogicalNodeCore,
 };
 use datafusion::optimizer::AnalyzerRule;
-use datafusion::sql::sqlparser::ast::TableFactor;
 
-/// Removes the keys of each subquery or view while one statement is planned. The planner uses keys to extend a
-/// `GROUP BY` and to choose the frame of a window.
-#[derive(Debug, Default)]
-pub(crate) struct KeylessRelations {
-    /// Whether the next call is this planner's own request to plan the relation as usual. It must therefore be the first planner.
-    is_delegating: AtomicBool,
-}
-
-impl RelationPlanner for KeylessRelations {
-    fn plan_relation(
-        &self,
-        table: TableFactor,
-        context: &mut dyn RelationPlannerContext,
-    ) -> Result<RelationPlanning> {
-        if !matches!(table, TableFactor::Table { .. } | TableFactor::Derived { .. })
-            || self.is_delegating.fetch_not(Relaxed)
-        {
-            return Ok(RelationPlanning::Original(Box::new(table)));
+/// Removes the keys of a subquery or view. The planner uses keys to extend a `GROUP BY` and to choose the frame of a window.
+pub(super) fn forget_keys(mut plan: LogicalPlan) -> Result<LogicalPlan> {
+    if has_keys(&plan) {
+        let schema = without_keys(&plan)?;
+        match &mut plan {
+            LogicalPlan::SubqueryAlias(it) => it.schema = schema,
+            _ => plan = LogicalPlan::Projection(Projection::new_from_schema(plan.into(), schema)),
         }
-        let mut plan = context.plan(table)?;
-        if has_keys(&plan) {
-            let schema = without_keys(&plan)?;
-            match &mut plan {
-                LogicalPlan::SubqueryAlias(it) => it.schema = schema,
-                _ => {
-                    plan =
-                        LogicalPlan::Projection(Projection::new_from_schema(plan.into(), schema));
-                }
-            }
-        }
-        Ok(RelationPlanning::Planned(Box::new(PlannedRelation::new(plan, None))))
     }
+    Ok(plan)
 }
 
 /// Adds a [`Keyless`] node above `unnest` and below each node that would use keys, if the input has keys or can get them from the optimizer.

@@ -12,11 +12,9 @@ use datafusion::arrow::datatypes::DataType;
 use datafusion::arrow::util::display::FormatOptions;
 use datafusion::common::{DFSchema, Result, exec_err};
 use datafusion::logical_expr::expr::ScalarFunction;
-use datafusion::logical_expr::{
-    Cast, Expr, ExprSchemable as _, LogicalPlan, Projection, TryCast, WindowFrameBound,
-    WindowFrameUnits,
-};
+use datafusion::logical_expr::{Cast, Expr, ExprSchemable as _, LogicalPlan, Projection, TryCast};
 
+use super::frames::range_offsets;
 use super::literals::element;
 use super::local_times::changing_zone;
 use super::{input_schema, rewrite_expressions};
@@ -46,11 +44,7 @@ pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
                 correct_cast(value, field.data_type(), &schema)
             }
             Expr::WindowFunction(call) => {
-                let frame = &call.params.window_frame;
-                let has_offset = [&frame.start_bound, &frame.end_bound]
-                    .iter()
-                    .any(|it| !it.is_unbounded() && **it != WindowFrameBound::CurrentRow);
-                if frame.units == WindowFrameUnits::Range && has_offset {
+                if !range_offsets(&mut call.params.window_frame).is_empty() {
                     call.params.order_by.iter_mut().for_each(|it| guard(&mut it.expr, &schema));
                 }
                 false

@@ -1,4 +1,4 @@
-//! Corrects `EXCEPT ALL`, `INTERSECT ALL`, `NATURAL JOIN` and the `UNION` of a recursive query.
+//! Corrects `EXCEPT ALL`, `INTERSECT ALL`, `NATURAL JOIN`, the names in a `UNION`, and the `UNION` of a recursive query.
 //!
 //! These operations are recognized in the output of the SQL planner, not by an analyzer rule. The analyzer also runs on
 //! optimized plans, in which the same nodes can have another meaning.
@@ -17,7 +17,7 @@ use datafusion::common::{
 use datafusion::functions_window::expr_fn::row_number;
 use datafusion::logical_expr::{
     Distinct, Expr, ExprFunctionExt as _, ExprSchemable as _, Join, LogicalPlan,
-    LogicalPlanBuilder, Projection, RecursiveQuery, Signature, Volatility, lit,
+    LogicalPlanBuilder, Projection, RecursiveQuery, Signature, Union, Volatility, lit,
 };
 use datafusion::sql::sqlparser::ast::{
     self, LimitClause, Offset, OffsetRows, Query, SetExpr, SetOperator, Value, VisitorMut,
@@ -82,11 +82,30 @@ pub(crate) fn correct_set_operations(plan: LogicalPlan) -> Result<LogicalPlan> {
                 join.on.retain(|(left, _)| !is_built_in(left));
                 Ok(Transformed::yes(LogicalPlan::Join(join)))
             }
+            LogicalPlan::Union(union) => name_first_input(union).map(Transformed::yes),
             LogicalPlan::RecursiveQuery(query) => check_casts(query).map(Transformed::yes),
             node => Ok(Transformed::no(node)),
         }
     });
     Ok(corrected?.data)
+}
+
+/// Gives the first input of a union the names of the result, in which equal names are numbered. Execution takes them from that input.
+fn name_first_input(mut union: Union) -> Result<LogicalPlan> {
+    let first = Arc::clone(&union.inputs[0]);
+    let pairs = first.schema().columns().into_iter().zip(union.schema.fields());
+    let outputs = pairs.map(|(column, field)| {
+        let is_named = column.name == *field.name();
+        if is_named { column.into() } else { Expr::Column(column).alias(field.name()) }
+    });
+    let outputs: Vec<_> = outputs.collect();
+    // Coercion names the items of a projection.
+    if !matches!(*first, LogicalPlan::Projection(_))
+        && outputs.iter().any(|it| it.try_as_col().is_none())
+    {
+        union.inputs[0] = Arc::new(LogicalPlan::Projection(Projection::try_new(outputs, first)?));
+    }
+    Ok(LogicalPlan::Union(union))
 }
 
 /// Rejects a reference to a recursive query that is outside a subquery, as `PostgreSQL` does.

@@ -3,6 +3,9 @@
 //! It subtracts the floats that leave a sliding frame, so one NaN, infinity or large value spoils all later results. To save a sort,
 //! it also reads a frame backwards, which reverses the result of `array_agg`, and takes a running `max` for sorted despite its nulls.
 
+use std::collections::HashMap;
+use std::collections::hash_map::Entry;
+use std::hash::{BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
 
 use datafusion::arrow::array::ArrayRef;
@@ -16,10 +19,11 @@ use datafusion::logical_expr::{
 use datafusion::physical_expr::aggregate::{AggregateExprBuilder, AggregateFunctionExpr};
 
 use super::rewrite_expressions;
+use crate::bridge::check_time_limit;
 use crate::computed::is_variable;
 use crate::operators::windows::counted_accumulator;
 
-/// The functions that are replaced if their result is a double or a boolean. Their states have a fixed size.
+/// The functions that are replaced if they have `DISTINCT`, or if their result is a double or a boolean. Their states have a fixed size.
 const FUNCTIONS: [&str; 19] = [
     "sum",
     "avg",
@@ -47,14 +51,15 @@ pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
     let schema = Arc::clone(window.input.schema());
     rewrite_expressions(node, |mut expr| {
         let result = expr.get_type(&schema).unwrap_or(DataType::Null);
-        let is_inexact = matches!(result, DataType::Float64 | DataType::Boolean);
+        let needs_own_frame = matches!(result, DataType::Float64 | DataType::Boolean)
+            || matches!(&expr, Expr::WindowFunction(it) if it.params.distinct);
         if let Expr::WindowFunction(call) = &mut expr
             && let WindowFunctionDefinition::AggregateUDF(function) = &mut call.fun
-            // `bit_xor` would be zero after the last value has left the frame.
-            && (is_inexact && FUNCTIONS.contains(&function.name()) || function.name() == "bit_xor")
+            // `bit_xor` would be zero after the last value has left the frame, and its relatives cannot remove one.
+            && (needs_own_frame && FUNCTIONS.contains(&function.name())
+                || function.name().starts_with("bit_"))
             && !function.inner().is::<Sliding>()
             && !call.params.window_frame.is_ever_expanding()
-            && !call.params.distinct
         {
             *function = Arc::new(Sliding(Arc::clone(function)).into());
         }
@@ -134,7 +139,7 @@ impl AggregateUDFImpl for Plain {
     }
 }
 
-/// An aggregate function whose accumulator is a [`Frame`].
+/// An aggregate function whose accumulator is a [`Frame`] or a [`DistinctFrame`].
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct Sliding(Arc<AggregateUDF>);
 
@@ -156,6 +161,9 @@ impl AggregateUDFImpl for Sliding {
             .schema(Arc::new(call.schema.clone()))
             .alias(call.name)
             .build()?;
+        if call.is_distinct {
+            return Ok(Box::new(DistinctFrame { function, counts: HashMap::default() }));
+        }
         let newer = function.create_accumulator()?;
         Ok(Box::new(Frame { function, older: Vec::new(), newer, newer_rows: Vec::new() }))
     }
@@ -218,6 +226,60 @@ impl Accumulator for Frame {
 
     fn size(&self) -> usize {
         self.older.len() * self.older.first().map_or(0, ScalarValue::size_of_vec)
+    }
+
+    fn state(&mut self) -> Result<Vec<ScalarValue>> {
+        internal_err!("a window has no partial state")
+    }
+
+    fn merge_batch(&mut self, _: &[ArrayRef]) -> Result<()> {
+        internal_err!("a window has no partial state")
+    }
+}
+
+/// The values of a frame, each with the number of its rows. They are aggregated again for each result.
+#[derive(Debug)]
+struct DistinctFrame {
+    function: AggregateFunctionExpr,
+    counts: HashMap<ScalarValue, usize, BuildHasherDefault<DefaultHasher>>,
+}
+
+impl Accumulator for DistinctFrame {
+    fn update_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
+        for row in 0..values[0].len() {
+            *self.counts.entry(ScalarValue::try_from_array(&values[0], row)?).or_default() += 1;
+        }
+        Ok(())
+    }
+
+    fn supports_retract_batch(&self) -> bool {
+        true
+    }
+
+    fn retract_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
+        for row in 0..values[0].len() {
+            let value = ScalarValue::try_from_array(&values[0], row)?;
+            if let Entry::Occupied(mut count) = self.counts.entry(value) {
+                *count.get_mut() -= 1;
+                if *count.get() == 0 {
+                    count.remove();
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn evaluate(&mut self) -> Result<ScalarValue> {
+        check_time_limit()?;
+        let mut all = self.function.create_accumulator()?;
+        if !self.counts.is_empty() {
+            all.update_batch(&[ScalarValue::iter_to_array(self.counts.keys().cloned())?])?;
+        }
+        all.evaluate()
+    }
+
+    fn size(&self) -> usize {
+        self.counts.capacity() * size_of::<(ScalarValue, usize)>()
     }
 
     fn state(&mut self) -> Result<Vec<ScalarValue>> {

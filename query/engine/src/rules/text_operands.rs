@@ -6,21 +6,17 @@ use std::sync::Arc;
 
 use datafusion::arrow::array::AsArray as _;
 use datafusion::arrow::datatypes::{
-    DECIMAL128_MAX_PRECISION, DECIMAL128_MAX_SCALE, DataType, Date32Type, TimeUnit,
-    TimestampNanosecondType,
+    DECIMAL128_MAX_SCALE, DataType, Date32Type, TimeUnit, TimestampNanosecondType,
 };
 use datafusion::arrow::temporal_conversions::NANOSECONDS_IN_DAY;
 use datafusion::common::{DFSchema, ScalarValue};
-use datafusion::logical_expr::expr::WindowFunctionParams;
-use datafusion::logical_expr::{
-    Expr, ExprSchemable as _, WindowFrameBound, WindowFrameUnits, cast, lit,
-};
+use datafusion::logical_expr::{Expr, ExprSchemable as _, cast, lit};
 
 use super::literals::Exact;
 use super::numbers::INTERVAL;
 use super::quotients::wide_decimal;
 use crate::function::conversion;
-use crate::mixed::{fraction_digits, without_exponent};
+use crate::mixed::without_exponent;
 use crate::time_text::to_rfc_3339;
 
 /// The digits of a fraction of a second that microseconds hold.
@@ -125,32 +121,4 @@ fn extreme(time: &Expr) -> Option<i64> {
 fn has_nanoseconds(time: &str) -> bool {
     let digits = |it: &str| it.bytes().take_while(u8::is_ascii_digit).count();
     time.split('.').skip(1).any(|it| digits(it) > MICROSECOND_DIGITS)
-}
-
-/// Gives the key of a `RANGE` frame the resolution of its offsets, which are text until they get the type of that key.
-pub(super) fn read_offsets(window: &mut WindowFunctionParams, schema: &DFSchema) {
-    let frame = &window.window_frame;
-    let offsets =
-        [&frame.start_bound, &frame.end_bound].into_iter().filter_map(|bound| match bound {
-            WindowFrameBound::Preceding(it) | WindowFrameBound::Following(it) => it.try_as_str()?,
-            WindowFrameBound::CurrentRow => None,
-        });
-    let places = offsets.map(|it| fraction_digits(it).unwrap_or(0)).max();
-    let (WindowFrameUnits::Range, [key], Some(places)) =
-        (frame.units, &mut window.order_by[..], places)
-    else {
-        return;
-    };
-    let places = i8::try_from(places).unwrap_or(i8::MAX).min(DECIMAL128_MAX_SCALE);
-    let finer = match key.expr.get_type(schema) {
-        Ok(DataType::Decimal128(_, scale)) if scale < places => {
-            DataType::Decimal128(DECIMAL128_MAX_PRECISION, places)
-        }
-        Ok(DataType::Date32) => DataType::Timestamp(TimeUnit::Microsecond, None),
-        Ok(DataType::Timestamp(TimeUnit::Second | TimeUnit::Millisecond, zone)) => {
-            DataType::Timestamp(TimeUnit::Microsecond, zone)
-        }
-        _ => return,
-    };
-    key.expr = cast(std::mem::take(&mut key.expr), finer);
 }

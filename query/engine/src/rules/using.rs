@@ -23,7 +23,7 @@ use super::selects::{
 };
 use super::sets::has_built_in_columns;
 use crate::schema::SYSTEM;
-use crate::statement::{call, dotted, visit};
+use crate::statement::{binary, call, dotted, visit};
 
 /// The unknown name in a trial statement, and the start of the names of the tables that separate its other tables.
 const TRIAL: &str = "$trial";
@@ -109,7 +109,7 @@ fn shares_columns(from: &mut TableWithJoins) -> bool {
         })
 }
 
-fn constraint(operator: &mut JoinOperator) -> Option<&mut JoinConstraint> {
+pub(super) fn constraint(operator: &mut JoinOperator) -> Option<&mut JoinConstraint> {
     use JoinOperator::{FullOuter, Inner, Join, Left, LeftOuter, Right, RightOuter};
     match operator {
         Join(it) | Inner(it) | Left(it) | LeftOuter(it) | Right(it) | RightOuter(it)
@@ -358,7 +358,17 @@ impl Joins {
             }
             JoinConstraint::Natural => {
                 let names = left.iter().map(JoinColumn::name);
-                names.filter(|name| right.iter().any(|it| it.position.name == name.value)).collect()
+                // The columns of tables have exact names. Others match in any case, unless the left side has both spellings.
+                let is_only = |name: &Ident| {
+                    left.iter()
+                        .filter(|it| it.position.name.eq_ignore_ascii_case(&name.value))
+                        .count()
+                        == 1
+                };
+                let names = names.map(|it| {
+                    if !self.is_on_tables && is_only(&it) { Ident::new(it.value) } else { it }
+                });
+                names.filter(|name| right.iter().any(|it| is_same(&it.name(), name))).collect()
             }
             other => {
                 replace_shared(other, &columns);
@@ -392,8 +402,8 @@ impl Joins {
 
 /// Returns the items that `*` stands for.
 fn expand(columns: &[JoinColumn], options: &WildcardAdditionalOptions) -> Result<Vec<SelectItem>> {
-    if options.opt_ilike.is_some() || options.opt_rename.is_some() {
-        return not_impl_err!("ILIKE or RENAME after *");
+    if options.opt_rename.is_some() {
+        return not_impl_err!("RENAME after *");
     }
     let item = |it: &JoinColumn| {
         Some(if it.is_in_position {
@@ -420,8 +430,4 @@ fn expand(columns: &[JoinColumn], options: &WildcardAdditionalOptions) -> Result
         }
     }
     Ok(items.into_iter().flatten().collect())
-}
-
-fn binary(left: Expr, op: BinaryOperator, right: Expr) -> Expr {
-    Expr::BinaryOp { left: Box::new(left), op, right: Box::new(right) }
 }

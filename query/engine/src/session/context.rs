@@ -66,6 +66,7 @@ pub(super) fn new(settings: &Settings) -> Result<SessionContext> {
     let planners = state.expr_planners().get_or_insert_default();
     planners.splice(..0, [Arc::new(rules::TimeLimitedOperators) as _, Arc::new(JsonPlanner) as _]);
     planners.push(Arc::new(rules::CorrectAggregates));
+    planners.insert(0, Arc::new(rules::CheckReplacedNames));
     let functions = rules::scalar_functions().map(Arc::new);
     state.scalar_functions().get_or_insert_default().extend(functions);
     let aggregates = rules::statistics().chain(rules::sum_placeholders());

@@ -9,6 +9,17 @@ use crate::found::{ResolvedTable, Tables};
 use crate::moment;
 use datafusion::sql::parser::Statement;
 
+/// Functions of other databases, and the expressions that replace them.
+const EQUIVALENTS: [(&str, &str); 7] = [
+    ("arg_max argmax max_by", "first_value(x ORDER BY key DESC NULLS LAST)"),
+    ("arg_min argmin min_by", "first_value(x ORDER BY key)"),
+    ("count_if countif", "count(*) FILTER (WHERE condition)"),
+    ("date_diff datediff", "a difference of dates, or extract(epoch FROM later - earlier)"),
+    ("every", "bool_and(condition)"),
+    ("first last", "first_value(x ORDER BY key) or last_value(x ORDER BY key)"),
+    ("if iif", "CASE WHEN condition THEN a ELSE b END"),
+];
+
 impl Session {
     /// Converts an error like [`explain`], and suggests a similar name for an unknown log or function.
     pub(crate) async fn explain(&mut self, error: &DataFusionError) -> Failure {
@@ -20,7 +31,10 @@ impl Session {
             let mut names: Vec<&str> = functions.map(String::as_str).collect();
             names.sort_unstable();
             let name = name.trim_end_matches('\'').to_owned();
-            let near = nearest(&name, &names).map(|near| format!("did you mean `{near}`?"));
+            let equivalent = EQUIVALENTS.iter().find(|it| it.0.split(' ').any(|it| it == name));
+            let near = equivalent
+                .map(|it| format!("write {}", it.1))
+                .or_else(|| nearest(&name, &names).map(|near| format!("did you mean `{near}`?")));
             let failure = failure.renamed(format!("there is no function `{name}`"));
             return failure.hint(
                 near.unwrap_or_else(|| "SHOW FUNCTIONS lists the available functions".into()),

@@ -25,6 +25,9 @@ const DIVISION: &str = "`/` drops the remainder, because this sum, extract or ro
 const FIRST_MATCH: &str = "array_remove and array_replace change only the first match: append _all to the name, or _n and give a count";
 const SPACESHIP: &str = "`<=>` without a vector is IS NOT DISTINCT FROM";
 const SPACESHIP_HINT: &str = "for the cosine distance, write embedding::vector <=> '[1,0]'";
+const UNENFORCED: &str = "a temporary table does not enforce PRIMARY KEY or UNIQUE";
+const NULL_TEXT: &str =
+    "an external table reads only empty cells as null: write nullif(column, 'NA') for other text";
 
 /// The functions that return one of their arguments, or its magnitude.
 const SELECTIONS: &str =
@@ -40,6 +43,24 @@ pub(super) struct Pitfalls<'a> {
     has_vector_text: bool,
     /// The names without quotes, in lower case.
     unquoted: BTreeSet<String>,
+    /// The warning about a clause of a definition that has no effect.
+    ignored: Option<&'static str>,
+}
+
+fn ignored_clause(statement: &Statement) -> Option<&'static str> {
+    use ast::ColumnOption::{PrimaryKey, Unique};
+    match statement {
+        Statement::CreateExternalTable(it) => {
+            let is_null = |name: &str| name.ends_with("null_value") || name.ends_with("null_regex");
+            it.options.iter().any(|it| is_null(&it.0.to_lowercase())).then_some(NULL_TEXT)
+        }
+        Statement::Statement(it) if let ast::Statement::CreateTable(table) = &**it => {
+            let mut options = table.columns.iter().flat_map(|it| &it.options);
+            let has_key = options.any(|it| matches!(it.option, PrimaryKey(_) | Unique(_)));
+            (has_key || !table.constraints.is_empty()).then_some(UNENFORCED)
+        }
+        _ => None,
+    }
 }
 
 impl VisitorMut for Pitfalls<'_> {
@@ -69,6 +90,7 @@ impl<'a> Pitfalls<'a> {
     pub(super) fn of(statement: &mut Statement, parameters: &'a [ScalarValue]) -> Self {
         let mut found = Self { parameters, ..Self::default() };
         visit(statement, &mut found);
+        found.ignored = ignored_clause(statement);
         found
     }
 
@@ -114,6 +136,7 @@ impl<'a> Pitfalls<'a> {
     /// # Errors
     /// Fails if rows are sorted by the equality of embeddings in ascending order. Only a search for the nearest rows has that form.
     pub(super) fn check(&self, plan: &LogicalPlan, warn: impl Fn(String)) -> Result<()> {
+        self.ignored.map(str::to_owned).into_iter().for_each(&warn);
         let check = |expr: &Expr, node: &LogicalPlan| {
             check_outer_name(expr, node)?;
             if let Some(warning) = self.warning(expr, node) {

@@ -62,15 +62,35 @@ impl Session {
         Ok(has_zone.then_some(plan))
     }
 
+    /// Plans a statement, and again with the names of the nested fields in its subqueries if it needs them.
     async fn plan_in(
+        &self,
+        state: SessionState,
+        mut statement: Statement,
+        rewrite: Option<&StatementRewrite>,
+    ) -> Result<LogicalPlan> {
+        visit(&mut statement, &mut rules::NameMatchedItems);
+        let plain = Box::pin(self.plan_corrected(state.clone(), statement.clone(), rewrite, false));
+        let plain = plain.await;
+        if !rules::needs_field_names(&mut statement, &plain) {
+            return plain;
+        }
+        let named = Box::pin(self.plan_corrected(state, statement, rewrite, true)).await;
+        named.or_else(|error| plain.map_err(|_| error))
+    }
+
+    async fn plan_corrected(
         &self,
         mut state: SessionState,
         mut statement: Statement,
         rewrite: Option<&StatementRewrite>,
+        names_fields: bool,
     ) -> Result<LogicalPlan> {
         let is_on_tables = matches!(rewrite, Some(StatementRewrite(Some(_))));
         if !is_on_tables {
+            visit(&mut statement, &mut rules::NormalizeIntervals);
             rules::bind_aliases(&mut statement);
+            rules::resolve_shadowing_aliases(&mut statement, &state);
         }
         let written = (!is_on_tables && is_query(&statement)).then(|| statement.clone());
         rules::before_planning(&mut statement, &state)?;
@@ -87,14 +107,15 @@ impl Session {
         if !is_on_tables {
             state = time_zone::implied_for(&state, &mut statement)?.unwrap_or(state);
         }
-        let plan = |statement| Box::pin(self.plan_names(state.clone(), statement, rewrite));
+        let plan = |statement| Box::pin(self.plan_names(&state, statement, rewrite, names_fields));
         rules::merge_using_columns(&mut statement, is_on_tables, plan).await?;
         rules::prefer_input_columns(&mut statement, plan).await?;
         let is_rewritten = written.as_ref() != Some(&statement);
         let plan = plan(statement).await?;
         let has_computed_name =
             plan.schema().fields().iter().any(|it| it.name().contains([' ', '(']));
-        if let Some(written) = written.filter(|_| is_rewritten || has_computed_name)
+        if let Some(written) =
+            written.filter(|_| !names_fields && (is_rewritten || has_computed_name))
             && let Ok(uncorrected) = Box::pin(resolve_names(&state, written, false)).await
         {
             return Ok(with_names(plan, uncorrected.schema()));
@@ -105,15 +126,20 @@ impl Session {
     /// Plans a statement without the keys of its subqueries, unless it selects a column that only such a key groups.
     async fn plan_names(
         &self,
-        state: SessionState,
+        state: &SessionState,
         statement: Statement,
         rewrite: Option<&StatementRewrite>,
+        names_fields: bool,
     ) -> Result<LogicalPlan> {
-        let mut keyless = state.clone();
-        keyless.register_relation_planner(Arc::new(rules::KeylessRelations::default()))?;
-        match Box::pin(self.plan_rewritten(keyless, statement.clone(), rewrite)).await {
+        let changed = |forgets_keys| {
+            let (mut state, changes) =
+                (state.clone(), rules::RelationChanges { forgets_keys, names_fields });
+            state.register_relation_planner(Arc::new(rules::ChangedRelations::new(changes)))?;
+            Result::<_>::Ok(state)
+        };
+        match Box::pin(self.plan_rewritten(changed(true)?, statement.clone(), rewrite)).await {
             Err(error) if explain(&error).sqlstate() == Some("42803") => {
-                Box::pin(self.plan_rewritten(state, statement, rewrite)).await
+                Box::pin(self.plan_rewritten(changed(false)?, statement, rewrite)).await
             }
             planned => planned,
         }
@@ -201,6 +227,7 @@ async fn resolve_names(
     let mut nested = Vec::new();
     let plan = |mut statement, nested: &[Column]| {
         rules::mark_outer_columns(&mut statement, nested);
+        visit(&mut statement, &mut rules::CheckReplacedNames);
         state.statement_to_plan(statement)
     };
     for _ in 0..NAMES_MAX {

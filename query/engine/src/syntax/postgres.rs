@@ -53,6 +53,16 @@ pub(super) fn rewrite(mut tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
                     tokens.drain(at..end);
                 }
             }
+            // The grammar reads a string in this place as an interval, without a cast.
+            (Keyword::INTERVAL, Keyword::PRECEDING | Keyword::FOLLOWING) => {
+                if let [.., text, cast, _] = &tokens[..at]
+                    && matches!(text.token, Token::SingleQuotedString(_))
+                    && cast.token == Token::DoubleColon
+                {
+                    tokens.drain(at - 2..at);
+                    at -= 2;
+                }
+            }
             // The grammar needs the options of a sequence in the opposite order.
             (Keyword::START, Keyword::WITH) if is_definition => {
                 if is_word(tokens.get(at + 2), "increment") && is_word(tokens.get(at + 3), "by") {

@@ -84,6 +84,16 @@ fn golden_on(served: &Served, name: &str) {
 }
 
 #[test]
+fn columns_are_found_by_their_names() {
+    golden("names.slt");
+}
+
+#[test]
+fn frames_and_grouping_sets_have_their_rows() {
+    golden("frames.slt");
+}
+
+#[test]
 fn columns_are_inferred() {
     golden("columns.slt");
 }

@@ -86,12 +86,33 @@ fn a_columnar_file_keeps_nan_and_a_sum_keeps_its_digits() {
 
 #[test]
 fn queries_that_the_engine_would_misread_are_rejected() {
-    let shop = Shop::new("CREATE TABLE t (id INT PRIMARY KEY, n NUMERIC(8, 2))");
-    let failure =
-        shop.run("SELECT count(*) OVER (ORDER BY n RANGE 0.745 PRECEDING) FROM t").unwrap_err();
-    assert!(failure.contains("RANGE offset"), "{failure}");
-    let failure = shop.run("SELECT covar_pop(DISTINCT id, id) FROM t").unwrap_err();
-    assert!(failure.contains("covar_pop(DISTINCT"), "{failure}");
+    let shop = Shop::new("CREATE TABLE t (id INT PRIMARY KEY, s TEXT, j JSONB, ts TIMESTAMP)");
+    for (query, cause) in [
+        ("SELECT covar_pop(DISTINCT id, id) FROM t", "covar_pop(DISTINCT"),
+        ("SELECT count(*) OVER (ORDER BY ts RANGE 6 PRECEDING) FROM t", "has no unit"),
+        ("SELECT j FROM t UNION SELECT s FROM t", "jsonb with another type"),
+        ("SELECT j IN (SELECT s FROM t) FROM t", "jsonb with another type"),
+        ("SELECT s IN (SELECT j FROM t) FROM t", "jsonb with another type"),
+        ("SELECT CASE j WHEN s THEN 1 END FROM t", "jsonb with another type"),
+        ("SELECT j IS DISTINCT FROM s FROM t", "jsonb with another type"),
+        ("SELECT count(DISTINCT (1, j)) FROM t", "rows or arrays"),
+        ("SELECT count(DISTINCT ARRAY[j]) FROM t", "rows or arrays"),
+        ("SELECT id FROM t ORDER BY (j, id)", "rows or arrays"),
+        ("SELECT ARRAY[j] < ARRAY[j] FROM t", "rows or arrays"),
+        ("SELECT DISTINCT l FROM (SELECT ARRAY[j] AS l FROM t) x", "rows or arrays"),
+    ] {
+        let failure = shop.run(query).unwrap_err();
+        assert!(failure.contains(cause), "{query}: {failure}");
+    }
+}
+
+#[test]
+fn a_temporary_table_keeps_the_type_jsonb() {
+    Shop::new("CREATE TABLE t (id INT)").check(
+        "CREATE TEMP TABLE x AS SELECT 1 AS i, '10'::jsonb AS j; INSERT INTO x (i, j) VALUES (2, '[1,2]'), (3, '8');
+           UPDATE x SET j = ' 9' WHERE i = 3; SELECT j, j = '10.0' AS ten FROM x ORDER BY j",
+        "j,ten\n9,false\n10,true\n\"[1, 2]\",false\n",
+    );
 }
 
 #[test]

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use datafusion::arrow::datatypes::Field;
 use datafusion::catalog::TableProvider;
 use datafusion::common::TableReference;
 use datafusion::execution::SessionState;
@@ -11,6 +12,7 @@ use datafusion::sql::sqlparser::ast::{Query, Statement as Sql, Visitor};
 use pyralog_client::Rights;
 use pyralog_engine::failure::Failure;
 use pyralog_engine::moment::{self, Moment};
+use pyralog_engine::padded::Form;
 use pyralog_engine::session::{
     Definition, Definitions, Description, Session, Sink, StatementRewrite,
 };
@@ -150,7 +152,9 @@ impl Attached {
         }
         let others: Vec<_> =
             references.iter().filter(|it| !self.names.contains(it)).cloned().collect();
-        let padded = temporary::padded_tables(session, &others).await;
+        let padded = temporary::tables_with(session, &others, |it| Form::Arrow.changes(it)).await;
+        let is_jsonb = |it: &Field| *it.data_type() == json::JSONB;
+        self.has_json |= !temporary::tables_with(session, &others, is_jsonb).await.is_empty();
         temporary::convert_assigned(&mut self.statement, &padded)?;
         for reference in references.into_iter().filter(|it| it.schema() == Some(KEYSPACE_SCHEMA)) {
             let (name, moment) = moment::split(reference.table());

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use datafusion::arrow::datatypes::{DataType, Field};
-use datafusion::common::{Column, DFSchema, Result};
+use datafusion::common::{Column, DFSchema, DataFusionError, Result};
 use datafusion::logical_expr::planner::{
     ExprPlanner, PlannerResult, RawBinaryExpr, RawFieldAccessExpr,
 };
@@ -52,6 +52,17 @@ impl Operand {
             _ => Self::Other,
         }
     }
+}
+
+/// Returns whether an expression may be converted to `jsonb` without a cast.
+pub(super) fn is_untyped(expr: &Expr, schema: &DFSchema) -> bool {
+    Operand::of(expr, schema) == Operand::Untyped
+}
+
+/// Returns the error for a construct that would have to parse text as JSON.
+pub(super) fn mixed_types(construct: &str) -> DataFusionError {
+    let failure = fail("42804", format!("{construct} cannot combine json or {MIXED_TYPES}"));
+    external(failure.hint("convert the other value with to_jsonb, or the JSON with ->> or a cast"))
 }
 
 /// Returns whether an expression is a literal or a parameter. In an expression over single rows, parameters are columns named `$1` and so on.
@@ -181,7 +192,16 @@ fn row(expr: Expr, is_table: bool, schema: &DFSchema) -> Expr {
 fn keep_type(expr: Expr, schema: &DFSchema) -> Result<Expr> {
     use Operand::{Json, Jsonb, List, Other};
     // A function that is called by one of its other names has an alias.
-    let results: Vec<&Expr> = match if let Expr::Alias(it) = &expr { &*it.expr } else { &expr } {
+    let choice = if let Expr::Alias(it) = &expr { &*it.expr } else { &expr };
+    let compared = match choice {
+        Expr::Case(case) => case.expr.as_deref(),
+        Expr::ScalarFunction(call) if call.name() == "nullif" => call.args.first(),
+        _ => None,
+    };
+    if compared.is_some_and(|it| Operand::of(it, schema) == Json) {
+        return Err(external(fail("42883", "json cannot be compared").hint("cast it to jsonb")));
+    }
+    let results: Vec<&Expr> = match choice {
         Expr::Case(case) => {
             case.when_then_expr.iter().map(|it| &*it.1).chain(case.else_expr.as_deref()).collect()
         }
@@ -194,11 +214,7 @@ fn keep_type(expr: Expr, schema: &DFSchema) -> Result<Expr> {
     if kinds.iter().any(|it| matches!(it, Json | Jsonb))
         && kinds.iter().any(|it| matches!(it, List | Other))
     {
-        let failure =
-            fail("42804", format!("a choice of values cannot combine json or {MIXED_TYPES}"));
-        return Err(external(
-            failure.hint("convert the other value with to_jsonb, or the JSON with ->> or a cast"),
-        ));
+        return Err(mixed_types("a choice of values"));
     }
     Ok(if kinds.contains(&Json) { call("$json", vec![expr]) } else { expr })
 }

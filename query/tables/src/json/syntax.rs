@@ -7,6 +7,7 @@ use datafusion::sql::sqlparser::ast::{
     BinaryOperator as Op, DataType, DuplicateTreatment, Expr, Function, FunctionArguments, Ident,
     Value, VisitorMut,
 };
+use pyralog_engine::row_elements;
 use pyralog_engine::statement::{arguments_mut, call, visit};
 use pyralog_engine::walk::walk_mut;
 
@@ -128,6 +129,13 @@ fn mark(expr: &mut Expr, operator: &str) {
 fn mark_row(expr: &mut Expr) {
     if matches!(expr, Expr::Identifier(_)) {
         mark(expr, ROW);
+    } else if let Some(values) = row_elements(expr).filter(|it| !it.is_empty()) {
+        let name = |number| Expr::value(Value::SingleQuotedString(format!("f{number}")));
+        let members = values.into_iter().zip(1..).flat_map(|(mut value, number)| {
+            mark_row(&mut value);
+            [name(number), value]
+        });
+        *expr = call("$json_row", members.collect());
     }
 }
 

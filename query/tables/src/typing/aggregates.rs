@@ -7,12 +7,13 @@ use datafusion::arrow::datatypes::Int64Type;
 use datafusion::common::ScalarValue;
 use datafusion::functions_aggregate::count::count_udaf;
 use datafusion::functions_aggregate::min_max::max_udaf;
-use datafusion::logical_expr::{AggregateUDF, Expr, Operator, ScalarUDF, WindowFrameBound};
-use pyralog_engine::padded;
+use datafusion::logical_expr::{AggregateUDF, Expr, Operator, ScalarUDF};
+use pyralog_engine::{QUOTED_OFFSET, padded, range_offsets};
 
 use super::coercion::Typer;
-use crate::column_type::ColumnType::{self, BigInt, Char, Interval, Numeric, PlainNumeric, Real};
+use crate::column_type::ColumnType::{self, BigInt, Char, Interval, PlainNumeric, Real};
 use crate::error::{Result, fail, unsupported};
+use crate::scalar::interval;
 
 /// The aggregate and window functions that return one of their values.
 pub(super) const SELECTING: [&str; 8] =
@@ -21,7 +22,7 @@ pub(super) const SELECTING: [&str; 8] =
 impl Typer<'_> {
     /// Types a call of an aggregate or window function.
     pub(super) fn aggregate(&self, mut expr: Expr) -> Result<Expr> {
-        self.check_frame(&expr)?;
+        self.read_offsets(&mut expr)?;
         let (name, arguments) = match &mut expr {
             Expr::AggregateFunction(it) => (it.func.name().to_owned(), &mut it.params.args),
             Expr::WindowFunction(it) => (it.fun.name().to_owned(), &mut it.params.args),
@@ -106,20 +107,18 @@ impl Typer<'_> {
         self.binary(sum, Operator::Divide, count)
     }
 
-    /// Rejects an offset of a `RANGE` frame that the engine would round to the scale of the sort key.
-    fn check_frame(&self, expr: &Expr) -> Result<()> {
+    /// Reads the offsets of a `RANGE` frame on dates or timestamps as intervals.
+    fn read_offsets(&self, expr: &mut Expr) -> Result<()> {
         let Expr::WindowFunction(call) = expr else { return Ok(()) };
-        let (frame, key) = (&call.params.window_frame, call.params.order_by.first());
-        let Some(Numeric(_, scale)) = key.and_then(|it| self.type_of(&it.expr)) else {
+        let key = call.params.order_by.first().and_then(|it| self.type_of(&it.expr));
+        if !key.is_some_and(ColumnType::is_moment) {
             return Ok(());
-        };
-        for bound in [&frame.start_bound, &frame.end_bound] {
-            if let WindowFrameBound::Preceding(offset) | WindowFrameBound::Following(offset) = bound
-                && let Some((_, fraction)) = offset.to_string().split_once('.')
-                && i32::try_from(fraction.trim_end_matches('0').len())
-                    .is_ok_and(|it| it > scale.into())
+        }
+        for offset in range_offsets(&mut call.params.window_frame) {
+            if let Some(text) =
+                offset.try_as_str().flatten().and_then(|it| it.strip_prefix(QUOTED_OFFSET))
             {
-                return Err(unsupported("a RANGE offset with more digits than the sort key"));
+                *offset = ScalarValue::IntervalMonthDayNano(Some(interval::parse(text)?));
             }
         }
         Ok(())

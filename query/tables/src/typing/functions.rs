@@ -22,6 +22,7 @@ use crate::column_type::ColumnType::{
 };
 use crate::connection::is_stored_function;
 use crate::error::{Result, fail, unsupported};
+use crate::json::JSONB;
 use crate::limits::WIDE_NUMERIC_SCALE;
 use crate::scalar::calendar::{self, Zone};
 use crate::scalar::decimal::{Decimal, Rounding};
@@ -49,9 +50,11 @@ impl Typer<'_> {
             ("nullif", [value, other]) => {
                 let original = value.clone();
                 self.compare(vec![value, other])?;
-                // The result has the scale or the length of the value.
+                // The result has the type, the scale or the length of the value.
                 if *value != original
-                    && self.type_of(value).is_some_and(|it| it.is_decimal() || it == Char(0))
+                    && self
+                        .type_of(value)
+                        .is_some_and(|it| it.is_decimal() || it.is_moment() || it == Char(0))
                 {
                     let original = match first.filter(|it| it.is_integer()) {
                         Some(integer) if let Some(to) = integer.as_numeric() => {
@@ -227,6 +230,9 @@ impl Typer<'_> {
             }
             Some(Char(_)) => self.pad(value)?,
             Some(_) => *value = self.coerce(std::mem::take(value), Text)?,
+            None if self.field(value).is_some_and(|it| *it.data_type() == JSONB) => {
+                *value = self.conversion(std::mem::take(value), Text);
+            }
             None => {}
         }
         Ok(())

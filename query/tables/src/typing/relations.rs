@@ -21,6 +21,7 @@ use super::TypingPlanner;
 use super::coercion::Typer;
 use crate::column_type::ColumnType;
 use crate::dialect::{parse_query, quoted};
+use crate::json;
 
 /// The start of the alias that requests common types. The time zone follows.
 const COMMON: &str = "$common ";
@@ -154,6 +155,8 @@ impl TypingPlanner {
         let (typer, [mut left, mut right]) =
             (self.typer(&schema, zone), inputs.each_ref().map(outputs));
         for (left, right) in left.iter_mut().zip(&mut right) {
+            json::resolve(left, right, &schema);
+            json::resolve(right, left, &schema);
             let to = typer.choose(vec![left, right]).map_err(external)?;
             typer.equalize(vec![left, right], to).map_err(external)?;
         }

@@ -22,6 +22,7 @@ use super::{FINAL, check_dates, common_type, implicit, implicit_cast, needs_cast
 use crate::rules::literals::Stage;
 use crate::rules::operands::{Conversion, Operand, align_results};
 use crate::rules::selects::{each_values, query_of, quoted, select_from};
+use crate::rules::set_operands::match_without_case;
 use crate::statement::visit;
 
 /// Plans the derived tables of [`mark_unions`].
@@ -164,6 +165,7 @@ pub fn mark_unions(query: &mut Query) {
 pub fn unify_unions(plan: LogicalPlan) -> Result<LogicalPlan> {
     match plan {
         LogicalPlan::Union(_) => {
+            let plan = match_without_case(plan)?;
             let mut columns = vec![UnionColumn::default(); plan.schema().fields().len()];
             let plan = unify_branches(plan, &mut columns)?;
             columns.iter().try_for_each(|it| check_dates(&it.types))?;

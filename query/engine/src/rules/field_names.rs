@@ -1,0 +1,140 @@
+//! Lets a statement use the nested field that a subquery selects by its own name, as in `SELECT id FROM (SELECT user.id FROM t)`.
+//!
+//! The planner names that column `t.user[id]`. Statements and programs rely on this name, so it is replaced only in a statement that
+//! would otherwise fail or miss the column.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::ControlFlow::{self, Break, Continue};
+use std::sync::Arc;
+
+use datafusion::common::tree_node::{TreeNode as _, TreeNodeRecursion};
+use datafusion::common::{DataFusionError, Result, SchemaError};
+use datafusion::logical_expr::{Expr, LogicalPlan, Projection, SubqueryAlias};
+use datafusion::sql::parser::Statement;
+use datafusion::sql::sqlparser::ast::{
+    self, JoinConstraint, Query, Select, SelectItem, SetExpr, VisitorMut,
+};
+
+use super::set_operands::{is_by_name, is_piped_by_name};
+use super::using::constraint;
+use crate::statement::{try_visit, visit};
+
+/// Returns whether a statement must be planned again with [`name_fields`], given the result without it.
+pub(crate) fn needs_field_names(statement: &mut Statement, planned: &Result<LogicalPlan>) -> bool {
+    let plan = match planned.as_ref().map_err(DataFusionError::find_root) {
+        Ok(plan) => plan,
+        Err(DataFusionError::SchemaError(error, _)) => {
+            return matches!(&**error, SchemaError::FieldNotFound { valid_fields, .. }
+                if valid_fields.iter().any(|it| it.name.ends_with([']', ')'])));
+        }
+        Err(_) => return false,
+    };
+    let fields = selected_fields(plan);
+    if fields.is_empty() {
+        return false;
+    }
+    // A name that a subquery lacks has been taken for a column of the outer query.
+    let mut subscripts = Subscripts::default();
+    visit(statement, &mut subscripts);
+    let is_field = |name: &str| {
+        fields.values().any(|it| it.eq_ignore_ascii_case(name) && !subscripts.0.contains(it))
+    };
+    let mut is_outer = false;
+    each_expression(plan, |it| {
+        is_outer |= matches!(it, Expr::OuterReferenceColumn(_, column) if is_field(&column.name));
+    });
+    is_outer || try_visit(statement, &mut FindMatchingByName).is_err()
+}
+
+/// Renames each column of a relation that is a nested field without an alias, if no other column has that name.
+pub(super) fn name_fields(relation: LogicalPlan) -> Result<LogicalPlan> {
+    if let LogicalPlan::SubqueryAlias(it) = relation {
+        let renamed = name_fields(Arc::unwrap_or_clone(it.input))?;
+        return SubqueryAlias::try_new(Arc::new(renamed), it.alias).map(LogicalPlan::SubqueryAlias);
+    }
+    let (fields, columns) = (selected_fields(&relation), relation.schema().columns());
+    let mut taken: BTreeSet<_> = columns.iter().map(|it| &it.name).collect();
+    let outputs = columns.iter().map(|column| match fields.get(&column.name) {
+        Some(name) if taken.insert(name) => Expr::Column(column.clone()).alias(name),
+        _ => Expr::Column(column.clone()),
+    });
+    let outputs: Vec<_> = outputs.collect();
+    if outputs.iter().all(|it| it.try_as_col().is_some()) {
+        return Ok(relation);
+    }
+    Projection::try_new(outputs, Arc::new(relation)).map(LogicalPlan::Projection)
+}
+
+/// Maps the planner's name of each nested field that a plan selects to the field's own name.
+fn selected_fields(plan: &LogicalPlan) -> BTreeMap<String, String> {
+    let mut fields = BTreeMap::new();
+    each_expression(plan, |value| {
+        if let Expr::ScalarFunction(call) = value
+            && matches!(call.name(), "get_field" | "json_get")
+            && let Some(field) = call.args.last().and_then(|it| it.as_literal()?.try_as_str()?)
+        {
+            fields.insert(value.schema_name().to_string(), field.to_owned());
+        }
+    });
+    fields
+}
+
+fn each_expression(plan: &LogicalPlan, mut inspect: impl FnMut(&Expr)) {
+    let walk = plan.apply_with_subqueries(|node| {
+        node.apply_expressions(|expr| {
+            expr.apply(|it| {
+                inspect(it);
+                Ok(TreeNodeRecursion::Continue)
+            })
+        })
+    });
+    debug_assert!(walk.is_ok());
+}
+
+/// The last steps of the items such as `user['id']`, which unlike `user.id` have no name.
+#[derive(Default)]
+struct Subscripts(BTreeSet<String>);
+
+impl VisitorMut for Subscripts {
+    type Break = ();
+
+    fn pre_visit_select(&mut self, select: &mut Select) -> ControlFlow<()> {
+        for item in &select.projection {
+            if let SelectItem::UnnamedExpr(ast::Expr::CompoundFieldAccess { access_chain, .. }) =
+                item
+                && let Some(step) = access_chain.last()
+            {
+                self.0.insert(step.to_string().trim_matches(['[', ']', '.', '\'', '"']).to_owned());
+            }
+        }
+        Continue(())
+    }
+}
+
+/// Breaks at a `NATURAL JOIN` or a `UNION BY NAME`.
+struct FindMatchingByName;
+
+impl VisitorMut for FindMatchingByName {
+    type Break = ();
+
+    fn pre_visit_query(&mut self, query: &mut Query) -> ControlFlow<()> {
+        let mut body = &*query.body;
+        while let SetExpr::SetOperation { left, set_quantifier, .. } = body {
+            if is_by_name(*set_quantifier) {
+                return Break(());
+            }
+            body = left;
+        }
+        if query.pipe_operators.iter().any(is_piped_by_name) { Break(()) } else { Continue(()) }
+    }
+
+    fn pre_visit_select(&mut self, select: &mut Select) -> ControlFlow<()> {
+        let mut joins = select.from.iter_mut().flat_map(|it| &mut it.joins);
+        if joins
+            .any(|it| matches!(constraint(&mut it.join_operator), Some(JoinConstraint::Natural)))
+        {
+            return Break(());
+        }
+        Continue(())
+    }
+}

@@ -1,0 +1,62 @@
+//! Corrects or rejects the tokens that the parser would take for something else, mostly for an alias.
+
+use datafusion::sql::sqlparser::keywords::Keyword;
+use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan, Word};
+
+use super::keyword;
+use crate::failure::Failure;
+
+/// The bits of precision of a `FLOAT(p)` that is a double.
+const DOUBLE_BITS: std::ops::RangeInclusive<u8> = 25..=53;
+
+/// Corrects tokens that have no whitespace among them.
+///
+/// # Errors
+/// Fails if the tokens have a meaning elsewhere that is not supported.
+pub(super) fn correct(mut tokens: Vec<TokenWithSpan>) -> Result<Vec<TokenWithSpan>, Failure> {
+    let mut at = 0;
+    while at < tokens.len() {
+        check(&tokens[at..])?;
+        if let Token::Number(digits, _) | Token::HexStringLiteral(digits) = &mut tokens[at].token {
+            digits.retain(|it| it != '_');
+        }
+        if is_double(&tokens[at..]) {
+            tokens[at].token = Token::make_keyword("DOUBLE");
+            tokens.drain(at + 1..at + 4);
+        }
+        at += 1;
+    }
+    Ok(tokens)
+}
+
+fn check(tokens: &[TokenWithSpan]) -> Result<(), Failure> {
+    let [first, second, rest @ ..] = tokens else { return Ok(()) };
+    let Token::Word(Word { value: word, quote_style: None, .. }) = &second.token else {
+        return Ok(());
+    };
+    let is_number = matches!(first.token, Token::Number(..));
+    let ends_operand = is_number
+        || first.token == Token::RParen
+        || matches!(&first.token, Token::Word(it) if it.keyword == Keyword::NoKeyword);
+    if is_number && word.starts_with('_') && first.span.end == second.span.start {
+        let failure = Failure::usage(format!("the number {first} is followed by an underscore"));
+        Err(failure.hint("put a name that starts with a digit in double quotes"))
+    } else if ends_operand && word.starts_with('#') {
+        Err(Failure::usage("`#` is not an operator").hint("write a XOR b, or AS before an alias"))
+    } else if word.eq_ignore_ascii_case("positional")
+        && rest.first().is_some_and(|it| keyword(it) == Keyword::JOIN)
+        && !matches!(keyword(first), Keyword::AS | Keyword::FROM | Keyword::JOIN)
+    {
+        Err(Failure::usage("POSITIONAL JOIN is not supported").hint("join on row_number() OVER ()"))
+    } else {
+        Ok(())
+    }
+}
+
+/// Returns whether tokens start with a `FLOAT(p)` that is a double. The planner ignores `p`.
+fn is_double(tokens: &[TokenWithSpan]) -> bool {
+    matches!(tokens, [name, open, bits, close, ..]
+        if keyword(name) == Keyword::FLOAT
+            && (&open.token, &close.token) == (&Token::LParen, &Token::RParen)
+            && bits.to_string().parse().is_ok_and(|it| DOUBLE_BITS.contains(&it)))
+}
