@@ -7,6 +7,11 @@ use super::cells::{NO_DELIMITER, Row, RowSyntax};
 use super::notation::{self, ColumnFormat, is_number};
 use super::text::Window;
 use crate::limits::{SNIFFED_ROWS, TITLE_ROWS_MAX};
+use crate::mixed::is_timestamp;
+
+const SECOND_HEADER: &str = "the row after the header has no numbers and is read as data; if it is a second header or has units, keep only one header";
+const TITLE: &str = "the lines above the header are skipped as a title; if they are data, move them to another file";
+const UNNAMED_NUMBERS: &str = "the first row is read as the header, but does not name a column of numbers; if it is data, add a header";
 
 /// The layout of a file of delimited text.
 pub(super) struct Dialect {
@@ -18,8 +23,10 @@ pub(super) struct Dialect {
     /// The offset of the first data row.
     pub(super) data_start: usize,
     pub(super) columns: Vec<ColumnFormat>,
-    /// Whether the first data row has only text, although the following rows have numbers in the same columns.
-    pub(super) has_second_header: bool,
+    /// Whether one of the first data rows has a number.
+    pub(super) has_numbers: bool,
+    /// The warnings about the guesses that may be wrong.
+    pub(super) doubts: Vec<&'static str>,
 }
 
 /// The first rows of a file, as one syntax splits them.
@@ -62,11 +69,12 @@ impl Dialect {
             // The header has one name, so any delimiter in the rows is part of a value.
             (best, first) = (sample(NO_DELIMITER, best.syntax.has_backslash_escapes), 0);
         }
-        let has_header = best.rows.get(first).is_some_and(|row| !has_number(row));
+        let has_header = best.rows.get(first).is_some_and(|row| !has_number(row))
+            && !starts_with_times(&best.rows[first..]);
         let (skipped, data) = best.rows.split_at(first + usize::from(has_header));
         let cells = best.rows.get(first).map_or(&[][..], |row| &row.cells);
         let is_padded = cells.len() > 1 && cells[1..].iter().all(|cell| cell.starts_with(' '));
-        let dialect = Self {
+        let mut dialect = Self {
             syntax: RowSyntax { is_padded, ..best.syntax },
             header: cells.iter().map(|it| if has_header { it.trim() } else { "" }.into()).collect(),
             has_trailing_delimiter: cells.len() > 1
@@ -75,8 +83,20 @@ impl Dialect {
                     .all(|row| row.cells.get(cells.len() - 1).is_none_or(|it| it.is_empty())),
             data_start: skipped.last().map_or(start, |row| row.end),
             columns: notation::detect(data, cells.len(), best.syntax.delimiter),
-            has_second_header: has_header && is_second_header(data),
+            has_numbers: data.iter().any(has_number),
+            doubts: Vec::new(),
         };
+        let mut later = dialect.header.iter().zip(&dialect.columns).skip(1);
+        // The index of pandas is a first column without a name.
+        let lacks_name = has_header
+            && !dialect.header[0].is_empty()
+            && later.any(|(name, it)| name.is_empty() && it.is_numeric);
+        let doubts = [
+            (has_header && is_second_header(data), SECOND_HEADER),
+            (best.rows[..first].iter().any(|it| it.filled() > 0 && !is_comment(it)), TITLE),
+            (lacks_name, UNNAMED_NUMBERS),
+        ];
+        dialect.doubts.extend(doubts.into_iter().filter(|it| it.0).map(|it| it.1));
         let is_delimited = matches!(extension, "csv" | "tsv" | "tab") || declared.is_some();
         (is_delimited || dialect.is_evident(data, extension)).then_some(dialect)
     }
@@ -92,7 +112,10 @@ impl Dialect {
         };
         let has_names = self.header.iter().any(|name| !name.is_empty());
         let has_numbers = self.columns.iter().any(|column| column.is_numeric);
+        // A line such as `INFO, started` is a sentence.
+        let is_prose = extension == "log" && self.syntax.is_padded && !self.has_numbers;
         regular > 0
+            && !is_prose
             && 10 * regular >= 9 * data().count()
             && if has_names {
                 self.header.iter().all(is_name) && (self.header.len() > 1 || has_numbers)
@@ -126,7 +149,6 @@ impl<'a> Sample<'a> {
     /// Returns the number of rows above the header. Skipping data would be worse than keeping a title, so this
     /// requires evidence.
     fn title_rows(&self) -> usize {
-        let is_comment = |row: &Row<'_>| row.cells[0].starts_with("# ");
         let is_full = |row: &Row<'_>| {
             row.cells.len() >= self.width
                 && (row.filled() > 1 || row.filled() == 1 && row.cells[0].is_empty())
@@ -141,6 +163,10 @@ impl<'a> Sample<'a> {
             // A comment with as many cells as the data is the header, as NumPy writes it.
             let is_remark = |row: &Row<'_>| is_comment(row) && row.cells.len() != self.width;
             return if titles.iter().all(is_remark) { index } else { 0 };
+        }
+        // A later export, which has more columns, was appended to the file.
+        if titles[0].filled() > 1 && header.cells.starts_with(&titles[0].cells) {
+            return 0;
         }
         // The values of a single column such as `sizes` can be lists such as `S|M`, which no writer quotes.
         let name = &titles[0].cells[0];
@@ -168,6 +194,21 @@ impl<'a> Sample<'a> {
         };
         if is_title { index } else { 0 }
     }
+}
+
+fn is_comment(row: &Row<'_>) -> bool {
+    row.cells[0].starts_with("# ")
+}
+
+/// Returns whether the first two rows have a date or a time in the same column. A date above other values is a name.
+fn starts_with_times(rows: &[Row<'_>]) -> bool {
+    let [first, second, ..] = rows else { return false };
+    let is_time = |it: &str| {
+        is_timestamp(it.as_bytes())
+            || it.contains(':') && is_timestamp(format!("2000-01-01T{it}").as_bytes())
+    };
+    let mut columns = first.cells.iter().zip(&second.cells);
+    columns.any(|(a, b)| is_time(a) && is_time(b))
 }
 
 /// Skips leading blank lines and Excel's `sep=;` line. Returns the declared delimiter and the offset of the rest.

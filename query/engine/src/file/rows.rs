@@ -39,6 +39,7 @@ pub(super) struct RowParser {
     /// spreadsheets pad the end of a file with empty rows.
     empty_rows: usize,
     has_records: bool,
+    has_repeated_header: bool,
 }
 
 struct Column {
@@ -69,6 +70,7 @@ impl RowParser {
             total,
             empty_rows: 0,
             has_records: false,
+            has_repeated_header: false,
         };
         for name in &header {
             parser.add_column(name);
@@ -87,10 +89,11 @@ impl RowParser {
         let columns = columns
             .filter_map(|it| Some(format!("column `{}` {}", it.name, it.format.warning.as_ref()?)));
         let total = self.total.as_ref().map(|label| format!("the last row begins with {label:?} and is read as data; if it has totals, exclude it with WHERE"));
-        let header = self.dialect.has_second_header.then(|| {
-            "the row after the header has no numbers and is read as data; if it is a second header or has units, keep only one header".to_owned()
-        });
-        columns.chain(total).chain(header).collect()
+        let repeated = self
+            .has_repeated_header
+            .then_some("a later row repeats the header and is read as data; exclude it with WHERE");
+        let layout = self.dialect.doubts.iter().copied().chain(repeated);
+        columns.chain(total).chain(layout.map(str::to_owned)).collect()
     }
 
     /// Appends complete rows in the window to `records`. Returns the number of bytes consumed.
@@ -117,6 +120,7 @@ impl RowParser {
                 if self.empty_rows > 0 {
                     break;
                 }
+                self.check_header(&row, at)?;
                 self.write(&row, records);
                 if window.is_last && has_number(&row) {
                     let label =
@@ -131,6 +135,37 @@ impl RowParser {
             at = row.end;
         }
         Ok(at)
+    }
+
+    /// Notes a row that has the names of the header, as that of an appended file has. Fails if their order differs.
+    fn check_header(&mut self, row: &Row<'_>, at: usize) -> Result<(), SyntaxError> {
+        let cells = || row.cells.iter().map(|it| it.trim_start_matches('\u{feff}').trim());
+        let names = || self.dialect.header.iter().filter(|it| !it.is_empty());
+        let starts_with_name = cells()
+            .next()
+            .is_some_and(|cell| self.dialect.header.iter().any(|it| it.eq_ignore_ascii_case(cell)));
+        if !starts_with_name
+            || names().nth(1).is_none()
+            || !names().all(|name| cells().any(|it| it.eq_ignore_ascii_case(name)))
+        {
+            return Ok(());
+        }
+        // Without numbers, the first row may not be a header at all.
+        if self.dialect.has_numbers
+            && !self
+                .dialect
+                .header
+                .iter()
+                .zip(cells())
+                .all(|(name, cell)| name.eq_ignore_ascii_case(cell))
+        {
+            let message =
+                "a second header has the columns in another order; split the file at this line"
+                    .to_owned();
+            return Err(SyntaxError { at, message });
+        }
+        self.has_repeated_header = true;
+        Ok(())
     }
 
     fn add_column(&mut self, name: &str) {

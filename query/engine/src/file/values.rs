@@ -38,11 +38,15 @@ impl JsonSplitter {
                     .map_or_else(|it| it.is_eof(), |_| true));
         // The lines of a document can be objects too, if they are the elements of an array.
         let is_document = is_array || starts_object(start) && first.ends_with(['{', '[']);
-        let is_lines = is_object(first) || has_mostly_objects && !is_document;
+        // Arrays of objects are batches of records, but any other array on a line of its own is one record.
+        let has_tuples = lines.len() > 1
+            && first.strip_prefix('[').is_some_and(|it| !it.trim_start().starts_with(['{', ']']))
+            && serde_json::from_str::<IgnoredAny>(first).is_ok();
+        let is_lines = is_object(first) || has_tuples || has_mostly_objects && !is_document;
         let is_json = match extension {
             "json" | "jsonl" | "ndjson" => true,
             "csv" | "tsv" | "tab" => is_array || starts_object(start),
-            _ => is_array || starts_object(start) || is_lines,
+            _ => is_array || starts_object(start) || is_lines && !has_tuples,
         };
         is_json.then_some(Self { is_lines, is_in_array: false, has_records: false })
     }

@@ -144,6 +144,10 @@ fn no_row_or_column_of_delimited_text_is_lost() {
     for (text, expected) in [
         ("id,note,n,empty\n1,,10,\n2,hi,20,\n", "id,note,n,empty\n1,,10,\n2,hi,20,\n"),
         ("b,a\n", "b,a\n"),
+        ("2026-01-01,a\n2026-01-02,b\n", "column1,column2\n2026-01-01,a\n2026-01-02,b\n"),
+        ("10:00:00,a\n10:00:01,b\n", "column1,column2\n10:00:00,a\n10:00:01,b\n"),
+        ("a,2026-01-01\nx,5\n", "a,2026-01-01\nx,5\n"),
+        ("a,b\n1,x\n\na,b,c\n2,y,5\n3,z,6\n", "a,b,column3\n1,x,\na,b,c\n2,y,5\n3,z,6\n"),
         ("1,2\n3,4,5\n", "column1,column2,column3\n1,2,\n3,4,5\n"),
         (",a,a\n0,x,\"y\nz\"\n", "column1,a,a_\n0,x,\"y\nz\"\n"),
         ("a,b\n1,2\n,\n\n3\n", "a,b\n1,2\n,\n3,\n"),
@@ -192,6 +196,11 @@ fn a_doubtful_column_or_row_is_kept_with_a_warning() {
         ("a,b\nx,$5\ny,$12\n", "max(a)", "y", ""),
         ("a,b\nx,31/01/2026\n", "max(b)", "31/01/2026", "to_date"),
         ("a,b\nx,1\ny,2\nTotal:,3\n,\n", "sum(b)", "6", "begins with \"Total:\""),
+        ("x,y\nnorth,10\n\na,b,c\n1,2,3\n4,5,6\n", "sum(b)", "7", "above the header"),
+        ("Monthly report\n\na,b,c\n1,2,3\n4,5,6\n", "sum(b)", "7", "above the header"),
+        ("# a comment\n\na,b,c\n1,2,3\n4,5,6\n", "sum(b)", "7", ""),
+        ("ann,,\nbob,2,3\ncy,3,4\n", "count(*)", "2", "does not name a column"),
+        ("a,b\n1,2\n\u{feff}a,b\n3,4\n", "count(*)", "3", "repeats the header"),
         ("a,b\ntotal,1\ny,2\n", "sum(b)", "3", ""),
         ("a,b\n,kg\nx,1\ny,2\n", "count(*)", "3", "second header"),
         ("a,b\nx,1.1\ny,1.10\n", "count(DISTINCT b)", "1", "column `b` has \"1.1\" and \"1.10\""),
@@ -215,6 +224,16 @@ fn a_doubtful_column_or_row_is_kept_with_a_warning() {
             "{text:?}: {found}"
         );
     }
+}
+
+#[test]
+fn a_clause_without_an_effect_causes_a_warning() {
+    let mut local = Local::new();
+    local.csv("CREATE TABLE t (a INT PRIMARY KEY)");
+    assert!(local.warnings().contains("does not enforce"));
+    local.write("a.csv", "a\nNA\n");
+    local.csv("CREATE EXTERNAL TABLE e STORED AS CSV LOCATION '@/a.csv' OPTIONS ('format.null_value' 'NA')");
+    assert!(local.warnings().contains("only empty cells"));
 }
 
 #[test]
@@ -281,8 +300,32 @@ fn json_is_the_same_however_it_was_saved() {
 }
 
 #[test]
+fn a_log_with_a_header_is_a_table() {
+    let text = "level,message\nINFO,started\nlevel,message\nWARN,slow\n";
+    assert_eq!(read("a.log", text, Format::Csv), text);
+}
+
+#[test]
+fn an_appended_file_cannot_exchange_columns() {
+    let found = read("a.csv", "a,b\n1,2\nb,a\n3,4\n", Format::Csv);
+    assert!(found.contains("line 3: a second header"), "{found}");
+}
+
+#[test]
+fn an_array_on_each_line_is_one_row() {
+    assert_eq!(read("a.jsonl", "[1,2]\n[3]\n", Format::Csv), "value\n\"[1,2]\"\n[3]\n");
+    assert_eq!(read("a.json", "[1,2]\n", Format::Csv), "value\n1\n2\n");
+}
+
+#[test]
 fn plain_text_has_one_row_per_line() {
-    for line in ["[2026-03-01] a", "2026-03-01 10:00:00,123 INFO a", "Mar 1 10:00:00 h a; b", "a"] {
+    for line in [
+        "INFO, started",
+        "[2026-03-01] a",
+        "2026-03-01 10:00:00,123 INFO a",
+        "Mar 1 10:00:00 h a; b",
+        "a",
+    ] {
         let row = format!("{}\n", json!({ "value": line }));
         assert_eq!(read("a.log", format!("{line}\n{line}\r\n{line}"), Format::Json), row.repeat(3));
     }
