@@ -494,4 +494,6 @@ SELECT j FROM e UNION SELECT s FROM e;
 SELECT id AS a, id AS b, count(*) AS n FROM e GROUP BY GROUPING SETS ((1), (2), ());
 SELECT count(*) OVER (ORDER BY (id / 2.0)::numeric(8,2) RANGE 0.495 PRECEDING) AS a FROM e;
 SELECT nullif(x, '1') AS a FROM e;
+SELECT nullif('2024-01-02 10:30', ts) + interval '1 day' AS a FROM e;
+SELECT 1__000;
 SELECT string_agg(s, ',' ORDER BY s) AS a, string_agg(id::text, ',' ORDER BY id DESC) AS b FROM e;

@@ -2,6 +2,8 @@
 //!
 //! A column is converted only if its first rows allow a single reading. Otherwise it gets a warning.
 
+use datafusion::arrow::compute::kernels::cast_utils::string_to_time_nanoseconds;
+
 use super::cells::{NO_DELIMITER, Row, is_plain_number, lenient_number};
 
 /// The usual placeholders for a missing number. They stay text, but do not make their column a text column.
@@ -154,16 +156,19 @@ fn version_warning(cells: &[&str]) -> Option<String> {
     ))
 }
 
-/// Returns a warning if cells that are read as text look like numbers or dates, which do not sort correctly as text.
+/// Returns a warning if cells that are read as text look like numbers, dates or times of day, which do not sort correctly as text.
 fn text_warning(cells: &[&str]) -> Option<String> {
     let is_date = |cell: &&str| {
         let parts: Vec<&str> = cell.split(['/', '.', '-', ' ']).take(3).collect();
         let is_digits = |part: &str| part.parse::<u16>().is_ok();
         matches!(parts[..], [day, month, year] if day.len() <= 2 && is_digits(day) && month.len() <= 3 && year.len() == 4 && is_digits(year))
     };
+    let is_clock = |cell: &&str| cell.contains(':') && string_to_time_nanoseconds(cell).is_ok();
     let cell = cells.iter().find(|cell| lenient_number(cell).is_none())?;
     let advice = if cells.iter().all(is_date) {
         "parse it with to_date(COLUMN, '%d/%m/%Y') or another format"
+    } else if cells.iter().all(is_clock) {
+        "compare and sort it with CAST(COLUMN AS TIME)"
     } else if cells.iter().all(|cell| is_number(cell.trim_matches(UNITS))) {
         "for numbers, remove units and separators with replace(), and cast the result"
     } else {

@@ -25,7 +25,7 @@ use datafusion::logical_expr::{
 };
 use datafusion::sql::sqlparser::ast::{self, Value, WindowSpec};
 
-use super::casts::interval_with_units;
+use super::text_casts::interval_with_units;
 use crate::function::scalar_function;
 use crate::interval::{DAY_NS, format_interval, interval_length};
 use crate::mixed::{fraction_digits, without_exponent};

@@ -18,7 +18,7 @@ use datafusion::logical_expr::{AggregateUDF, Expr, Operator, ScalarUDF, cast, li
 use super::arithmetic::Step;
 use super::{
     casts, counted, digits, floats, hidden_values, instants, mean, nans, overflow, rounding,
-    simplifier, statistics, sum,
+    simplifier, statistics, sum, text_casts,
 };
 use crate::json;
 use crate::mixed::{KeyConversion, TextClass};
@@ -74,7 +74,7 @@ fn internal_calls() -> Vec<Expr> {
     ];
     let mut calls: Vec<_> = unary.iter().map(|call| call(double())).collect();
     calls.push(overflow::nearest_integer(double(), &Float64));
-    calls.extend(casts::normalizations());
+    calls.extend(text_casts::normalizations());
     let operators = [Operator::Plus, Operator::Minus, Operator::Multiply];
     calls.extend(operators.map(|it| overflow::checked(it, double(), double())));
     let steps = [Step::CheckFraction, Step::FitsDouble, Step::RoundText, Step::Precise];

@@ -197,6 +197,8 @@ impl System {
             {
                 original
             }
+            // A hint means that the text was understood and refused. The other parser would misread it.
+            Err(refusal) if !reads_catalog && refusal.advice().is_some() => return None,
             _ => return Some(rewrite::statement(statement)),
         };
         name_user_columns(&mut statement);

@@ -201,6 +201,7 @@ fn a_doubtful_column_or_row_is_kept_with_a_warning() {
         ("# a comment\n\na,b,c\n1,2,3\n4,5,6\n", "sum(b)", "7", ""),
         ("ann,,\nbob,2,3\ncy,3,4\n", "count(*)", "2", "does not name a column"),
         ("a,b\n1,2\n\u{feff}a,b\n3,4\n", "count(*)", "3", "repeats the header"),
+        ("a,b\nx,9:05\ny,10:15\n", "max(b)", "9:05", "AS TIME"),
         ("a,b\ntotal,1\ny,2\n", "sum(b)", "3", ""),
         ("a,b\n,kg\nx,1\ny,2\n", "count(*)", "3", "second header"),
         ("a,b\nx,1.1\ny,1.10\n", "count(DISTINCT b)", "1", "column `b` has \"1.1\" and \"1.10\""),

@@ -52,9 +52,9 @@ impl Typer<'_> {
                 self.compare(vec![value, other])?;
                 // The result has the type, the scale or the length of the value.
                 if *value != original
-                    && self
-                        .type_of(value)
-                        .is_some_and(|it| it.is_decimal() || it.is_moment() || it == Char(0))
+                    && self.type_of(value).is_some_and(|it| {
+                        it.is_decimal() || first.is_some_and(ColumnType::is_moment) || it == Char(0)
+                    })
                 {
                     let original = match first.filter(|it| it.is_integer()) {
                         Some(integer) if let Some(to) = integer.as_numeric() => {
