@@ -22,6 +22,7 @@
 //! capacity of one part. A slow client therefore slows its query down, and a client that disconnects cancels it.
 
 mod actors;
+mod ending;
 mod flock;
 mod graphql;
 mod http;
@@ -64,6 +65,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 
+use self::ending::Ending;
 use crate::limits::{CONNECTIONS_MAX, REQUEST_HEAD_BYTES_MAX, SILENCE_MAX};
 use crate::server::logins::Logins;
 use flock::Membership;
@@ -279,9 +281,11 @@ pub async fn serve(
 
 /// Serves the HTTP requests of a connection.
 async fn serve_http(stream: TcpStream, certificates: Certificates, routes: Router) {
+    let ending = Ending::new(&stream);
     let Ok((stream, peer)) = pyralog_http::tls::accept(&certificates, stream).await else { return };
     let routes = TowerToHyperService::new(routes);
-    let service = service_fn(move |mut request: Request<Incoming>| {
+    let service = service_fn(|mut request: Request<Incoming>| {
+        ending.begin(request.version());
         request.extensions_mut().insert(peer.clone());
         routes.call(request)
     });
@@ -289,7 +293,9 @@ async fn serve_http(stream: TcpStream, certificates: Certificates, routes: Route
     connection.timer(TokioTimer::new()).header_read_timeout(SILENCE_MAX);
     connection.max_buf_size(REQUEST_HEAD_BYTES_MAX);
     // An error affects only this connection.
-    connection.serve_connection(TokioIo::new(stream), service).with_upgrades().await.ok();
+    if connection.serve_connection(TokioIo::new(stream), service).with_upgrades().await.is_ok() {
+        ending.complete();
+    }
 }
 
 fn routes(shared: Arc<Shared>) -> Router {

@@ -323,3 +323,13 @@ fn an_argument_keeps_the_digits_that_a_double_lacks() {
         assert_eq!(answer.json()["rows"], json!([[1]]), "{log}");
     }
 }
+
+#[test]
+fn a_result_without_chunks_does_not_end_in_order_after_a_failure() {
+    let served = Served::start();
+    let program = Program::start(&served, &["--max-rows", "0"]);
+    let sql = "SELECT repeat('x', 100), 1 / (200000 - value) FROM generate_series(1, 200000)";
+    let mut stream = program.send("POST /sql?format=csv", "Content-Type: application/sql\r\n", sql);
+    let error = stream.read_to_end(&mut Vec::new()).unwrap_err();
+    assert_eq!(error.kind(), std::io::ErrorKind::ConnectionReset);
+}
