@@ -1,5 +1,7 @@
 //! The text and the length of an interval. For its length, a month has 30 days and a day 24 hours.
 
+mod text;
+
 use std::sync::Arc;
 
 use datafusion::arrow::array::{ArrayRef, AsArray as _};
@@ -7,6 +9,8 @@ use datafusion::arrow::datatypes::{
     DurationNanosecondType, IntervalMonthDayNano, IntervalMonthDayNanoType,
 };
 use datafusion::common::{Result, exec_datafusion_err};
+
+pub use text::{IntervalError, parse_interval, unit_name};
 
 pub(crate) const DAY_NS: i128 = 86_400_000_000_000;
 

@@ -80,8 +80,8 @@ pub use found::is_log_or_file;
 pub use function::{Function, scalar_function};
 pub use guards::guard_operands;
 pub use interval::{
-    canonical_interval, format_clock, format_interval, interval_length, interval_of_length,
-    intervals_as_durations,
+    IntervalError, canonical_interval, format_clock, format_interval, interval_length,
+    interval_of_length, intervals_as_durations, parse_interval, unit_name,
 };
 pub use json::{JsonEncoders, is_double};
 pub use mixed::is_mixed;

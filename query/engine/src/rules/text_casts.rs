@@ -7,13 +7,16 @@ use std::sync::Arc;
 use chrono::FixedOffset;
 use datafusion::arrow::array::timezone::Tz;
 use datafusion::arrow::array::{AsArray as _, StringViewArray};
-use datafusion::arrow::compute::kernels::cast_utils::string_to_datetime;
-use datafusion::arrow::datatypes::DataType;
+use datafusion::arrow::compute::kernels::cast_utils::{
+    parse_interval_month_day_nano, string_to_datetime,
+};
+use datafusion::arrow::datatypes::{DataType, IntervalMonthDayNano};
 use datafusion::common::{DFSchema, Result};
 use datafusion::logical_expr::{Expr, ExprSchemable as _, cast};
 use datafusion::sql::sqlparser::ast::{self, VisitorMut};
 
 use crate::function::conversion;
+use crate::interval::parse_interval;
 use crate::mixed::{parse_timestamp, without_exponent};
 use crate::time_text::{has_transitions, is_late, starts_with_date, to_rfc_3339, with_offset};
 
@@ -140,31 +143,12 @@ fn clock(text: &str) -> Option<String> {
     })
 }
 
-/// Gives units to the time at the end of an interval, as in `1 day -02:30:00`. Also converts a fraction of weeks to days, which Arrow
-/// would convert to hours.
+/// Writes an interval as months, days and nanoseconds, if Arrow would reject or misread it.
 pub(super) fn interval_with_units(text: &str) -> Option<String> {
-    let mut words: Vec<String> = text.split_whitespace().map(str::to_owned).collect();
-    let mut is_changed = false;
-    for at in 1..words.len() {
-        if matches!(&*words[at].to_lowercase(), "week" | "weeks" | "w")
-            && let Some((_, fraction)) = words[at - 1].split_once('.')
-            && let Ok(weeks) = words[at - 1].parse::<f64>()
-        {
-            words[at - 1] = format!("{:.*}", fraction.len().min(9), 7.0 * weeks);
-            (words[at], is_changed) = ("days".to_owned(), true);
-        }
-    }
-    let time = words.last_mut()?;
-    let sign = if time.starts_with('-') { "-" } else { "" };
-    let parts: Vec<_> = time.trim_start_matches(['+', '-']).split(':').collect();
-    // `PostgreSQL` reads `1:30.5` as minutes and seconds.
-    if parts.len() == 3 || parts.len() == 2 && !time.contains('.') {
-        let units = parts.iter().zip(["hours", "minutes", "seconds"]);
-        *time =
-            units.map(|(part, unit)| format!("{sign}{part} {unit}")).collect::<Vec<_>>().join(" ");
-        is_changed = true;
-    }
-    is_changed.then(|| words.join(" "))
+    let interval = parse_interval(text).ok()?;
+    let IntervalMonthDayNano { months, days, nanoseconds } = interval;
+    (parse_interval_month_day_nano(text).ok() != Some(interval))
+        .then(|| format!("{months} months {days} days {nanoseconds} nanoseconds"))
 }
 
 /// Applies [`interval_with_units`] to the interval literals of a statement.
@@ -178,6 +162,8 @@ impl VisitorMut for NormalizeIntervals {
             && let ast::Expr::Value(literal) = &mut *interval.value
             && let ast::Value::SingleQuotedString(text) = &mut literal.value
             && interval.leading_field.is_none()
+            // The planner reads a plain number as seconds, and it may be the offset of a frame on numbers.
+            && text.trim().parse::<f64>().is_err()
             && let Some(normalized) = interval_with_units(text)
         {
             *text = normalized;

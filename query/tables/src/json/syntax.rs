@@ -129,6 +129,8 @@ fn mark(expr: &mut Expr, operator: &str) {
 fn mark_row(expr: &mut Expr) {
     if matches!(expr, Expr::Identifier(_)) {
         mark(expr, ROW);
+    } else if let Expr::Nested(inner) = expr {
+        mark_row(inner);
     } else if let Some(values) = row_elements(expr).filter(|it| !it.is_empty()) {
         let name = |number| Expr::value(Value::SingleQuotedString(format!("f{number}")));
         let members = values.into_iter().zip(1..).flat_map(|(mut value, number)| {

@@ -237,7 +237,7 @@ fn number(digits: &str) -> Option<i64> {
 }
 
 /// Parses `H:MM[:SS[.F]]` with any number of hours. Returns `None` for another format.
-pub(crate) fn clock_time(text: &str) -> Option<Result<i64>> {
+fn clock_time(text: &str) -> Option<Result<i64>> {
     let (hours, rest) = text.split_once(':')?;
     let (minutes, seconds) = rest.split_once(':').unwrap_or((rest, "0"));
     let (seconds, fraction) = seconds.split_once('.').unwrap_or((seconds, ""));
