@@ -15,6 +15,9 @@ use crate::walk::{visit_expressions, walk_mut};
 /// Resolves each alias whose own expression uses a column of that name, as in `sum(n) AS n` and `upper(kind) AS Kind`.
 pub(crate) fn resolve_shadowing_aliases(statement: &mut Statement, state: &SessionState) {
     each_select(statement, |select, _| {
+        let keys = select.having.iter().flat_map(|_| [written_keys(select), group_keys(select)]);
+        let keys = keys.flatten().map(unqualified_text).collect();
+        let mut aliases = Vec::new();
         for item in select.projection.clone() {
             let SelectItem::ExprWithAlias { expr, alias } = item else { continue };
             let column = visit_expressions(&expr, |it| match it {
@@ -22,10 +25,13 @@ pub(crate) fn resolve_shadowing_aliases(statement: &mut Statement, state: &Sessi
                 _ => Continue(()),
             });
             let Break(column) = column else { continue };
-            prefer_column(select, &alias, &column);
-            let keys = [written_keys(select), group_keys(select)].concat();
-            let keys = keys.into_iter().map(unqualified_text).collect();
-            let mut inline = InlineAlias { alias, value: expr, keys, state, scopes: Vec::new() };
+            if column != alias {
+                prefer_column(select, &alias, &column);
+            }
+            aliases.push((alias, expr));
+        }
+        if !aliases.is_empty() {
+            let mut inline = InlineAliases { aliases, keys, state, scopes: Vec::new() };
             let _flow = walk_mut(&mut select.having, &mut inline);
         }
     });
@@ -56,9 +62,8 @@ fn unqualified_text(expr: &Expr) -> String {
 }
 
 /// Replaces an alias with its expression where the column cannot be meant, because it is not grouped.
-struct InlineAlias<'a> {
-    alias: Ident,
-    value: Expr,
+struct InlineAliases<'a> {
+    aliases: Vec<(Ident, Expr)>,
     /// The [`unqualified_text`] of each group key.
     keys: Vec<String>,
     state: &'a SessionState,
@@ -66,7 +71,7 @@ struct InlineAlias<'a> {
     scopes: Vec<bool>,
 }
 
-impl VisitorMut for InlineAlias<'_> {
+impl VisitorMut for InlineAliases<'_> {
     type Break = ();
 
     fn pre_visit_query(&mut self, _: &mut Query) -> ControlFlow<()> {
@@ -88,9 +93,10 @@ impl VisitorMut for InlineAlias<'_> {
 
     fn post_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
         if !self.scopes.contains(&true)
-            && matches!(expr, Expr::Identifier(name) if is_same(name, &self.alias))
+            && let Expr::Identifier(name) = expr
+            && let Some((_, value)) = self.aliases.iter().find(|it| is_same(&it.0, name))
         {
-            *expr = Expr::Nested(Box::new(self.value.clone()));
+            *expr = Expr::Nested(Box::new(value.clone()));
         }
         self.scopes.pop();
         Continue(())

@@ -12,8 +12,8 @@ use super::clauses::is_same;
 use super::selects::quoted;
 use crate::walk::visit_expressions_mut;
 
-/// The most elements of a `CUBE` that is rewritten. It has a set for each subset of them.
-const CUBE_ELEMENTS_MAX: usize = 12;
+/// The most elements of a `ROLLUP` or `CUBE` that is rewritten. A cube has a set for each subset of them.
+const ELEMENTS_MAX: usize = 12;
 
 /// Returns the keys that stand for one key: the elements of a row, or the `GROUPING SETS` of another kind of sets.
 pub(super) fn plain_keys(key: Expr) -> Vec<Expr> {
@@ -21,10 +21,10 @@ pub(super) fn plain_keys(key: Expr) -> Vec<Expr> {
         Expr::Tuple(columns) if !columns.is_empty() => return columns,
         Expr::Tuple(_) => vec![Vec::new()],
         Expr::GroupingSets(sets) => sets,
-        Expr::Rollup(elements) if !is_plain(&elements) => {
+        Expr::Rollup(elements) if elements.len() <= ELEMENTS_MAX && !is_plain(&elements) => {
             (0..=elements.len()).rev().map(|length| elements[..length].concat()).collect()
         }
-        Expr::Cube(elements) if !is_plain(&elements) && elements.len() <= CUBE_ELEMENTS_MAX => {
+        Expr::Cube(elements) if elements.len() <= ELEMENTS_MAX && !is_plain(&elements) => {
             let subset = |bits: usize| {
                 let chosen = elements.iter().enumerate().filter(|(at, _)| bits >> at & 1 == 1);
                 chosen.flat_map(|it| it.1.clone()).collect()
