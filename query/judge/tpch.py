@@ -51,7 +51,8 @@ def are_equal(ours: object, theirs: object) -> bool:
 def run_command(command: list[str], definitions: str, sql: str) -> list[Any]:
     """Run a query in a new process. A query server does not read files."""
     output = subprocess.run([*command, "--format", "json", definitions + sql], check=True, stdout=subprocess.PIPE)
-    return [json.loads(line).values() for line in output.stdout.splitlines()]
+    # Parsing each line separately would take Python as long as a short query with many rows takes.
+    return [row.values() for row in json.loads(b"[" + b",".join(output.stdout.splitlines()) + b"]")]
 
 
 def run(name: str, ours: Callable[[], list[Any]], theirs: Callable[[], list[Any]], rounds: int) -> list[Timing]:
