@@ -496,4 +496,6 @@ SELECT count(*) OVER (ORDER BY (id / 2.0)::numeric(8,2) RANGE 0.495 PRECEDING) A
 SELECT nullif(x, '1') AS a FROM e;
 SELECT nullif('2024-01-02 10:30', ts) + interval '1 day' AS a FROM e;
 SELECT 1__000;
+SELECT -id AS ID FROM e GROUP BY ID HAVING ID > 1;
+SELECT abs(x) AS X FROM (VALUES (1), (-1)) v (x) GROUP BY X;
 SELECT string_agg(s, ',' ORDER BY s) AS a, string_agg(id::text, ',' ORDER BY id DESC) AS b FROM e;

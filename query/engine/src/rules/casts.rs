@@ -21,7 +21,7 @@ use datafusion::optimizer::analyzer::type_coercion::TypeCoercion;
 
 use super::literals::{element, with_element};
 use super::local_times::session_zone;
-use super::text_casts::normalize_text;
+use super::text_casts::{normalize_default, normalize_text};
 use super::{input_schema, rewrite_expressions};
 use crate::function::conversion;
 use crate::json::shortest_text;
@@ -131,6 +131,9 @@ impl AnalyzerRule for CorrectCasts {
 fn rewrite(node: LogicalPlan, session_zone: Option<&str>) -> Result<LogicalPlan> {
     let schema = input_schema(&node);
     rewrite_expressions(node, |mut expr| {
+        if let Expr::WindowFunction(call) = &mut expr {
+            normalize_default(call, &schema, session_zone)?;
+        }
         let is_try = matches!(expr, Expr::TryCast(_));
         let (Expr::Cast(Cast { expr: value, field })
         | Expr::TryCast(TryCast { expr: value, field })) = &mut expr

@@ -6,15 +6,18 @@ use std::sync::Arc;
 
 use chrono::FixedOffset;
 use datafusion::arrow::array::timezone::Tz;
-use datafusion::arrow::array::{AsArray as _, StringViewArray};
+use datafusion::arrow::array::{ArrayRef, AsArray as _, StringViewArray, make_array};
+use datafusion::arrow::compute;
 use datafusion::arrow::compute::kernels::cast_utils::{
     parse_interval_month_day_nano, string_to_datetime,
 };
 use datafusion::arrow::datatypes::{DataType, IntervalMonthDayNano};
 use datafusion::common::{DFSchema, Result};
+use datafusion::logical_expr::expr::WindowFunction;
 use datafusion::logical_expr::{Expr, ExprSchemable as _, cast};
 use datafusion::sql::sqlparser::ast::{self, VisitorMut};
 
+use super::casts::{contains, parts};
 use crate::function::conversion;
 use crate::interval::parse_interval;
 use crate::mixed::{parse_timestamp, without_exponent};
@@ -56,6 +59,19 @@ pub(super) fn normalize_text(
             )
         }
         DataType::Time32(_) | DataType::Time64(_) => (CLOCK.into(), Box::new(clock)),
+        _ if contains(to, is_read_from_digits) => {
+            if let Some(from) = value
+                .get_type(schema)
+                .ok()
+                .filter(|it| it.is_nested() && contains(it, DataType::is_string))
+            {
+                let (name, to) = (format!("normalize_for_{to}"), to.clone());
+                let convert =
+                    conversion(&name, [from.clone(), from], move |it| normalize_parts(it, &to));
+                *value = convert.call(vec![std::mem::take(value)]);
+            }
+            return Ok(());
+        }
         _ => return Ok(()),
     };
     if value.get_type(schema).is_ok_and(|it| it.is_string())
@@ -66,6 +82,45 @@ pub(super) fn normalize_text(
         *value = normalized(&name, normalize, std::mem::take(value));
     }
     Ok(())
+}
+
+/// Normalizes the default of `lag` or `lead`, which the function casts by itself.
+pub(super) fn normalize_default(
+    call: &mut WindowFunction,
+    schema: &DFSchema,
+    session_zone: Option<&str>,
+) -> Result<()> {
+    if let ("lag" | "lead", [value, _, default]) = (call.fun.name(), &mut call.params.args[..])
+        && let Some(to) = value.get_type(schema).ok().filter(is_read_from_digits)
+    {
+        normalize_text(default, &to, schema, session_zone)?;
+    }
+    Ok(())
+}
+
+/// Returns whether Arrow would read a plain number as a value of this type, with the wrong unit.
+fn is_read_from_digits(to: &DataType) -> bool {
+    matches!(to, DataType::Interval(_) | DataType::Time32(_) | DataType::Time64(_))
+}
+
+/// Normalizes the text in lists and structs that becomes an interval or a time.
+fn normalize_parts(values: &ArrayRef, to: &DataType) -> Result<ArrayRef> {
+    let from = values.data_type();
+    if from.is_string() && is_read_from_digits(to) {
+        let normalize =
+            if matches!(to, DataType::Interval(_)) { interval_with_units } else { clock };
+        let texts = normalize_all(&compute::cast(values, &DataType::Utf8View)?, &normalize);
+        return Ok(compute::cast(&texts, from)?);
+    }
+    let data = values.to_data();
+    let mut children = data.child_data().to_vec();
+    for (at, (child, own)) in children.iter_mut().zip(parts(from)).enumerate() {
+        let named = parts(to).iter().find(|it| it.name() == own.name());
+        if let Some(target) = named.or(parts(to).get(at)) {
+            *child = normalize_parts(&make_array(child.clone()), target.data_type())?.to_data();
+        }
+    }
+    Ok(make_array(data.into_builder().child_data(children).build()?))
 }
 
 /// Returns a call of each normalization that does not depend on a time zone.
@@ -80,15 +135,18 @@ pub(super) fn normalizations() -> [Expr; 4] {
 }
 
 fn normalized(name: &str, normalize: Normalizer, text: Expr) -> Expr {
-    conversion(name, [DataType::Utf8View, DataType::Utf8View], move |all| {
-        let texts = all.as_string_view();
-        if texts.iter().flatten().all(|it| normalize(it).is_none()) {
-            return Ok(Arc::clone(all));
-        }
-        let texts = texts.iter().map(|it| it.map(|it| normalize(it).map_or(it.into(), Cow::from)));
-        Ok(Arc::new(texts.collect::<StringViewArray>()))
-    })
-    .call(vec![cast(text, DataType::Utf8View)])
+    let types = [DataType::Utf8View, DataType::Utf8View];
+    conversion(name, types, move |all| Ok(normalize_all(all, &normalize)))
+        .call(vec![cast(text, DataType::Utf8View)])
+}
+
+fn normalize_all(all: &ArrayRef, normalize: &dyn Fn(&str) -> Option<String>) -> ArrayRef {
+    let texts = all.as_string_view();
+    if texts.iter().flatten().all(|it| normalize(it).is_none()) {
+        return Arc::clone(all);
+    }
+    let texts = texts.iter().map(|it| it.map(|it| normalize(it).map_or(it.into(), Cow::from)));
+    Arc::new(texts.collect::<StringViewArray>())
 }
 
 fn time(text: &str) -> Option<String> {

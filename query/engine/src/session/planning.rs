@@ -90,8 +90,8 @@ impl Session {
         if !is_on_tables {
             visit(&mut statement, &mut rules::NormalizeIntervals);
             rules::bind_aliases(&mut statement);
-            rules::resolve_shadowing_aliases(&mut statement, &state);
         }
+        rules::resolve_shadowing_aliases(&mut statement, &state);
         let written = (!is_on_tables && is_query(&statement)).then(|| statement.clone());
         rules::before_planning(&mut statement, &state)?;
         if !is_on_tables {
