@@ -15,6 +15,7 @@ use datafusion::arrow::json::ArrayWriter;
 use datafusion::parquet::arrow::arrow_reader::ParquetRecordBatchReaderBuilder;
 use pyralog_client::{LogConfig, Record, TransactionConfig};
 use pyralog_iceberg::{DataFile, Manifest, ManifestFile, Snapshot, TableMetadata, layout};
+use pyralog_query::output::Format;
 use pyralog_shard::{DataConfig, ServerConfig};
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -348,7 +349,11 @@ fn compaction_removes_the_same_rows_as_from_the_log() {
     lake.create("a", "");
     append_and_compact(&lake.shop.served, (0..5000).map(|n| 2 * n).chain(30_000..70_000), 35_000);
     lake.refresh();
-    assert_eq!(lake.numbers(), (0..70_000).collect::<Vec<_>>());
+    // Compaction keeps the last record of a segment even if it is superseded, and the producer's batches decide which that is.
+    let log = lake.shop.served.ask("SELECT n FROM a ORDER BY n", Format::Csv).unwrap();
+    let log: Vec<u64> = log.lines().skip(1).map(|it| it.parse().unwrap()).collect();
+    assert!((70_000..70_010).contains(&log.len()), "the log has {} records", log.len());
+    assert_eq!(lake.numbers(), log);
 }
 
 #[test]
