@@ -13,6 +13,7 @@ use async_trait::async_trait;
 use datafusion::arrow::datatypes::{DataType, Schema, SchemaRef};
 use datafusion::catalog::{Session, TableProvider, TableProviderFactory};
 use datafusion::common::{Constraints, Result};
+use datafusion::datasource::file_format::csv::CsvFormat;
 use datafusion::datasource::listing::{
     ListingOptions, ListingTable, ListingTableConfig, ListingTableUrl,
 };
@@ -26,6 +27,8 @@ use object_store::ObjectMeta;
 use columns::Columns;
 use conversions::{WithoutLoss, reject_null_partitions, scan_text};
 pub(crate) use listings::check_files;
+
+const NULL_REGEX: &str = "format.null_regex";
 
 /// Creates external tables.
 #[derive(Debug)]
@@ -136,7 +139,10 @@ async fn create_uncorrected(
     state: &dyn Session,
     command: &CreateExternalTable,
 ) -> Result<Arc<dyn TableProvider>> {
-    let factory = DefaultTableFactory::new();
+    let (factory, mut command) = (DefaultTableFactory::new(), command.clone());
+    if let Some(pattern) = null_pattern(&command) {
+        command.options.insert(NULL_REGEX.into(), pattern);
+    }
     if matches!(&*command.file_type, "CSV" | "JSON") {
         let mut all = command.clone();
         all.options.entry("format.schema_infer_max_rec".into()).or_insert(usize::MAX.to_string());
@@ -144,7 +150,22 @@ async fn create_uncorrected(
             return Ok(table);
         }
     }
-    factory.create(state, command).await
+    factory.create(state, &command).await
+}
+
+/// Returns a regular expression for the whole cells of a CSV table that are null, unless only the empty ones are.
+fn null_pattern(command: &CreateExternalTable) -> Option<String> {
+    let escaped = |text: &String| text.chars().map(|it| it.escape_unicode().to_string()).collect();
+    let value = command.options.get("format.null_value").map(escaped);
+    let patterns: Vec<String> =
+        value.into_iter().chain(command.options.get(NULL_REGEX).cloned()).collect();
+    (command.file_type == "CSV" && !patterns.is_empty())
+        .then(|| format!("^(?:|{})$", patterns.join("|")))
+}
+
+/// Returns the [`null_pattern`] of a table.
+fn null_regex(table: &ListingTable) -> Option<&str> {
+    table.options().format.downcast_ref::<CsvFormat>()?.options().null_regex.as_deref()
 }
 
 fn is_text(table: &ListingTable) -> bool {

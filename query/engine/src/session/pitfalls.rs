@@ -26,8 +26,6 @@ const FIRST_MATCH: &str = "array_remove and array_replace change only the first 
 const SPACESHIP: &str = "`<=>` without a vector is IS NOT DISTINCT FROM";
 const SPACESHIP_HINT: &str = "for the cosine distance, write embedding::vector <=> '[1,0]'";
 const UNENFORCED: &str = "a temporary table does not enforce PRIMARY KEY or UNIQUE";
-const NULL_TEXT: &str =
-    "an external table reads only empty cells as null: write nullif(column, 'NA') for other text";
 
 /// The functions that return one of their arguments, or its magnitude.
 const SELECTIONS: &str =
@@ -49,18 +47,11 @@ pub(super) struct Pitfalls<'a> {
 
 fn ignored_clause(statement: &Statement) -> Option<&'static str> {
     use ast::ColumnOption::{PrimaryKey, Unique};
-    match statement {
-        Statement::CreateExternalTable(it) => {
-            let is_null = |name: &str| name.ends_with("null_value") || name.ends_with("null_regex");
-            it.options.iter().any(|it| is_null(&it.0.to_lowercase())).then_some(NULL_TEXT)
-        }
-        Statement::Statement(it) if let ast::Statement::CreateTable(table) = &**it => {
-            let mut options = table.columns.iter().flat_map(|it| &it.options);
-            let has_key = options.any(|it| matches!(it.option, PrimaryKey(_) | Unique(_)));
-            (has_key || !table.constraints.is_empty()).then_some(UNENFORCED)
-        }
-        _ => None,
-    }
+    let Statement::Statement(statement) = statement else { return None };
+    let ast::Statement::CreateTable(table) = &**statement else { return None };
+    let mut options = table.columns.iter().flat_map(|it| &it.options);
+    let has_key = options.any(|it| matches!(it.option, PrimaryKey(_) | Unique(_)));
+    (has_key || !table.constraints.is_empty()).then_some(UNENFORCED)
 }
 
 impl VisitorMut for Pitfalls<'_> {

@@ -215,3 +215,19 @@ fn an_inserted_partition_value_cannot_be_null() {
     assert!(error.contains("null to the partition column `n`"), "{error}");
     assert_eq!(local.csv("SELECT * FROM t"), "id,n\n1,0\n");
 }
+
+#[test]
+fn a_cell_that_matches_the_null_option_as_a_whole_is_null() {
+    for option in ["'format.null_value' 'N.A'", "'format.null_regex' 'N[.]A|none'"] {
+        for columns in ["", "(n BIGINT, s TEXT, d DATE, x DECIMAL(4, 1))"] {
+            let mut local = Local::new();
+            local.write("a.csv", "n,s,d,x\n9,N.A,N.A,1.5\nN.A,N.AB,2026-01-02,N.A\n10,NxA,,\n");
+            local.csv(&format!("CREATE EXTERNAL TABLE e {columns} STORED AS CSV LOCATION '@/a.csv' OPTIONS ({option})"));
+            let rows = local.csv("SELECT n + 1 AS n, s, d + 1 AS d, x FROM e ORDER BY 1");
+            assert_eq!(
+                rows, "n,s,d,x\n10,,,1.5\n11,NxA,,\n,N.AB,2026-01-03,\n",
+                "{option} {columns}"
+            );
+        }
+    }
+}

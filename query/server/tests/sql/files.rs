@@ -232,9 +232,6 @@ fn a_clause_without_an_effect_causes_a_warning() {
     let mut local = Local::new();
     local.csv("CREATE TABLE t (a INT PRIMARY KEY)");
     assert!(local.warnings().contains("does not enforce"));
-    local.write("a.csv", "a\nNA\n");
-    local.csv("CREATE EXTERNAL TABLE e STORED AS CSV LOCATION '@/a.csv' OPTIONS ('format.null_value' 'NA')");
-    assert!(local.warnings().contains("only empty cells"));
 }
 
 #[test]

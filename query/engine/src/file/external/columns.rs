@@ -8,7 +8,7 @@ use datafusion::common::Result;
 use datafusion::datasource::listing::ListingTable;
 use datafusion::logical_expr::CreateExternalTable;
 
-use super::{file_schema, is_text, list};
+use super::{file_schema, is_text, list, null_regex};
 use crate::file::location::FileLocation;
 use crate::file::options::ReadOptions;
 use crate::file::{Files, is_json_number};
@@ -42,7 +42,7 @@ impl Columns {
             // A column that one file requires may be missing from another.
             all.stored.iter_mut().for_each(|it| Arc::make_mut(it).set_nullable(true));
             // Our own reader would take a marker of nulls for text.
-            if is_text(table) && !command.options.contains_key("format.null_regex") {
+            if is_text(table) && null_regex(table).is_none() {
                 all.infer(files, options.format.get_ext() == "csv", state).await.ok();
             }
         } else if !files.is_empty() {

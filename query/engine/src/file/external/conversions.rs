@@ -4,7 +4,9 @@ use std::sync::Arc;
 
 use datafusion::arrow::array::{ArrayRef, AsArray as _};
 use datafusion::arrow::compute::kernels::numeric::sub;
-use datafusion::arrow::compute::{CastOptions, cast, cast_with_options};
+use datafusion::arrow::compute::{
+    CastOptions, cast, cast_with_options, nullif, regexp_is_match_scalar,
+};
 use datafusion::arrow::datatypes::{
     DECIMAL128_MAX_PRECISION, DataType, Field, FieldRef, Float64Type, Schema, SchemaRef,
 };
@@ -22,7 +24,7 @@ use datafusion::physical_expr_adapter::{
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::projection::ProjectionExec;
 
-use super::{file_schema, reconfigured};
+use super::{file_schema, null_regex, reconfigured};
 use crate::function::conversion;
 use crate::rules::contains;
 
@@ -93,15 +95,28 @@ pub(super) async fn scan_text(
     filters: &[Expr],
     limit: Option<usize>,
 ) -> Result<Plan> {
-    let (schema, is_json) = (table.schema(), table.options().format.get_ext() == "json");
-    let wide: Vec<_> = file_schema(table).fields.iter().map(|it| widened(it, is_json)).collect();
-    let wide =
-        ListingTable::try_new(reconfigured(table, table.options().clone(), Schema::new(wide)))?;
+    let is_json = table.options().format.get_ext() == "json";
+    let (stored, nulls) = (file_schema(table), null_regex(table));
+    // The reader of CSV takes only empty cells for null. To find the others, all cells are read as text.
+    let read = |it: &FieldRef| match nulls {
+        Some(_) => Arc::new(Field::clone(it).with_data_type(DataType::Utf8)),
+        None => widened(it, is_json),
+    };
+    let wide = Schema::new(stored.fields.iter().map(read).collect::<Vec<_>>());
+    let wide = ListingTable::try_new(reconfigured(table, table.options().clone(), wide))?;
     convert_columns(wide.scan(state, projection, filters, limit).await?, |from| {
-        let to = schema.field_with_name(from.name()).ok()?.clone();
-        let types = [from.data_type().clone(), to.data_type().clone()];
-        (types[0] != types[1]).then(|| {
+        let to = stored.field_with_name(from.name()).ok()?.clone();
+        let (types, nulls) =
+            ([from.data_type().clone(), to.data_type().clone()], nulls.map(str::to_owned));
+        (types[0] != types[1] || nulls.is_some()).then(|| {
             conversion(&format!("narrow {}", to.name()), types, move |values| {
+                let values = match &nulls {
+                    Some(it) => &nullif(
+                        values,
+                        &regexp_is_match_scalar(values.as_string::<i32>(), it, None)?,
+                    )?,
+                    None => values,
+                };
                 check_whole(values, &to)?;
                 let options = CastOptions { safe: false, ..CastOptions::default() };
                 Ok(cast_with_options(values, to.data_type(), &options)?)
