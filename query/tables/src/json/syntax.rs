@@ -5,7 +5,7 @@ use std::ops::ControlFlow;
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{
     BinaryOperator as Op, DataType, DuplicateTreatment, Expr, Function, FunctionArguments, Ident,
-    Value, VisitorMut,
+    Select, SelectItem, Value, VisitorMut,
 };
 use pyralog_engine::row_elements;
 use pyralog_engine::statement::{arguments_mut, call, visit};
@@ -57,18 +57,26 @@ pub(crate) fn uses_json(statement: &mut Statement) -> bool {
 }
 
 pub(crate) fn adapt(statement: &mut Statement) {
-    visit(statement, &mut Adapter);
+    let mut adapter = Adapter::default();
+    visit(statement, &mut adapter);
+    if adapter.converts_rows {
+        visit(statement, &mut NameFields);
+    }
 }
 
 /// Returns an expression in the form that [`adapt`] gives it.
 pub(crate) fn adapted(expr: &Expr) -> Expr {
     let mut expr = expr.clone();
-    let flow = walk_mut(&mut expr, &mut Adapter);
+    let flow = walk_mut(&mut expr, &mut Adapter::default());
     debug_assert!(flow.is_continue());
     expr
 }
 
-struct Adapter;
+#[derive(Default)]
+struct Adapter {
+    /// Whether a function that [`takes_rows`] has been visited.
+    converts_rows: bool,
+}
 
 impl VisitorMut for Adapter {
     type Break = ();
@@ -82,6 +90,8 @@ impl VisitorMut for Adapter {
     }
 
     fn post_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
+        self.converts_rows |=
+            matches!(expr, Expr::Function(it) if takes_rows(&last_name(&it.name)));
         match expr {
             Expr::Cast {
                 expr: operand,
@@ -115,6 +125,53 @@ impl VisitorMut for Adapter {
     }
 }
 
+/// Names the fields of the rows that can reach a JSON function through a subquery, a choice or an array.
+struct NameFields;
+
+impl VisitorMut for NameFields {
+    type Break = ();
+
+    fn post_visit_select(&mut self, select: &mut Select) -> ControlFlow<()> {
+        for item in &mut select.projection {
+            if let SelectItem::UnnamedExpr(expr) | SelectItem::ExprWithAlias { expr, .. } = item {
+                name_fields(expr);
+            }
+        }
+        ControlFlow::Continue(())
+    }
+
+    fn post_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
+        match expr {
+            Expr::Array(array) => array.elem.iter_mut().for_each(name_fields),
+            Expr::Function(function) => arguments_mut(function).for_each(name_fields),
+            Expr::Case { conditions, else_result, .. } => {
+                let results = conditions.iter_mut().map(|it| &mut it.result);
+                results.chain(else_result.as_deref_mut()).for_each(name_fields);
+            }
+            _ => {}
+        }
+        ControlFlow::Continue(())
+    }
+}
+
+fn name_fields(expr: &mut Expr) {
+    match expr {
+        Expr::Nested(inner) => name_fields(inner),
+        _ => replace_row(expr, "named_struct", name_fields),
+    }
+}
+
+/// Replaces a row with a call whose arguments are the name and the value of each field.
+fn replace_row(expr: &mut Expr, function: &str, convert: fn(&mut Expr)) {
+    let Some(values) = row_elements(expr).filter(|it| !it.is_empty()) else { return };
+    let name = |number| Expr::value(Value::SingleQuotedString(format!("f{number}")));
+    let members = values.into_iter().zip(1..).flat_map(|(mut value, number)| {
+        convert(&mut value);
+        [name(number), value]
+    });
+    *expr = call(function, members.collect());
+}
+
 /// Returns whether a function converts its arguments, which may be whole rows, to JSON.
 pub(crate) fn takes_rows(function: &str) -> bool {
     matches!(function, "json_agg" | "jsonb_agg")
@@ -131,13 +188,8 @@ fn mark_row(expr: &mut Expr) {
         mark(expr, ROW);
     } else if let Expr::Nested(inner) = expr {
         mark_row(inner);
-    } else if let Some(values) = row_elements(expr).filter(|it| !it.is_empty()) {
-        let name = |number| Expr::value(Value::SingleQuotedString(format!("f{number}")));
-        let members = values.into_iter().zip(1..).flat_map(|(mut value, number)| {
-            mark_row(&mut value);
-            [name(number), value]
-        });
-        *expr = call("$json_row", members.collect());
+    } else {
+        replace_row(expr, "$json_row", mark_row);
     }
 }
 
