@@ -10,6 +10,7 @@ use datafusion::arrow::datatypes::{
 };
 use datafusion::common::{Result, exec_datafusion_err};
 
+pub(crate) use text::parse_interval_to;
 pub use text::{IntervalError, parse_interval, unit_name};
 
 pub(crate) const DAY_NS: i128 = 86_400_000_000_000;

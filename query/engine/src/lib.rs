@@ -91,5 +91,7 @@ pub use rules::{
     MATCHED, QUOTED_OFFSET, TRUE_DIVIDE, add_matched_columns, range_offsets, scale_interval,
     table_name,
 };
-pub use rules::{mark_unions, regex_replacement, unify_results, unify_unions};
+pub use rules::{
+    mark_unions, parse_bytea, regex_replacement, remove_interval_field, unify_results, unify_unions,
+};
 pub use time_text::{format_late_times, shorten_time, with_offset};

@@ -6,6 +6,7 @@ mod arguments;
 mod arithmetic;
 mod as_text;
 mod asof;
+mod bytes;
 mod calls;
 mod casts;
 mod chains;
@@ -108,6 +109,7 @@ pub(crate) use aggregates::CorrectAggregates;
 pub(crate) use aliases::resolve_shadowing_aliases;
 pub(crate) use arithmetic::{ExactArithmetic, MarkExactCasts};
 pub(crate) use asof::ASOF_MARKER;
+pub use bytes::parse_bytea;
 pub(crate) use calls::separate_items;
 pub(crate) use casts::contains;
 pub(crate) use chains::BalanceChains;
@@ -146,6 +148,7 @@ pub(crate) use statistics::statistics;
 pub(crate) use sum::sum_placeholders;
 pub(crate) use table_functions::NameTableFunctions;
 pub(crate) use text_casts::NormalizeIntervals;
+pub use text_casts::remove_interval_field;
 pub(crate) use time_limit::TimeLimitedOperators;
 pub(crate) use using::merge_using_columns;
 pub use whole_row::{MATCHED, add_matched_columns, table_name};
@@ -160,7 +163,7 @@ pub(crate) use zoned_tables::{ZonedTables, in_zone};
 pub(crate) fn before_planning(statement: &mut Statement, state: &SessionState) -> Result<()> {
     try_visit(statement, &mut clauses::CheckClauses::new(state))?;
     whole_row::count_matched_rows(statement);
-    visit(statement, &mut nvl::RewriteDefaults);
+    visit(statement, &mut nvl::RewriteNvl2);
     visit(statement, &mut group_keys::SeparateGroupKeys);
     visit(statement, &mut calls::SeparateCalls::default());
     visit(statement, &mut lists::RewriteListComparisons);
@@ -201,6 +204,7 @@ pub(crate) fn all() -> Vec<Arc<dyn AnalyzerRule + Send + Sync>> {
         Arc::new(Rule("concatenate_as_text", as_text::rewrite)),
         // Coercion would cast a mixed column to the type of the number that it is compared with.
         Arc::new(Rule("compare_by_key", comparison::rewrite)),
+        Arc::new(Rule("separate_windows", frames::separate_windows)),
         Arc::new(Rule("translate_patterns", patterns::rewrite)),
         Arc::new(Rule("guard_arguments", arguments::rewrite)),
         Arc::new(Rule("round_exactly", rounding::rewrite)),

@@ -499,3 +499,8 @@ SELECT 1__000;
 SELECT -id AS ID FROM e GROUP BY ID HAVING ID > 1;
 SELECT abs(x) AS X FROM (VALUES (1), (-1)) v (x) GROUP BY X;
 SELECT string_agg(s, ',' ORDER BY s) AS a, string_agg(id::text, ',' ORDER BY id DESC) AS b FROM e;
+SELECT interval '1.5' hour AS a, interval '0.25' month AS b, interval '1.5' year AS c, interval '1 day 2:30' hour AS d, interval '1.5' second AS e FROM m WHERE id = 1;
+SELECT id, count(*) OVER (ORDER BY ts RANGE interval '100.5' day PRECEDING) AS a, rank() OVER (ORDER BY ts) AS b FROM m;
+SELECT row_to_json(r)::text AS a FROM (SELECT ROW(id, 'x', ROW(2)) AS r FROM m) q;
+SELECT to_json(CASE WHEN id = 1 THEN ROW(id, 2) END)::text AS a, to_json(ARRAY[ROW(id, 2)])::text AS b FROM m;
+SELECT to_json(r)::text AS a FROM (SELECT ROW(id, '{"a": 1}'::jsonb) AS r FROM m) q;

@@ -8,8 +8,8 @@ use datafusion::arrow::datatypes::{DataType, Field, IntervalUnit, TimeUnit};
 use datafusion::sql::sqlparser::ast::DataType as SqlType;
 use pyralog_engine::failure::Failure;
 use pyralog_engine::padded::{self, TYPE_KEY};
+use pyralog_engine::parse_bytea;
 use pyralog_engine::tensors;
-use pyralog_formats::hex::from_hex;
 use pyralog_tensor::TensorType;
 use serde::{Deserialize, Deserializer, Serialize};
 
@@ -459,28 +459,6 @@ pub(crate) fn bytea(text: &str) -> Result<Vec<u8>> {
     let failure = || ColumnType::Bytea.invalid(text);
     let code = if text.starts_with("\\x") { "22023" } else { "22P02" };
     parse_bytea(text).ok_or_else(|| failure().with_sqlstate(code))
-}
-
-/// Decodes `\x` and hexadecimal digits, or text in which a backslash precedes three octal digits or another backslash.
-#[must_use]
-pub fn parse_bytea(text: &str) -> Option<Vec<u8>> {
-    if let Some(digits) = text.strip_prefix("\\x") {
-        return from_hex(digits).or_else(|| from_hex(&digits.replace([' ', '\t', '\n'], "")));
-    }
-    let (mut bytes, mut rest) = (Vec::new(), text.as_bytes());
-    loop {
-        let (byte, after) = match rest {
-            [] => return Some(bytes),
-            [b'\\', b'\\', after @ ..] => (b'\\', after),
-            [b'\\', a @ b'0'..=b'3', b @ b'0'..=b'7', c @ b'0'..=b'7', after @ ..] => {
-                ((a & 7) << 6 | (b & 7) << 3 | c & 7, after)
-            }
-            [b'\\', ..] => return None,
-            [byte, after @ ..] => (*byte, after),
-        };
-        bytes.push(byte);
-        rest = after;
-    }
 }
 
 #[cfg(test)]

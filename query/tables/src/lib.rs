@@ -63,7 +63,7 @@ mod writer;
 
 pub use array_literal::parse_array;
 pub use category::syntax::SchemaCommand;
-pub use column_type::{ColumnType, TimeType, parse_bytea};
+pub use column_type::{ColumnType, TimeType};
 pub use connection::{
     Connection, CopyInput, Interface, PointCypher, PointRequest, RdfAction, RdfCommand, ShortMode,
     TransactionStatus, is_not_short,

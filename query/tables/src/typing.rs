@@ -28,7 +28,7 @@ use datafusion::logical_expr::{
 };
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{
-    ArrayElemTypeDef, BinaryOperator, CastKind, DataType as SqlType, DateTimeField, Expr, Function,
+    ArrayElemTypeDef, BinaryOperator, CastKind, DataType as SqlType, Expr, Function, Ident,
     Interval, NamedWindowExpr, Query, Select, TableAliasColumnDef, TableFactor, UnaryOperator,
     Value, VisitorMut, WindowFrameBound, WindowSpec, WindowType,
 };
@@ -36,7 +36,9 @@ use pyralog_engine::error::external;
 use pyralog_engine::session::{Rewrites, Session, StatementRewrite};
 use pyralog_engine::statement::{arguments, call, visit};
 use pyralog_engine::tensors::Budget;
-use pyralog_engine::{ExpandRowComparisons, ExpandRowTests, QUOTED_OFFSET, TRUE_DIVIDE};
+use pyralog_engine::{
+    ExpandRowComparisons, ExpandRowTests, QUOTED_OFFSET, TRUE_DIVIDE, remove_interval_field,
+};
 use serde::{Deserialize, Serialize};
 
 use crate::column_type::ColumnType;
@@ -269,6 +271,10 @@ impl Marker<'_> {
             unmark_frame(window);
         }
         let name = last_name(&function.name);
+        if matches!(&*name, "ifnull" | "nvl") && arguments(function).is_some_and(|it| it.len() == 2)
+        {
+            function.name = Ident::new("coalesce").into();
+        }
         if !["date", "timezone", "mod", "sign", "div", "age", TRUE_DIVIDE].contains(&&*name) {
             return None;
         }
@@ -334,16 +340,11 @@ fn has_typed_operands(expr: &Expr) -> bool {
 
 /// Returns the request and the operand that replace an interval literal.
 fn interval(written: &mut Interval) -> Option<(Request, Expr)> {
-    let has_fraction = literal(&written.value).is_some_and(|it| it.to_string().contains('.'));
-    let request = match &written.leading_field {
-        None if matches!(*written.value, Expr::Value(_)) => Request::Cast(ColumnType::Interval),
-        // `PostgreSQL` drops the parts that are smaller than the field.
-        Some(field) if *field != DateTimeField::Second && has_fraction => {
-            Request::Unsupported(format!("a fraction before {field}"))
-        }
-        _ => return None,
-    };
-    Some((request, take(&mut written.value)))
+    remove_interval_field(written);
+    let is_plain = written.leading_field.is_none()
+        && (written.leading_precision, written.fractional_seconds_precision) == (None, None)
+        && matches!(*written.value, Expr::Value(_));
+    is_plain.then(|| (Request::Cast(ColumnType::Interval), take(&mut written.value)))
 }
 
 fn is_call(table: &TableFactor) -> bool {

@@ -65,7 +65,17 @@ pub fn unit_name(word: &str) -> String {
 /// # Errors
 /// Fails if the text is not an interval, or is out of range.
 pub fn parse_interval(text: &str) -> Result<IntervalMonthDayNano, IntervalError> {
+    parse_interval_to(text, "second")
+}
+
+/// Parses the text of `INTERVAL 'text' field`. The field is the unit of the last number. If it exceeds a second, smaller parts are dropped.
+pub(crate) fn parse_interval_to(
+    text: &str,
+    field: &str,
+) -> Result<IntervalMonthDayNano, IntervalError> {
     use IntervalError::{Range, Syntax};
+    let field = find_unit(&field.to_lowercase()).ok_or(Syntax)?.0;
+    let is_whole = !matches!(field, Length::Nanos(..=SECOND_NS));
     let words = words(text);
     let (words, sign) = match &words[..] {
         [words @ .., last] if last == "ago" => (words, -1),
@@ -80,17 +90,27 @@ pub fn parse_interval(text: &str) -> Result<IntervalMonthDayNano, IntervalError>
         } else if let Some((years, months)) = unsigned.split_once('-') {
             [integer(years)? * 12 + integer(months)?, 0, 0]
         } else {
-            let length = match rest.peek() {
-                None => Length::Nanos(SECOND_NS),
-                Some(time) if time.contains(':') => Length::Days(1),
-                Some(_) => rest.next().and_then(find_unit).ok_or(Syntax)?.0,
+            let number = number(unsigned)?;
+            let parts = match rest.peek() {
+                None if is_whole => split(number - number % ONE, field),
+                None => split(number, field),
+                Some(time) if time.contains(':') => split(number, Length::Days(1)),
+                Some(_) => split(number, rest.next().and_then(find_unit).ok_or(Syntax)?.0),
             };
-            split(number(unsigned)?, length).ok_or(Range)?
+            parts.ok_or(Range)?
         };
         for (sum, part) in sum.iter_mut().zip(parts) {
             *sum += if word.starts_with('-') { -part } else { part } * sign;
         }
     }
+    let sum = match (field, sum) {
+        (Length::Months(unit), [months, ..]) => [months - months % unit, 0, 0],
+        (Length::Days(unit), [months, days, _]) => [months, days - days % unit, 0],
+        (Length::Nanos(unit), [months, days, time]) if is_whole => {
+            [months, days, time - time % unit]
+        }
+        _ => sum,
+    };
     match (sum[0].try_into(), sum[1].try_into(), sum[2].try_into()) {
         (Ok(months), Ok(days), Ok(time)) => Ok(IntervalMonthDayNano::new(months, days, time)),
         _ => Err(Range),

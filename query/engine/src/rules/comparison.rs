@@ -10,21 +10,26 @@ use datafusion::logical_expr::expr::{
     AggregateFunction, Between, Case, InList, ScalarFunction, Sort,
 };
 use datafusion::logical_expr::{
-    BinaryExpr, Cast, Distinct, Expr, ExprSchemable as _, LogicalPlan, Operator, Subquery, TryCast,
-    binary_expr, cast, lit, not, when,
+    BinaryExpr, Cast, Distinct, Expr, ExprSchemable as _, Join, LogicalPlan, Operator, Subquery,
+    TryCast, binary_expr, cast, lit, not, when,
 };
 
 use super::arithmetic::Step;
 use super::classes::{Scope, output_classes};
 use super::{
     LOSSLESS, ResultConversion, call_parts, compared_operands, compared_values, convert_aggregates,
-    convert_with_rows, frames, instants, lists, operands, overflow, rewrite_expressions, sum,
+    convert_with_rows, frames, instants, lists, operands, overflow, rewrite_expressions, sets, sum,
     text_operands,
 };
 use crate::mixed::{Classes, KeyConversion, TextClass, first_day, is_timestamp};
 use crate::time_text::to_rfc_3339;
 
-pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
+pub(super) fn rewrite(mut node: LogicalPlan) -> Result<LogicalPlan> {
+    if let LogicalPlan::Join(join) = &mut node
+        && sets::is_set_operation(join)
+    {
+        match_numbers_as_text(join);
+    }
     let inputs: Vec<LogicalPlan> = node.inputs().into_iter().cloned().collect();
     let scope = Scope::new(inputs.iter().collect());
     let node = rewrite_expressions(node, |expr| scope.compare_with_list(expr))?;
@@ -60,6 +65,34 @@ pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
     }
     convert_aggregates(node, |call, result, _| scope.convert_aggregate(call, result))?
         .recompute_schema()
+}
+
+/// Casts a number to text if `INTERSECT` or `EXCEPT` matches it with plain text, as `UNION` does. A string literal is read as a number.
+fn match_numbers_as_text(join: &mut Join) {
+    let inputs = [&*join.left, &*join.right];
+    let scopes = inputs.map(|it| Scope::new(vec![it]));
+    for (at, (left, right)) in join.on.iter_mut().enumerate() {
+        let plain = Operand::Text(TextClass::Plain);
+        let (number, texts) = match [scopes[0].operand(left), scopes[1].operand(right)] {
+            [Operand::Number, other] if other == plain => (left, inputs[1]),
+            [other, Operand::Number] if other == plain => (right, inputs[0]),
+            _ => continue,
+        };
+        if !selects_literal(texts, at) {
+            *number = cast(std::mem::take(number), DataType::Utf8View);
+        }
+    }
+}
+
+fn selects_literal(plan: &LogicalPlan, at: usize) -> bool {
+    match plan {
+        LogicalPlan::Distinct(Distinct::All(input)) => selects_literal(input, at),
+        LogicalPlan::SubqueryAlias(it) => selects_literal(&it.input, at),
+        LogicalPlan::Projection(it) => {
+            it.expr.get(at).is_some_and(|it| it.clone().unalias().as_literal().is_some())
+        }
+        _ => false,
+    }
 }
 
 /// The role of an expression in a comparison.

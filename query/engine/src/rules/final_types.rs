@@ -20,15 +20,15 @@ use datafusion::common::{Column, DFSchema, Result, ScalarValue, exec_err, plan_e
 use datafusion::logical_expr::binary::type_union_coercion;
 use datafusion::logical_expr::expr::ScalarFunction;
 use datafusion::logical_expr::planner::{ExprPlanner, PlannerResult, RawBinaryExpr};
-use datafusion::logical_expr::{Case, Cast, Expr, ExprSchemable as _, LogicalPlan, cast};
+use datafusion::logical_expr::{Case, Cast, Expr, ExprSchemable as _, LogicalPlan, cast, when};
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{self, BinaryOperator, Query, Value, VisitorMut};
 
 use super::arithmetic::mark;
-use super::differences;
 use super::literals::{Size, Stage, element, exact_column, with_element};
 use super::operands::align_results;
 use super::zones::at_time_zone;
+use super::{bytes, differences, nvl};
 use crate::function::conversion;
 use crate::statement::visit;
 pub(crate) use relations::UnifyUnions;
@@ -45,7 +45,7 @@ pub(super) const CHOICES: [&str; 7] =
 /// of a number, and reads a local time in the session's zone.
 pub(super) const IMPLICIT: &str = "$implicit";
 
-/// Marks and plans `CASE`, choices, parameters, sums and `AT TIME ZONE`.
+/// Marks and plans `CASE`, choices, parameters, sums, casts to `BYTEA` and `AT TIME ZONE`.
 #[derive(Clone, Debug)]
 pub(crate) struct FinalTypes {
     /// The type of each parameter's value.
@@ -142,6 +142,8 @@ impl VisitorMut for FinalTypes {
                     || name.starts_with("list_")
             }
             ast::Expr::BinaryOp { op, .. } => *op == BinaryOperator::StringConcat,
+            ast::Expr::Cast { data_type, .. } => *data_type == ast::DataType::Bytea,
+            ast::Expr::TypedString(it) => it.data_type == ast::DataType::Bytea,
             other => matches!(
                 other,
                 ast::Expr::AtTimeZone { .. } | ast::Expr::Case { .. } | ast::Expr::Array(_)
@@ -179,7 +181,11 @@ impl ExprPlanner for FinalTypes {
                 )?;
                 unify_results(case, schema);
             }
+            Expr::ScalarFunction(call) if let Some(case) = nullif_of_times(call, schema) => {
+                *planned = case;
+            }
             Expr::ScalarFunction(call) if CHOICES.contains(&call.name()) => {
+                nvl::read_literal(call, schema);
                 self.mark_exact_columns(call.args.iter_mut().collect(), schema)?;
                 read_text(call, schema);
                 // `nullif` compares its arguments, and returns only the first.
@@ -196,6 +202,10 @@ impl ExprPlanner for FinalTypes {
             Expr::Cast(it) if let DataType::Timestamp(_, Some(name)) = it.field.data_type() => {
                 expr.left = at_time_zone((*it.expr).clone(), name, self.zone.clone(), schema)?;
             }
+            Expr::Cast(it) if it.field.data_type().is_binary() => {
+                bytes::decode(&mut it.expr, false, schema)?;
+            }
+            Expr::TryCast(it) => bytes::decode(&mut it.expr, true, schema)?,
             Expr::AggregateFunction(_) | Expr::WindowFunction(_) => {
                 if let Some(total) = differences::total(planned, schema) {
                     expr.left = total;
@@ -208,6 +218,18 @@ impl ExprPlanner for FinalTypes {
             _ => {}
         }
         Ok(PlannerResult::Planned(expr.left))
+    }
+}
+
+/// Expresses `nullif` of two kinds of times with `CASE`. Its result has the type of the first, which coercion would change.
+fn nullif_of_times(call: &ScalarFunction, schema: &DFSchema) -> Option<Expr> {
+    let ("nullif", [value, other]) = (call.name(), &call.args[..]) else { return None };
+    match [value, other].map(|it| it.get_type(schema).ok()) {
+        [Some(DataType::Date32), Some(DataType::Timestamp(..))]
+        | [Some(DataType::Timestamp(_, None)), Some(DataType::Timestamp(_, Some(_)))] => {
+            when(value.clone().eq(other.clone()).is_not_true(), value.clone()).end().ok()
+        }
+        _ => None,
     }
 }
 

@@ -20,8 +20,8 @@ use datafusion::common::{
 };
 use datafusion::logical_expr::expr::{Sort, WindowFunctionParams};
 use datafusion::logical_expr::{
-    ExprSchemable as _, Signature, Volatility, WindowFrame, WindowFrameBound, WindowFrameUnits,
-    cast,
+    Expr, ExprSchemable as _, LogicalPlan, Projection, Signature, Volatility, Window, WindowFrame,
+    WindowFrameBound, WindowFrameUnits, cast,
 };
 use datafusion::sql::sqlparser::ast::{self, Value, WindowSpec};
 
@@ -117,6 +117,30 @@ pub(super) fn read_offsets(window: &mut WindowFunctionParams, schema: &DFSchema)
         check_local_bounds(key, &window.window_frame);
     }
     Ok(())
+}
+
+/// Gives the calls whose keys [`read_offsets`] has changed their own window. All calls of a window must have the same keys.
+pub(super) fn separate_windows(node: LogicalPlan) -> Result<LogicalPlan> {
+    let LogicalPlan::Window(window) = &node else { return Ok(node) };
+    let mut groups = Vec::<(_, Vec<Expr>)>::new();
+    for call in &window.window_expr {
+        let keys = match call.clone().unalias_nested().data {
+            Expr::WindowFunction(it) => it.params.order_by,
+            _ => return Ok(node),
+        };
+        match groups.iter_mut().find(|it| it.0 == keys) {
+            Some((_, calls)) => calls.push(call.clone()),
+            None => groups.push((keys, vec![call.clone()])),
+        }
+    }
+    if groups.len() < 2 {
+        return Ok(node);
+    }
+    let windows = groups.into_iter().try_fold(Arc::clone(&window.input), |input, (_, calls)| {
+        Window::try_new(calls, input).map(|it| Arc::new(LogicalPlan::Window(it)))
+    })?;
+    let columns = window.schema.columns().into_iter().map(Expr::Column).collect();
+    Projection::try_new(columns, windows).map(LogicalPlan::Projection)
 }
 
 /// Converts offsets to intervals, and returns the greatest length. A plain number is a number of days, if the key is a date.

@@ -4,56 +4,60 @@
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use datafusion::arrow::compute::kernels::cast_utils::Parser as _;
-use datafusion::arrow::datatypes::{DataType, Date32Type, Field, FieldRef};
-use datafusion::common::Result;
+use datafusion::arrow::datatypes::{DataType, Field, FieldRef};
+use datafusion::common::{DFSchema, Result};
 use datafusion::functions::core::{coalesce, nvl};
+use datafusion::logical_expr::expr::ScalarFunction;
 use datafusion::logical_expr::simplify::{ExprSimplifyResult, SimplifyContext};
 use datafusion::logical_expr::type_coercion::functions::fields_with_udf;
 use datafusion::logical_expr::{
-    ColumnarValue, Expr, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature,
-    Volatility,
+    ColumnarValue, Expr, ExprSchemable as _, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF,
+    ScalarUDFImpl, Signature, Volatility, cast,
 };
 use datafusion::sql::sqlparser::ast::helpers::attached_token::AttachedToken;
 use datafusion::sql::sqlparser::ast::{self, CaseWhen, VisitorMut};
 
-use crate::statement::{arguments, call};
+use super::constant;
+use super::text_casts::normalize_text;
+use crate::statement::arguments;
 
-/// Rewrites the calls whose types depend on their literals.
-pub(super) struct RewriteDefaults;
+/// Rewrites `nvl2` to `CASE`.
+pub(super) struct RewriteNvl2;
 
-impl VisitorMut for RewriteDefaults {
+impl VisitorMut for RewriteNvl2 {
     type Break = ();
 
     fn post_visit_expr(&mut self, expr: &mut ast::Expr) -> ControlFlow<()> {
-        let ast::Expr::Function(function) = expr else { return ControlFlow::Continue(()) };
-        match (&*function.name.to_string().to_lowercase(), arguments(function).as_deref()) {
-            ("nvl" | "ifnull", Some(&[value, default])) if is_number_or_time(default) => {
-                *expr = call("coalesce", vec![value.clone(), default.clone()]);
-            }
-            ("nvl2", Some(&[tested, result, default])) => {
-                let condition =
-                    ast::Expr::IsNotNull(ast::Expr::Nested(tested.clone().into()).into());
-                *expr = ast::Expr::Case {
-                    case_token: AttachedToken::empty(),
-                    end_token: AttachedToken::empty(),
-                    operand: None,
-                    conditions: vec![CaseWhen { condition, result: result.clone() }],
-                    else_result: Some(default.clone().into()),
-                };
-            }
-            _ => {}
+        if let ast::Expr::Function(function) = expr
+            && function.name.to_string().eq_ignore_ascii_case("nvl2")
+            && let Some(&[tested, result, default]) = arguments(function).as_deref()
+        {
+            let condition = ast::Expr::IsNotNull(ast::Expr::Nested(tested.clone().into()).into());
+            *expr = ast::Expr::Case {
+                case_token: AttachedToken::empty(),
+                end_token: AttachedToken::empty(),
+                operand: None,
+                conditions: vec![CaseWhen { condition, result: result.clone() }],
+                else_result: Some(default.clone().into()),
+            };
         }
         ControlFlow::Continue(())
     }
 }
 
-/// Returns whether a string literal is an integer, or starts with a date.
-fn is_number_or_time(expr: &ast::Expr) -> bool {
-    let ast::Expr::Value(literal) = expr else { return false };
-    let ast::Value::SingleQuotedString(text) = &literal.value else { return false };
-    text.parse::<i64>().is_ok_and(|it| it.to_string() == *text)
-        || text.get(..10).and_then(Date32Type::parse).is_some()
+/// Turns `nvl` into `coalesce` if one argument is a string literal that is valid for the type of the other.
+pub(super) fn read_literal(call: &mut ScalarFunction, schema: &DFSchema) {
+    let is_valid = |text: &Expr, other: &Expr| {
+        text.as_literal()?.try_as_str()?;
+        let (mut text, to) = (text.clone(), other.get_type(schema).ok()?);
+        normalize_text(&mut text, &to, schema, None).ok()?;
+        constant(&cast(text, to))
+    };
+    if let ("nvl", [a, b]) = (call.name(), &call.args[..])
+        && is_valid(b, a).or_else(|| is_valid(a, b)).is_some()
+    {
+        call.func = coalesce();
+    }
 }
 
 pub(super) fn function() -> ScalarUDF {

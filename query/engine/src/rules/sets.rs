@@ -138,9 +138,13 @@ pub(super) fn has_built_in_columns<'a>(names: impl Iterator<Item = &'a str>) -> 
 
 /// Returns whether a join is an `EXCEPT ALL` or `INTERSECT ALL` whose left input can have duplicates.
 fn counts_duplicates(join: &Join) -> bool {
+    is_set_operation(join) && !matches!(*join.left, LogicalPlan::Distinct(Distinct::All(_)))
+}
+
+/// Returns whether a join that has not been optimized is an `EXCEPT` or `INTERSECT`.
+pub(super) fn is_set_operation(join: &Join) -> bool {
     matches!(join.join_type, JoinType::LeftSemi | JoinType::LeftAnti)
         && join.null_equality == NullEquality::NullEqualsNull
-        && !matches!(*join.left, LogicalPlan::Distinct(Distinct::All(_)))
 }
 
 /// Numbers the duplicates of each row on both sides of a marked join and joins on that number too, so that a row matches

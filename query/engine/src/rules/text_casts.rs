@@ -19,7 +19,7 @@ use datafusion::sql::sqlparser::ast::{self, VisitorMut};
 
 use super::casts::{contains, parts};
 use crate::function::conversion;
-use crate::interval::parse_interval;
+use crate::interval::{format_interval, parse_interval, parse_interval_to};
 use crate::mixed::{parse_timestamp, without_exponent};
 use crate::time_text::{has_transitions, is_late, starts_with_date, to_rfc_3339, with_offset};
 
@@ -209,6 +209,31 @@ pub(super) fn interval_with_units(text: &str) -> Option<String> {
         .then(|| format!("{months} months {days} days {nanoseconds} nanoseconds"))
 }
 
+/// Rewrites a valid literal such as `INTERVAL '1.5' HOUR` to one without a field, such as `INTERVAL '01:00:00'`.
+pub fn remove_interval_field(interval: &mut ast::Interval) {
+    fn text(value: &ast::Expr) -> Option<String> {
+        match value {
+            ast::Expr::Value(it) => match &it.value {
+                ast::Value::Number(text, _) | ast::Value::SingleQuotedString(text) => {
+                    Some(text.clone())
+                }
+                _ => None,
+            },
+            ast::Expr::UnaryOp { op: ast::UnaryOperator::Minus, expr } => {
+                text(expr).filter(|it| it.parse::<f64>().is_ok()).map(|it| format!("-{it}"))
+            }
+            ast::Expr::Nested(inner) => text(inner),
+            _ => None,
+        }
+    }
+    if let ast::Interval { value, leading_field: Some(field), last_field: None, .. } = interval
+        && let Some(Ok(parsed)) = text(value).map(|it| parse_interval_to(&it, &field.to_string()))
+    {
+        **value = ast::Expr::value(ast::Value::SingleQuotedString(format_interval(parsed)));
+        interval.leading_field = None;
+    }
+}
+
 /// Applies [`interval_with_units`] to the interval literals of a statement.
 pub(crate) struct NormalizeIntervals;
 
@@ -216,8 +241,9 @@ impl VisitorMut for NormalizeIntervals {
     type Break = ();
 
     fn pre_visit_expr(&mut self, expr: &mut ast::Expr) -> ControlFlow<()> {
-        if let ast::Expr::Interval(interval) = expr
-            && let ast::Expr::Value(literal) = &mut *interval.value
+        let ast::Expr::Interval(interval) = expr else { return ControlFlow::Continue(()) };
+        remove_interval_field(interval);
+        if let ast::Expr::Value(literal) = &mut *interval.value
             && let ast::Value::SingleQuotedString(text) = &mut literal.value
             && interval.leading_field.is_none()
             // The planner reads a plain number as seconds, and it may be the offset of a frame on numbers.
