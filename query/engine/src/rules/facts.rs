@@ -51,6 +51,9 @@ fn misleads(node: &Plan, input: &Plan, is_left: bool) -> Result<bool> {
     {
         return Ok(true);
     }
+    if keeps_other_order(node, input)? {
+        return Ok(true);
+    }
     // Keys that are constant or equal would be left out of a sort, but a later rule can lose these facts.
     if node.is::<SortExec>() && node.fetch().is_some() {
         // Plain facts stay, so that the sort's dynamic filter can skip row groups. That filter finds its column by name.
@@ -68,6 +71,27 @@ fn misleads(node: &Plan, input: &Plan, is_left: bool) -> Result<bool> {
     }
     // The order of the build side would count as a further sort key, but it starts again for each probe row.
     Ok(is_left && node.is::<HashJoinExec>() && may_be_sorted(input)?)
+}
+
+/// Returns whether a limited sort, or a window without partitions, could get rows that have an order beyond its keys. Its result would
+/// count as having that order too, although a heap or a merge changes the order of ties. A later sort would be omitted, with its limit.
+fn keeps_other_order(node: &Plan, input: &Plan) -> Result<bool> {
+    let keys = if let Some(sort) = node.downcast_ref::<SortExec>() {
+        sort.fetch().map(|_| sort.expr().len())
+    } else {
+        let bounded = node.downcast_ref().map(BoundedWindowAggExec::window_expr);
+        let calls = bounded.or(node.downcast_ref().map(WindowAggExec::window_expr));
+        calls
+            .map(|it| &it[0])
+            .filter(|it| it.partition_by().is_empty())
+            .map(|it| it.order_by().len())
+    };
+    let Some(keys @ 1..) = keys else { return Ok(false) };
+    input.exists(|it| {
+        Ok(it.is::<SortExec>()
+            || it.required_input_ordering().iter().any(Option::is_some)
+            || it.output_ordering().is_some_and(|it| it.len() > keys))
+    })
 }
 
 fn may_be_sorted(plan: &Plan) -> Result<bool> {

@@ -40,7 +40,7 @@ pub(crate) fn physical_rules() -> Vec<Arc<dyn PhysicalOptimizerRule + Send + Syn
     let check = rules.iter().position(|rule| rule.name() == "SanityCheckPlan");
     rules.insert(check.expect("plans are checked"), Arc::new(Rule("restore_sorts", restore_sorts)));
     rules.insert(0, Arc::new(Rule("filter_volatile_values", filter_volatile_values)));
-    rules.insert(0, Arc::new(Rule("sort_above_offsets", sort_above_offsets)));
+    rules.insert(0, Arc::new(Rule("sort_above_limits", sort_above_limits)));
     rules.insert(0, Arc::new(Rule("skip_sorted_rows", skip_sorted_rows)));
     rules.insert(0, Arc::new(crate::file::RemoveUnreliableFacts));
     rules.push(Arc::new(KeepSortedRowsTogether));
@@ -149,18 +149,21 @@ fn skip_sorted_rows(node: Plan) -> Result<Transformed<Plan>> {
         .map(Transformed::yes)
 }
 
-/// Keeps a required order from being pushed into an input with an `OFFSET`. The pushdown takes a number of rows along, which does not
-/// include the skipped rows, and so shortens the sort below the `OFFSET`.
-fn sort_above_offsets(node: Plan) -> Result<Transformed<Plan>> {
+/// Keeps a required order from being pushed into an input with an `OFFSET`, or into a limited sort.
+///
+/// The pushdown takes a number of rows along, which does not include the skipped rows, and so shortens the sort below the `OFFSET`.
+/// It adds keys to a limited sort, but not to the merge of that sort's partitions.
+fn sort_above_limits(node: Plan) -> Result<Transformed<Plan>> {
     if !node.is::<SortExec>() && node.required_input_ordering().iter().all(Option::is_none) {
         return Ok(Transformed::no(node));
     }
     node.transform_up(|parent| {
         let is_hidden = parent.is::<OpaqueExec>();
         parent.map_children(|child| {
-            let has_offset =
-                child.downcast_ref::<GlobalLimitExec>().is_some_and(|it| it.skip() > 0);
-            Ok(if has_offset && !is_hidden {
+            let is_limited =
+                child.downcast_ref::<GlobalLimitExec>().is_some_and(|it| it.skip() > 0)
+                    || child.is::<SortExec>() && child.fetch().is_some();
+            Ok(if is_limited && !is_hidden {
                 Transformed::yes(OpaqueExec::above(child))
             } else {
                 Transformed::no(child)

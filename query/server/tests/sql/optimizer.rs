@@ -620,3 +620,31 @@ fn a_sort_by_equal_or_constant_keys_is_planned() {
         )],
     );
 }
+
+#[test]
+fn a_sort_and_its_limit_follow_rows_that_once_had_that_order() {
+    let setup = "SET datafusion.execution.batch_size = 2;
+        CREATE VIEW t AS SELECT value * 7 % 20 AS id, value % 2 AS x FROM range(20) WHERE value >= 0";
+    let numbered = "SELECT id, x, row_number() OVER (ORDER BY x, id) + id AS n FROM t";
+    check(
+        setup,
+        &[
+            (
+                &format!(
+                    "SELECT id FROM ({numbered} ORDER BY x LIMIT 99) WHERE n > 0 ORDER BY x, id LIMIT 3"
+                ),
+                "0 2 4",
+            ),
+            (
+                &format!(
+                    "SELECT n, count(*) OVER (ORDER BY x) FROM ({numbered}) ORDER BY x, id LIMIT 2"
+                ),
+                "1,10 4,10",
+            ),
+            (
+                "SELECT * FROM (SELECT x, id FROM t WHERE id < 9 ORDER BY x LIMIT 99) ORDER BY x, id DESC",
+                "0,8 0,6 0,4 0,2 0,0 1,7 1,5 1,3 1,1",
+            ),
+        ],
+    );
+}
