@@ -10,9 +10,11 @@ mod listings;
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use datafusion::arrow::array::StringArray;
+use datafusion::arrow::compute::regexp_is_match_scalar;
 use datafusion::arrow::datatypes::{DataType, Schema, SchemaRef};
 use datafusion::catalog::{Session, TableProvider, TableProviderFactory};
-use datafusion::common::{Constraints, Result};
+use datafusion::common::{Constraints, Result, plan_err};
 use datafusion::datasource::file_format::csv::CsvFormat;
 use datafusion::datasource::listing::{
     ListingOptions, ListingTable, ListingTableConfig, ListingTableUrl,
@@ -141,6 +143,10 @@ async fn create_uncorrected(
 ) -> Result<Arc<dyn TableProvider>> {
     let (factory, mut command) = (DefaultTableFactory::new(), command.clone());
     if let Some(pattern) = null_pattern(&command) {
+        // An invalid expression would panic during inference.
+        if regexp_is_match_scalar(&StringArray::from(vec![""]), &pattern, None).is_err() {
+            return plan_err!("{NULL_REGEX} is not a valid regular expression");
+        }
         command.options.insert(NULL_REGEX.into(), pattern);
     }
     if matches!(&*command.file_type, "CSV" | "JSON") {

@@ -230,4 +230,10 @@ fn a_cell_that_matches_the_null_option_as_a_whole_is_null() {
             );
         }
     }
+    let mut local = Local::new();
+    local.write("a.csv", "a,b\n1,NA\n");
+    let create =
+        "CREATE EXTERNAL TABLE e STORED AS CSV LOCATION '@/a.csv' OPTIONS ('format.null_regex'";
+    assert!(local.csv(&format!("{create} '(')")).contains("not a valid regular expression"));
+    assert_eq!(local.csv(&format!("{create} 'NA'); SELECT * FROM e")), "a,b\n1,\n");
 }

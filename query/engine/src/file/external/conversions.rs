@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use datafusion::arrow::array::{ArrayRef, AsArray as _};
+use datafusion::arrow::array::{ArrayRef, AsArray as _, new_null_array};
 use datafusion::arrow::compute::kernels::numeric::sub;
 use datafusion::arrow::compute::{
     CastOptions, cast, cast_with_options, nullif, regexp_is_match_scalar,
@@ -117,6 +117,10 @@ pub(super) async fn scan_text(
                     )?,
                     None => values,
                 };
+                // A column with only nulls has a type to which text cannot be cast.
+                if values.null_count() == values.len() {
+                    return Ok(new_null_array(to.data_type(), values.len()));
+                }
                 check_whole(values, &to)?;
                 let options = CastOptions { safe: false, ..CastOptions::default() };
                 Ok(cast_with_options(values, to.data_type(), &options)?)
