@@ -38,7 +38,7 @@ use crate::records::{Batch, ScanTask};
 use crate::schema::{RecordSchema, Source, TableColumn};
 use crate::table::RecordSource;
 use crate::tensors::{SAFETENSORS, zarr_store};
-pub(crate) use cells::is_json_number;
+pub use cells::is_json_number;
 pub(crate) use external::{ExternalTables, check_files, listing_table};
 use location::{FileLocation, is_pattern};
 pub use options::Warnings;

@@ -204,7 +204,6 @@ pub(crate) fn all() -> Vec<Arc<dyn AnalyzerRule + Send + Sync>> {
         Arc::new(Rule("concatenate_as_text", as_text::rewrite)),
         // Coercion would cast a mixed column to the type of the number that it is compared with.
         Arc::new(Rule("compare_by_key", comparison::rewrite)),
-        Arc::new(Rule("separate_windows", frames::separate_windows)),
         Arc::new(Rule("translate_patterns", patterns::rewrite)),
         Arc::new(Rule("guard_arguments", arguments::rewrite)),
         Arc::new(Rule("round_exactly", rounding::rewrite)),
@@ -235,6 +234,7 @@ pub(crate) fn all() -> Vec<Arc<dyn AnalyzerRule + Send + Sync>> {
         Arc::new(Rule("hide_from_simplifier", simplifier::rewrite)),
         Arc::new(Rule("encode_distinct_rows", distinct_rows::rewrite)),
         Arc::new(Rule("count_values", counted::rewrite)),
+        Arc::new(Rule("separate_windows", frames::separate_windows)),
         Arc::new(keys::ForgetKeys),
     ]
 }

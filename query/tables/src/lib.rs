@@ -79,6 +79,7 @@ pub use iceberg::syntax::IcebergCommand;
 pub use json::{JSONB, MIXED_TYPES, is_json};
 pub use point::Shape;
 pub use pyralog_engine::padded::TYPE_KEY;
+pub use pyralog_engine::parse_bytea;
 pub use rdf::NOT_ACCEPTABLE;
 pub use scalar::format_float;
 pub use search::EarlySearch;

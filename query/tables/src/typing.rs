@@ -163,6 +163,9 @@ impl VisitorMut for Marker<'_> {
 
     fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
         tensors::syntax::regroup(expr);
+        if let Expr::Interval(it) = expr {
+            remove_interval_field(it);
+        }
         if let Expr::UnaryOp { op: UnaryOperator::Minus, expr: operand } = expr
             && let Expr::Value(value) = &**operand
             && let Value::Number(digits, _) = &value.value
@@ -340,7 +343,6 @@ fn has_typed_operands(expr: &Expr) -> bool {
 
 /// Returns the request and the operand that replace an interval literal.
 fn interval(written: &mut Interval) -> Option<(Request, Expr)> {
-    remove_interval_field(written);
     let is_plain = written.leading_field.is_none()
         && (written.leading_precision, written.fractional_seconds_precision) == (None, None)
         && matches!(*written.value, Expr::Value(_));

@@ -131,7 +131,9 @@ pub(super) fn lenient_number(cell: &str) -> Option<Cow<'_, str>> {
     is_json_number(&completed).then(|| completed.into())
 }
 
-pub(crate) fn is_json_number(cell: &str) -> bool {
+/// Returns whether a text is a number in the syntax of JSON.
+#[must_use]
+pub fn is_json_number(cell: &str) -> bool {
     fn after_digits(text: &[u8]) -> Option<&[u8]> {
         let count = text.iter().take_while(|it| it.is_ascii_digit()).count();
         (count > 0).then(|| &text[count..])

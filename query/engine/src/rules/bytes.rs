@@ -31,6 +31,18 @@ pub(super) fn decode(value: &mut Expr, is_try: bool, schema: &DFSchema) -> Resul
     Ok(())
 }
 
+/// Decodes the string literals among the operands of a comparison or a choice, if another operand is binary.
+pub(super) fn decode_literals(operands: &mut [&mut Expr], schema: &DFSchema) {
+    if operands.iter().any(|it| it.get_type(schema).is_ok_and(|it| it.is_binary())) {
+        for operand in operands {
+            if let Some(bytes) = operand.as_literal().and_then(|it| parse_bytea(it.try_as_str()??))
+            {
+                **operand = lit(ScalarValue::Binary(Some(bytes)));
+            }
+        }
+    }
+}
+
 fn from_hex(digits: &str) -> Option<Vec<u8>> {
     let is_hex = digits.bytes().all(|it| it.is_ascii_hexdigit());
     let byte = |at| u8::from_str_radix(digits.get(at..at + 2).filter(|_| is_hex)?, 16).ok();

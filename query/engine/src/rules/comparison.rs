@@ -78,20 +78,11 @@ fn match_numbers_as_text(join: &mut Join) {
             [other, Operand::Number] if other == plain => (right, inputs[0]),
             _ => continue,
         };
-        if !selects_literal(texts, at) {
+        let is_literal = matches!(sets::select_list(texts), LogicalPlan::Projection(it)
+            if it.expr.get(at).is_some_and(|it| it.clone().unalias().as_literal().is_some()));
+        if !is_literal {
             *number = cast(std::mem::take(number), DataType::Utf8View);
         }
-    }
-}
-
-fn selects_literal(plan: &LogicalPlan, at: usize) -> bool {
-    match plan {
-        LogicalPlan::Distinct(Distinct::All(input)) => selects_literal(input, at),
-        LogicalPlan::SubqueryAlias(it) => selects_literal(&it.input, at),
-        LogicalPlan::Projection(it) => {
-            it.expr.get(at).is_some_and(|it| it.clone().unalias().as_literal().is_some())
-        }
-        _ => false,
     }
 }
 

@@ -20,16 +20,20 @@ use datafusion::common::{Column, DFSchema, Result, ScalarValue, exec_err, plan_e
 use datafusion::logical_expr::binary::type_union_coercion;
 use datafusion::logical_expr::expr::ScalarFunction;
 use datafusion::logical_expr::planner::{ExprPlanner, PlannerResult, RawBinaryExpr};
-use datafusion::logical_expr::{Case, Cast, Expr, ExprSchemable as _, LogicalPlan, cast, when};
+use datafusion::logical_expr::{
+    Case, Cast, Expr, ExprSchemable as _, LogicalPlan, cast, lit, when,
+};
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{self, BinaryOperator, Query, Value, VisitorMut};
 
 use super::arithmetic::mark;
-use super::literals::{Size, Stage, element, exact_column, with_element};
+use super::literals::{Exact, Size, Stage, element, exact_column, with_element};
 use super::operands::align_results;
+use super::text_casts::is_valid_literal;
 use super::zones::at_time_zone;
 use super::{bytes, differences, nvl};
 use crate::function::conversion;
+use crate::mixed::without_exponent;
 use crate::statement::visit;
 pub(crate) use relations::UnifyUnions;
 pub use relations::{mark_unions, unify_unions};
@@ -172,6 +176,8 @@ impl ExprPlanner for FinalTypes {
         };
         match planned {
             Expr::Case(case) => {
+                let results = case.when_then_expr.iter_mut().map(|it| &mut *it.1);
+                read_literals(results.chain(case.else_expr.as_deref_mut()).collect(), schema);
                 let results = case.when_then_expr.iter().map(|it| &it.1).chain(&case.else_expr);
                 check_dates(&results.flat_map(|it| it.get_type(schema)).collect::<Vec<_>>())?;
                 let results = case.when_then_expr.iter_mut().map(|it| &mut *it.1);
@@ -185,7 +191,11 @@ impl ExprPlanner for FinalTypes {
                 *planned = case;
             }
             Expr::ScalarFunction(call) if CHOICES.contains(&call.name()) => {
+                bytes::decode_literals(&mut call.args.iter_mut().collect::<Vec<_>>(), schema);
                 nvl::read_literal(call, schema);
+                if call.name() == "coalesce" {
+                    read_literals(call.args.iter_mut().collect(), schema);
+                }
                 self.mark_exact_columns(call.args.iter_mut().collect(), schema)?;
                 read_text(call, schema);
                 // `nullif` compares its arguments, and returns only the first.
@@ -218,6 +228,39 @@ impl ExprPlanner for FinalTypes {
             _ => {}
         }
         Ok(PlannerResult::Planned(expr.left))
+    }
+}
+
+/// Reads the string literals among the results of a choice as numbers or booleans, if the other results have such a type, and all literals fit it.
+fn read_literals(results: Vec<&mut Expr>, schema: &DFSchema) {
+    let (texts, others): (Vec<_>, Vec<_>) = results
+        .into_iter()
+        .partition(|it| it.as_literal().is_some_and(|it| it.data_type().is_string()));
+    if texts.is_empty() {
+        return;
+    }
+    let Ok(types) = others.iter().map(|it| it.get_type(schema)).collect::<Result<Vec<_>>>() else {
+        return;
+    };
+    if let Some(to) =
+        common_type(types.iter()).filter(|it| it.is_numeric() || *it == DataType::Boolean)
+        && texts.iter().all(|it| is_valid_literal(it, &to))
+    {
+        for text in texts {
+            let digits = text.as_literal().and_then(|it| without_exponent(it.try_as_str()??));
+            let digits = digits.map(|it| it.trim_end_matches('0').trim_end_matches('.').to_owned());
+            *text = match (&to, digits) {
+                (_, Some(digits))
+                    if to.is_decimal()
+                        && let Some(it) = Exact::literal(digits.clone()) =>
+                {
+                    it.value
+                }
+                // Like a literal without quotes, it must not round the integers beside it.
+                (DataType::Float64, Some(digits)) if let Ok(it) = digits.parse::<f64>() => lit(it),
+                _ => implicit(text.clone(), to.clone()),
+            };
+        }
     }
 }
 

@@ -119,7 +119,7 @@ pub(super) fn read_offsets(window: &mut WindowFunctionParams, schema: &DFSchema)
     Ok(())
 }
 
-/// Gives the calls whose keys [`read_offsets`] has changed their own window. All calls of a window must have the same keys.
+/// Gives the calls whose keys a rule has converted their own window. All calls of a window must have the same keys.
 pub(super) fn separate_windows(node: LogicalPlan) -> Result<LogicalPlan> {
     let LogicalPlan::Window(window) = &node else { return Ok(node) };
     let mut groups = Vec::<(_, Vec<Expr>)>::new();

@@ -12,13 +12,12 @@ use datafusion::logical_expr::simplify::{ExprSimplifyResult, SimplifyContext};
 use datafusion::logical_expr::type_coercion::functions::fields_with_udf;
 use datafusion::logical_expr::{
     ColumnarValue, Expr, ExprSchemable as _, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF,
-    ScalarUDFImpl, Signature, Volatility, cast,
+    ScalarUDFImpl, Signature, Volatility,
 };
 use datafusion::sql::sqlparser::ast::helpers::attached_token::AttachedToken;
 use datafusion::sql::sqlparser::ast::{self, CaseWhen, VisitorMut};
 
-use super::constant;
-use super::text_casts::normalize_text;
+use super::text_casts::is_valid_literal;
 use crate::statement::arguments;
 
 /// Rewrites `nvl2` to `CASE`.
@@ -48,13 +47,10 @@ impl VisitorMut for RewriteNvl2 {
 /// Turns `nvl` into `coalesce` if one argument is a string literal that is valid for the type of the other.
 pub(super) fn read_literal(call: &mut ScalarFunction, schema: &DFSchema) {
     let is_valid = |text: &Expr, other: &Expr| {
-        text.as_literal()?.try_as_str()?;
-        let (mut text, to) = (text.clone(), other.get_type(schema).ok()?);
-        normalize_text(&mut text, &to, schema, None).ok()?;
-        constant(&cast(text, to))
+        other.get_type(schema).is_ok_and(|to| is_valid_literal(text, &to))
     };
     if let ("nvl", [a, b]) = (call.name(), &call.args[..])
-        && is_valid(b, a).or_else(|| is_valid(a, b)).is_some()
+        && (is_valid(b, a) || is_valid(a, b))
     {
         call.func = coalesce();
     }

@@ -147,6 +147,15 @@ pub(super) fn is_set_operation(join: &Join) -> bool {
         && join.null_equality == NullEquality::NullEqualsNull
 }
 
+/// Returns the plan of an input of `EXCEPT` or `INTERSECT` without the nodes that the planner has put above it.
+pub(super) fn select_list(input: &LogicalPlan) -> &LogicalPlan {
+    match input {
+        LogicalPlan::Distinct(Distinct::All(input)) => select_list(input),
+        LogicalPlan::SubqueryAlias(it) => select_list(&it.input),
+        _ => input,
+    }
+}
+
 /// Numbers the duplicates of each row on both sides of a marked join and joins on that number too, so that a row matches
 /// at most one row. Rows are duplicates if their join keys are equal after all conversions, as the mixed 9 and 9.0 are.
 pub(super) fn number_duplicates(node: LogicalPlan) -> Result<LogicalPlan> {

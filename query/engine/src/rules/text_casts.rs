@@ -18,6 +18,7 @@ use datafusion::logical_expr::{Expr, ExprSchemable as _, cast};
 use datafusion::sql::sqlparser::ast::{self, VisitorMut};
 
 use super::casts::{contains, parts};
+use super::constant;
 use crate::function::conversion;
 use crate::interval::{format_interval, parse_interval, parse_interval_to};
 use crate::mixed::{parse_timestamp, without_exponent};
@@ -82,6 +83,15 @@ pub(super) fn normalize_text(
         *value = normalized(&name, normalize, std::mem::take(value));
     }
     Ok(())
+}
+
+/// Returns whether an expression is a string literal that can be cast to a type.
+pub(super) fn is_valid_literal(text: &Expr, to: &DataType) -> bool {
+    text.as_literal().is_some_and(|it| it.data_type().is_string()) && {
+        let mut text = text.clone();
+        normalize_text(&mut text, to, &DFSchema::empty(), None).is_ok()
+            && constant(&cast(text, to.clone())).is_some()
+    }
 }
 
 /// Normalizes the default of `lag` or `lead`, which the function casts by itself.

@@ -12,6 +12,7 @@ use datafusion::arrow::temporal_conversions::NANOSECONDS_IN_DAY;
 use datafusion::common::{DFSchema, ScalarValue};
 use datafusion::logical_expr::{Expr, ExprSchemable as _, cast, lit};
 
+use super::bytes::decode_literals;
 use super::literals::Exact;
 use super::numbers::INTERVAL;
 use super::quotients::wide_decimal;
@@ -27,6 +28,7 @@ const NANOSECONDS: DataType = DataType::Timestamp(TimeUnit::Nanosecond, None);
 /// Casts the text and the dates among the operands of a comparison. None of them may be mixed.
 pub(super) fn read_compared(mut operands: Vec<&mut Expr>, schema: &DFSchema) {
     read_intervals(&mut operands, schema);
+    decode_literals(&mut operands, schema);
     let types: Vec<_> =
         operands.iter().map(|it| it.get_type(schema).unwrap_or(DataType::Null)).collect();
     let is_read = |it: &&DataType| {

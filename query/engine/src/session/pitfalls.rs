@@ -1,13 +1,11 @@
 //! Warns of the expressions that have another meaning here than in `PostgreSQL` and `DuckDB`, because earlier releases gave them that one.
 
-use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 
 use datafusion::arrow::datatypes::{DataType, Fields};
 use datafusion::common::tree_node::{TreeNode as _, TreeNodeRecursion};
 use datafusion::common::{Column, Result, ScalarValue, plan_err};
-use datafusion::logical_expr::expr::Alias;
 use datafusion::logical_expr::utils::merge_schema;
 use datafusion::logical_expr::{
     BinaryExpr, Distinct, Expr, ExprSchemable as _, LogicalPlan, Operator, SortExpr,
@@ -15,21 +13,18 @@ use datafusion::logical_expr::{
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{self, BinaryOperator, Value, VisitorMut};
 
-use crate::limits::TRACED_COLUMNS_MAX;
+use crate::origin::{self, comes_from, is_computed_from};
 use crate::padded;
 use crate::statement::visit;
 use crate::walk::visit_expressions;
 
 const CARET: &str = "`^` is the exclusive or in a query on logs and files: write power(a, b) for a power, or a XOR b";
 const DIVISION: &str = "`/` drops the remainder, because this sum, extract or round is an integer: cast it to DOUBLE for a fraction, or to BIGINT";
+const UNSIGNED_DIVISION: &str = "`/` keeps four places, because a rank or the length of a list is unsigned: cast it to BIGINT to drop the remainder, or to DOUBLE for more places";
 const FIRST_MATCH: &str = "array_remove and array_replace change only the first match: append _all to the name, or _n and give a count";
 const SPACESHIP: &str = "`<=>` without a vector is IS NOT DISTINCT FROM";
 const SPACESHIP_HINT: &str = "for the cosine distance, write embedding::vector <=> '[1,0]'";
 const UNENFORCED: &str = "a temporary table does not enforce PRIMARY KEY or UNIQUE";
-
-/// The functions that return one of their arguments, or its magnitude.
-const SELECTIONS: &str =
-    "abs coalesce first_value greatest lag last_value lead least max min nullif nvl";
 
 /// The operators and names of a statement that its plan no longer shows.
 #[derive(Default)]
@@ -166,12 +161,7 @@ impl<'a> Pitfalls<'a> {
                 self.has_caret.then_some(CARET)
             }
             Expr::BinaryExpr(it) if it.op == Operator::Divide => {
-                let steps = Cell::new(TRACED_COLUMNS_MAX);
-                let is_integer =
-                    || expr.get_type(&merge_schema(&node.inputs())).is_ok_and(|it| it.is_integer());
-                ([&it.left, &it.right].iter().any(|it| has_numeric_call(it, node, &steps))
-                    && is_integer())
-                .then_some(DIVISION)
+                division_warning([&it.left, &it.right], expr, node)
             }
             Expr::ScalarFunction(it) => {
                 matches!(it.name(), "array_remove" | "array_replace").then_some(FIRST_MATCH)
@@ -216,74 +206,38 @@ impl<'a> Pitfalls<'a> {
     }
 }
 
-/// Returns whether a value comes from a call that gives a `numeric` or a double in `PostgreSQL`, even for integers. Each column
-/// that is traced takes one of the `steps`.
-fn has_numeric_call(expr: &Expr, node: &LogicalPlan, steps: &Cell<usize>) -> bool {
-    let trace = |column: &Column, plan: &LogicalPlan| {
-        steps.replace(steps.get().saturating_sub(1)) > 0
-            && source(column, plan).is_some_and(|it| has_numeric_call(&it, plan, steps))
+/// Returns a warning if a quotient has a fraction in `PostgreSQL` but not here, or the reverse.
+fn division_warning(
+    operands: [&Expr; 2],
+    quotient: &Expr,
+    node: &LogicalPlan,
+) -> Option<&'static str> {
+    let type_of = |it: &Expr| it.get_type(&merge_schema(&node.inputs())).ok();
+    let is_count = |it: &Expr| is_computed_from(it, node, is_unsigned_call);
+    let is_whole = |it: &Expr| match type_of(it) {
+        Some(DataType::Decimal128(_, 0)) => is_count(it),
+        other => other.is_some_and(|it| it.is_integer()),
     };
-    let mut operands = vec![expr];
-    while let Some(operand) = operands.pop() {
-        let (name, arguments) = match operand {
-            Expr::AggregateFunction(it) => (it.func.name(), &it.params.args[..]),
-            Expr::WindowFunction(it) => (it.fun.name(), &it.params.args[..]),
-            Expr::ScalarFunction(it) => (it.name(), &it.args[..]),
-            _ => ("", &[][..]),
-        };
-        match operand {
-            _ if matches!(name, "date_part" | "factorial" | "round" | "sum") => return true,
-            _ if SELECTIONS.split(' ').any(|it| it == name) => operands.extend(arguments),
-            // An inner quotient is examined on its own.
-            Expr::BinaryExpr(it) if it.op != Operator::Divide => {
-                operands.extend([&*it.left, &it.right]);
-            }
-            Expr::Alias(Alias { expr, .. }) | Expr::Negative(expr) => operands.push(expr),
-            Expr::Case(it) => operands
-                .extend(it.when_then_expr.iter().map(|it| &*it.1).chain(it.else_expr.as_deref())),
-            Expr::Column(it) if node.inputs().into_iter().any(|input| trace(it, input)) => {
-                return true;
-            }
-            Expr::ScalarSubquery(it)
-                if it
-                    .subquery
-                    .schema()
-                    .columns()
-                    .iter()
-                    .any(|column| trace(column, &it.subquery)) =>
-            {
-                return true;
-            }
-            _ => {}
-        }
+    if operands.into_iter().any(|it| is_computed_from(it, node, is_numeric_call))
+        && type_of(quotient)?.is_integer()
+    {
+        return Some(DIVISION);
     }
-    false
+    (operands.into_iter().any(is_count)
+        && operands.into_iter().all(is_whole)
+        && type_of(quotient)?.is_decimal())
+    .then_some(UNSIGNED_DIVISION)
 }
 
-/// Returns whether an expression of a node passes a test, or is a column that holds one that does.
-fn comes_from(expr: &Expr, node: &LogicalPlan, test: &dyn Fn(&Expr, &LogicalPlan) -> bool) -> bool {
-    match expr {
-        Expr::Alias(it) => comes_from(&it.expr, node, test),
-        Expr::Column(column) => node
-            .inputs()
-            .into_iter()
-            .any(|input| source(column, input).is_some_and(|it| comes_from(&it, input, test))),
-        _ => test(expr, node),
-    }
+/// Returns whether a call gives an unsigned integer, whose common type with other integers is a decimal.
+fn is_unsigned_call(expr: &Expr) -> bool {
+    let names = "approx_distinct array_length array_ndims array_position cardinality dense_rank ntile rank regr_count row_number";
+    names.split(' ').any(|it| it == origin::call(expr).0)
 }
 
-/// Returns the expression over the inputs of a node that one of its columns has the values of.
-fn source(column: &Column, node: &LogicalPlan) -> Option<Expr> {
-    let at = node.schema().maybe_index_of_column(column)?;
-    let from_end = node.schema().fields().len() - 1 - at;
-    let call = |calls: &[Expr]| calls.iter().nth_back(from_end).cloned();
-    Some(match node {
-        LogicalPlan::Projection(it) => it.expr[at].clone(),
-        LogicalPlan::Aggregate(it) if let Some(call) = call(&it.aggr_expr) => call,
-        LogicalPlan::Window(it) if let Some(call) = call(&it.window_expr) => call,
-        LogicalPlan::SubqueryAlias(it) => it.input.schema().qualified_field(at).into(),
-        _ => column.clone().into(),
-    })
+/// Returns whether a call gives a `numeric` or a double in `PostgreSQL`, even for integers.
+fn is_numeric_call(expr: &Expr) -> bool {
+    matches!(origin::call(expr).0, "date_part" | "factorial" | "round" | "sum")
 }
 
 /// Rejects an outer column that is compared with itself or is all that a subquery selects, if that subquery has a column whose

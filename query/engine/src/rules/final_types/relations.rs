@@ -1,4 +1,4 @@
-//! Gives the columns of a `UNION` and of `VALUES` their final types. Each is enclosed in a derived table, which is planned here.
+//! Gives the columns of a set operation and of `VALUES` their final types. Each is enclosed in a derived table, which is planned here.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -23,6 +23,7 @@ use crate::rules::literals::Stage;
 use crate::rules::operands::{Conversion, Operand, align_results};
 use crate::rules::selects::{each_values, query_of, quoted, select_from};
 use crate::rules::set_operands::match_without_case;
+use crate::rules::sets::{is_set_operation, select_list};
 use crate::statement::visit;
 
 /// Plans the derived tables of [`mark_unions`].
@@ -175,6 +176,7 @@ pub fn unify_unions(plan: LogicalPlan) -> Result<LogicalPlan> {
                 None => Ok(plan),
             }
         }
+        LogicalPlan::Join(ref join) if is_set_operation(join) => unify_matches(unify_inputs(plan)?),
         LogicalPlan::Distinct(Distinct::All(_))
         | LogicalPlan::Join(_)
         | LogicalPlan::SubqueryAlias(_)
@@ -182,6 +184,34 @@ pub fn unify_unions(plan: LogicalPlan) -> Result<LogicalPlan> {
         | LogicalPlan::Copy(_) => unify_inputs(plan),
         _ => Ok(plan),
     }
+}
+
+/// Gives the numbers and times of `INTERSECT` or `EXCEPT` the common type of both inputs. The join returns those of the left one.
+fn unify_matches(join: LogicalPlan) -> Result<LogicalPlan> {
+    let is_time = |it: &DataType| matches!(it, DataType::Date32 | DataType::Timestamp(..));
+    let targets = join.schema().fields().iter().enumerate().map(|(index, field)| {
+        let (mut column, own) = (UnionColumn::default(), field.data_type());
+        join.inputs().into_iter().for_each(|it| column.add(select_list(it), index));
+        let is_alike =
+            column.types.iter().all(DataType::is_numeric) || column.types.iter().all(is_time);
+        match column.target().filter(|_| is_alike) {
+            // The literal is not returned, so the integers need not fit a double.
+            Some((Conversion::CheckIntegers, _)) if own.is_integer() => {
+                (Conversion::None, DataType::Decimal128(21, 1))
+            }
+            target => target.unwrap_or((Conversion::None, own.clone())),
+        }
+    });
+    let targets: Vec<_> = targets.collect();
+    // A `REAL` equals a literal only after that has been rounded too. Other values are compared exactly.
+    let join = join.map_children(|input| {
+        let reals = input.schema().fields().iter().zip(&targets).map(|(own, (_, to))| {
+            (Conversion::None, if *to == DataType::Float32 { to } else { own.data_type() }.clone())
+        });
+        let reals: Vec<_> = reals.collect();
+        cast_columns(input, &reals).map(Transformed::yes)
+    });
+    cast_columns(join?.data.recompute_schema()?, &targets)
 }
 
 /// The values of one column in all branches of a union.
@@ -216,6 +246,15 @@ impl UnionColumn {
 
     /// Returns the conversion of the values, and their common type after it.
     fn target(&self) -> Option<(Conversion, DataType)> {
+        let is_real = |it: &Operand| matches!(it, Operand::Float(DataType::Float32));
+        if self.numbers.iter().any(is_real)
+            && self
+                .numbers
+                .iter()
+                .all(|it| is_real(it) || matches!(it, Operand::Literal { .. } | Operand::Null))
+        {
+            return Some((Conversion::None, DataType::Float32));
+        }
         let is_uniform = self.types.iter().all(|it| *it == self.types[0]);
         let conversion =
             if is_uniform { Conversion::None } else { Conversion::shared(&self.numbers) };
@@ -306,14 +345,8 @@ fn cast_columns(input: LogicalPlan, to: &[(Conversion, DataType)]) -> Result<Log
 }
 
 fn mark_union(body: &mut SetExpr) {
-    let mut operation = &*body;
-    while let SetExpr::SetOperation { op, left, .. } = operation {
-        if *op == SetOperator::Union {
-            *body = *enclosed(query_of(Box::new(body.clone())));
-            return;
-        }
-        // A union can be a right operand only in parentheses, which make it a subquery.
-        operation = left;
+    if matches!(body, SetExpr::SetOperation { .. }) {
+        *body = *enclosed(query_of(Box::new(body.clone())));
     }
 }
 

@@ -76,7 +76,7 @@ impl Decoder<'_> {
             oid::INT8 => return trimmed.parse::<i64>().ok().map(Into::into),
             oid::NUMERIC => return decimal(trimmed),
             oid::BYTEA => {
-                return pyralog_engine::parse_bytea(text).map(|it| ScalarValue::Binary(Some(it)));
+                return pyralog_tables::parse_bytea(text).map(|it| ScalarValue::Binary(Some(it)));
             }
             oid::UUID => return uuid::normalize(text).map(Into::into),
             oid::DATE => return self.time(text, ColumnType::Date),
