@@ -25,6 +25,10 @@ type Member = Arc<dyn PhysicalExpr>;
 pub(super) fn hide_false_facts(node: Plan) -> Result<Transformed<Plan>> {
     // Grouping sets replace keys with null, so these are no longer constant or equal.
     if node.downcast_ref::<AggregateExec>().is_some_and(|it| !it.group_expr().is_single()) {
+        // Sorted group keys would also precede the sort keys of a call, even for a set that lacks them.
+        let is_ordered = needs_order(&node);
+        let hide = |it| if is_ordered { OpaqueExec::above(it) } else { it };
+        let node = node.map_children(|it| Ok(Transformed::yes(hide(it))))?.data;
         return Ok(Transformed::yes(OpaqueExec::above(node)));
     }
     // Each branch would be sorted without the keys that are equal in it, and the union would then not count as sorted.

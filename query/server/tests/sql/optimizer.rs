@@ -648,3 +648,17 @@ fn a_sort_and_its_limit_follow_rows_that_once_had_that_order() {
         ],
     );
 }
+
+#[test]
+fn the_total_of_a_rollup_ignores_the_order_of_its_key() {
+    let ranked = "SELECT v, rank() OVER (ORDER BY k) AS r FROM t";
+    check(
+        "CREATE VIEW t AS SELECT * FROM (VALUES (1, 30), (2, 10), (2, 20)) v(k, v)",
+        &[(
+            &format!(
+                "SELECT r, (array_agg(v ORDER BY v))[1] FROM ({ranked}) GROUP BY ROLLUP (r) ORDER BY r"
+            ),
+            "1,30 2,10 ,10",
+        )],
+    );
+}
