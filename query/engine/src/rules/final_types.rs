@@ -242,9 +242,10 @@ fn read_literals(results: Vec<&mut Expr>, schema: &DFSchema) {
     let Ok(types) = others.iter().map(|it| it.get_type(schema)).collect::<Result<Vec<_>>>() else {
         return;
     };
+    let own = common_type(types.iter()).filter(|it| it.is_numeric() || *it == DataType::Boolean);
+    let wider = own.as_ref().filter(|it| it.is_integer()).map(|_| DataType::Int64);
     if let Some(to) =
-        common_type(types.iter()).filter(|it| it.is_numeric() || *it == DataType::Boolean)
-        && texts.iter().all(|it| is_valid_literal(it, &to))
+        own.into_iter().chain(wider).find(|to| texts.iter().all(|it| is_valid_literal(it, to)))
     {
         for text in texts {
             let digits = text.as_literal().and_then(|it| without_exponent(it.try_as_str()??));

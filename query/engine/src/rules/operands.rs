@@ -25,6 +25,9 @@ const SHORT_DIGITS_MAX: u16 = 15;
 /// The digits that identify every double.
 const DOUBLE_DIGITS_MAX: u16 = 17;
 
+/// The digits before or after the point up to which a literal is within the range of a `REAL`.
+const REAL_EXPONENT_MAX: u16 = 37;
+
 /// The least size of a literal that shares a result with a decimal. Earlier releases printed such results with these places.
 const SHARED_SIZE_MIN: Size = Size { whole: 15, places: 15 };
 
@@ -115,6 +118,8 @@ pub(super) enum Conversion {
     None,
     /// Decimals become floats of this type.
     ToFloat(DataType),
+    /// Decimals, and doubles with an exact value, become `REAL`.
+    ToReal,
     /// Doubles with an exact value become decimals of this type.
     ToDecimal(DataType),
     /// Integers fail if a double would change them.
@@ -136,6 +141,11 @@ impl Conversion {
         });
         if has(|it| matches!(it, Operand::Other)) {
             return Self::None;
+        }
+        let fits_real = largest(operands, Operand::literal_size)
+            .is_none_or(|it| it.whole.max(it.places) <= REAL_EXPONENT_MAX);
+        if fits_real && widest_float(operands) == Some(DataType::Float32) {
+            return Self::ToReal;
         }
         let (Some(literals), None) =
             (largest(operands, Operand::literal_size), widest_float(operands))
@@ -177,6 +187,14 @@ impl Conversion {
         Self::exact(if literals.places > SHARED_SIZE_MIN.places { all } else { literals }, all)
     }
 
+    /// Returns the conversion of an `IN` list with several items. Unlike `=`, it compares a `REAL` with literals as `REAL`.
+    fn listed(operands: &[Operand]) -> Self {
+        match Self::shared(operands) {
+            Self::ToReal => Self::ToReal,
+            _ => Self::compared(operands),
+        }
+    }
+
     fn exact(size: Size, all: Size) -> Self {
         match (size.decimal(), size.max(all).decimal()) {
             (Some(decimal), Some(_)) => Self::ToDecimal(decimal),
@@ -196,6 +214,7 @@ impl Conversion {
     pub(super) fn result(&self, own: &DataType) -> DataType {
         let to = match (self, element(own)) {
             (Self::ToFloat(to), from) if from.is_decimal() => to.clone(),
+            (Self::ToReal, from) if from.is_decimal() || from.is_floating() => DataType::Float32,
             (Self::ToDecimal(to), DataType::Float64) => to.clone(),
             (Self::ToZone(zone), DataType::Date32 | DataType::Date64) => {
                 DataType::Timestamp(TimeUnit::Microsecond, Some(Arc::clone(zone)))
@@ -267,10 +286,14 @@ pub(super) fn align_comparisons(mut node: LogicalPlan) -> Result<LogicalPlan> {
     // These are the equalities of `USING`, `INTERSECT` and `EXCEPT`, whose inputs may have the same column names.
     if let LogicalPlan::Join(join) = &mut node {
         let [left, right] = [0, 1].map(|it| values_of(&inputs[it..=it]));
-        join.on.iter_mut().for_each(|(a, b)| align(vec![(a, left), (b, right)]));
+        join.on
+            .iter_mut()
+            .for_each(|(a, b)| align(vec![(a, left), (b, right)], Conversion::compared));
     }
     let values = ExactValues { schema: &merge_schema(&inputs), inputs: &inputs };
     rewrite_expressions(node, |mut expr| {
+        let is_list = matches!(&expr, Expr::InList(it) if it.list.len() > 1);
+        let choose = if is_list { Conversion::listed } else { Conversion::compared };
         let operands = match &mut expr {
             Expr::InSubquery(InSubquery { expr: value, subquery, .. })
             | Expr::SetComparison(SetComparison { expr: value, subquery, .. }) => {
@@ -283,7 +306,7 @@ pub(super) fn align_comparisons(mut node: LogicalPlan) -> Result<LogicalPlan> {
             // The planner makes such calls of `ANY`, `ALL` and `@>`.
             Expr::ScalarFunction(call) if call.name().starts_with("array_has") => {
                 let operands = list_operands(call);
-                align(operands.iter_mut().map(|it| (it, values)).collect());
+                align(operands.iter_mut().map(|it| (it, values)).collect(), Conversion::compared);
                 unify_decimals(operands, values.schema);
                 Vec::new()
             }
@@ -294,7 +317,7 @@ pub(super) fn align_comparisons(mut node: LogicalPlan) -> Result<LogicalPlan> {
             }
             other => compared_values(other),
         };
-        align(operands.into_iter().map(|it| (it, values)).collect());
+        align(operands.into_iter().map(|it| (it, values)).collect(), choose);
         Ok(expr)
     })
 }
@@ -321,9 +344,9 @@ fn is_column(expr: &Expr, schema: &DFSchema) -> bool {
     }
 }
 
-fn align(compared: Vec<(&mut Expr, ExactValues<'_>)>) {
+fn align(compared: Vec<(&mut Expr, ExactValues<'_>)>, choose: fn(&[Operand]) -> Conversion) {
     let operands: Vec<_> = compared.iter().map(|(it, values)| operand(it, *values)).collect();
-    let conversion = Conversion::compared(&operands);
+    let conversion = choose(&operands);
     if !matches!(conversion, Conversion::None) {
         for (expr, values) in compared {
             *expr = conversion.apply_exactly(std::mem::take(expr), values);
@@ -335,6 +358,6 @@ fn align_with_rows(value: &mut Expr, rows: &mut Subquery, values: ExactValues<'_
     let plan = Arc::clone(&rows.subquery);
     let ([column], input) = (&plan.schema().columns()[..], [&*plan]) else { return Ok(()) };
     let (written, mut column) = (Expr::Column(column.clone()), Expr::Column(column.clone()));
-    align(vec![(value, values), (&mut column, values_of(&input))]);
+    align(vec![(value, values), (&mut column, values_of(&input))], Conversion::compared);
     if column == written { Ok(()) } else { project_rows(rows, column) }
 }

@@ -246,15 +246,6 @@ impl UnionColumn {
 
     /// Returns the conversion of the values, and their common type after it.
     fn target(&self) -> Option<(Conversion, DataType)> {
-        let is_real = |it: &Operand| matches!(it, Operand::Float(DataType::Float32));
-        if self.numbers.iter().any(is_real)
-            && self
-                .numbers
-                .iter()
-                .all(|it| is_real(it) || matches!(it, Operand::Literal { .. } | Operand::Null))
-        {
-            return Some((Conversion::None, DataType::Float32));
-        }
         let is_uniform = self.types.iter().all(|it| *it == self.types[0]);
         let conversion =
             if is_uniform { Conversion::None } else { Conversion::shared(&self.numbers) };
