@@ -207,7 +207,11 @@ fn a_rebalance_and_a_retirement_under_load_lose_no_record() {
     };
     let moves = |result: FinishedCommand| result.json()["moves"].as_array().unwrap().len();
     until(|| cluster.client().list_moves(MoveSelection::Rebalance).ok());
-    assert_eq!(moves(ask(&cluster, "cluster rebalance --dry-run")), 3);
+    // Depending on the random node ids, a fourth move only changes a preferred leader.
+    let plan = ask(&cluster, "cluster rebalance --dry-run").json();
+    let joined = &cluster.nodes[3].as_ref().unwrap().ready["node"];
+    let targets = plan["moves"].as_array().unwrap().iter().map(|it| it["to"].as_array().unwrap());
+    assert_eq!(targets.filter(|nodes| nodes.contains(joined)).count(), 3, "{plan}");
     assert_eq!(moves(ask(&cluster, "cluster moves")), 0);
 
     ask(&cluster, "partition move a 0 --to node-3,node-1,node-2 --no-wait").json();
