@@ -136,6 +136,9 @@ pub const GUARDED_NODES_MAX: usize = 500;
 /// The least number of places of a quotient by a decimal of 38 digits. `PostgreSQL` gives a quotient below 1 as many.
 pub const QUOTIENT_FRACTION_DIGITS: i8 = 20;
 
+/// The places of a quotient of whole numbers, one of which is too long for a `BIGINT`. A 128-bit decimal has room for them and a rank.
+pub const WHOLE_QUOTIENT_FRACTION_DIGITS: i8 = 16;
+
 /// The least number of places of a quotient of decimals that is compared, cast or chosen. The widest decimal has as many more
 /// before the point.
 pub const INTERMEDIATE_FRACTION_DIGITS: i8 = 38;

@@ -27,10 +27,8 @@ use datafusion::sql::sqlparser::ast::{
 
 use super::as_text;
 use super::differences::{as_interval, convert_operands};
-use super::numbers::{
-    TRUE_DIVIDE, allow_negative_difference, keep_fraction, scaled_interval, signed,
-};
-use super::quotients::{decimal_scale, dividend, wide_decimal, with_scale};
+use super::numbers::{TRUE_DIVIDE, convert_unsigned, keep_fraction, scaled_interval, signed};
+use super::quotients::{UNSIGNED_DIGITS, decimal_scale, dividend, wide_decimal, with_scale};
 use super::rounding::check_fits_double;
 use crate::limits::{FACTOR_FRACTION_DIGITS, QUOTIENT_FRACTION_DIGITS};
 use crate::mixed::{fraction_digits, without_exponent};
@@ -50,6 +48,9 @@ const ROUNDED: &str = "$rounded";
 
 /// The operator that marks a call of `round`, whose result has more digits before the point than its argument.
 const NARROWED: &str = "$narrowed";
+
+/// The operator that marks a call of `floor` or `ceil`, or of `trunc` without a number of places.
+const WHOLE: &str = "$whole";
 
 /// The operator that marks the operand of a cast to text.
 const AS_TEXT: &str = "$text";
@@ -78,6 +79,7 @@ impl VisitorMut for MarkExactCasts {
         }
         if let ast::Expr::Floor { expr: value, .. } | ast::Expr::Ceil { expr: value, .. } = expr {
             mark(value, TRUNCATED);
+            mark(expr, WHOLE);
         }
         if let ast::Expr::Function(call) = expr
             && let name @ ("round" | "trunc" | "floor" | "ceil") =
@@ -94,6 +96,8 @@ impl VisitorMut for MarkExactCasts {
             }
             if name == "round" {
                 mark(expr, NARROWED);
+            } else if rest.is_empty() {
+                mark(expr, WHOLE);
             }
         }
         let ast::Expr::Cast { expr: value, data_type, .. } = expr else {
@@ -202,7 +206,7 @@ impl ExprPlanner for ExactArithmetic {
             return Ok(PlannerResult::Planned(interval));
         }
         convert_operands(&mut expr, schema);
-        allow_negative_difference(&mut expr, schema);
+        convert_unsigned(&mut expr, schema);
         match &expr.op {
             BinaryOperator::Custom(name) if name == AS_TEXT => {
                 as_text::convert(&mut expr.left, schema);
@@ -228,6 +232,9 @@ impl ExprPlanner for ExactArithmetic {
             }
             BinaryOperator::Custom(name) if name == NARROWED => {
                 return Ok(PlannerResult::Planned(narrowed(expr.left, schema)));
+            }
+            BinaryOperator::Custom(name) if name == WHOLE => {
+                return Ok(PlannerResult::Planned(without_places(expr.left, schema)));
             }
             BinaryOperator::Divide
                 if [&expr.right, &expr.left]
@@ -312,6 +319,20 @@ fn before_truncation(value: Expr, schema: &DFSchema) -> Expr {
         Ok(DataType::Int64 | DataType::UInt64) => Step::FitsDouble.of(value),
         Ok(DataType::Decimal128(precision @ ..DECIMAL128_MAX_PRECISION, scale)) => {
             cast(value, DataType::Decimal128(precision + 1, scale))
+        }
+        _ => value,
+    }
+}
+
+/// Drops the places of a quotient that has been truncated, which are zeros.
+fn without_places(value: Expr, schema: &DFSchema) -> Expr {
+    match value.get_type(schema) {
+        Ok(DataType::Decimal128(precision, scale) | DataType::Decimal256(precision, scale))
+            if let digits @ ..=DECIMAL128_MAX_PRECISION =
+                precision.saturating_sub_signed(scale)
+                && has_quotient(&value) =>
+        {
+            cast(value, DataType::Decimal128(digits.max(UNSIGNED_DIGITS), 0))
         }
         _ => value,
     }

@@ -14,7 +14,7 @@ use datafusion::logical_expr::{
 use datafusion::sql::sqlparser::ast::BinaryOperator;
 
 use super::differences::as_interval;
-use super::quotients::{LEAST_DIVIDEND_PLACES, with_scale};
+use super::quotients::{LEAST_DIVIDEND_PLACES, UNSIGNED_DIGITS, with_scale};
 use crate::function::{conversion, scalar_function};
 
 pub(super) const INTERVAL: DataType = DataType::Interval(IntervalUnit::MonthDayNano);
@@ -47,19 +47,26 @@ pub(super) fn keep_fraction(expr: &mut RawBinaryExpr, schema: &DFSchema) {
     }
 }
 
-/// Gives a difference of unsigned integers, such as two ranks, the type that it has with a signed operand.
-pub(super) fn allow_negative_difference(expr: &mut RawBinaryExpr, schema: &DFSchema) {
-    if expr.op == BinaryOperator::Minus
-        && matches!(expr.right.get_type(schema), Ok(DataType::UInt64))
-    {
-        expr.left = signed(std::mem::take(&mut expr.left), schema);
-    }
+/// Makes an unsigned operand, such as a rank, a decimal where the planner would give the operation a wrong type: a difference can be
+/// negative, and a quotient with a signed operand has a fraction.
+pub(super) fn convert_unsigned(expr: &mut RawBinaryExpr, schema: &DFSchema) {
+    let is_unsigned = |it: &Expr| matches!(it.get_type(schema), Ok(DataType::UInt64));
+    let is_signed = |it: &Expr| it.get_type(schema).is_ok_and(|it| it.is_signed_integer());
+    let operand = match expr.op {
+        BinaryOperator::Minus if is_unsigned(&expr.right) => &mut expr.left,
+        BinaryOperator::Divide if is_signed(&expr.right) => &mut expr.left,
+        BinaryOperator::Divide if is_unsigned(&expr.right) && is_signed(&expr.left) => {
+            &mut expr.right
+        }
+        _ => return,
+    };
+    *operand = signed(std::mem::take(operand), schema);
 }
 
 /// Casts an unsigned integer of 64 bits to a decimal.
 pub(super) fn signed(value: Expr, schema: &DFSchema) -> Expr {
     match value.get_type(schema) {
-        Ok(DataType::UInt64) => cast(value, DataType::Decimal128(20, 0)),
+        Ok(DataType::UInt64) => cast(value, DataType::Decimal128(UNSIGNED_DIGITS, 0)),
         _ => value,
     }
 }

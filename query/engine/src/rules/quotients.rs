@@ -17,7 +17,12 @@ use datafusion::logical_expr::{
 use super::arithmetic::Step;
 use super::rational::Formula;
 use super::{compared_operands, input_schema, rewrite_expressions};
-use crate::limits::{INTERMEDIATE_FRACTION_DIGITS, QUOTIENT_FRACTION_DIGITS};
+use crate::limits::{
+    INTERMEDIATE_FRACTION_DIGITS, QUOTIENT_FRACTION_DIGITS, WHOLE_QUOTIENT_FRACTION_DIGITS,
+};
+
+/// The digits of the decimal that is the common type of signed and unsigned integers of 64 bits.
+pub(super) const UNSIGNED_DIGITS: u8 = 20;
 
 /// The places that Arrow adds to those of a dividend.
 const ADDED_PLACES: i8 = 4;
@@ -159,9 +164,21 @@ impl Quotients<'_> {
     }
 }
 
-/// Adds places to a dividend if an operand has 38 digits and a fraction. A field of a log gets that type without the user's choice,
-/// and its values can differ by many orders of magnitude.
+/// Adds places to a dividend if an operand has 38 digits and a fraction, or is a long whole number. Fields of a log and ranks get
+/// these types without the user's choice, and their values can differ by many orders of magnitude.
 pub(super) fn dividend(left: Expr, right: &Expr, schema: &DFSchema) -> Expr {
+    if let Some(divisor) = whole_digits(right, schema)
+        && let Some(digits) = whole_digits(&left, schema)
+        && digits.max(divisor) >= UNSIGNED_DIGITS
+    {
+        let places = WHOLE_QUOTIENT_FRACTION_DIGITS - ADDED_PLACES;
+        // Many readers of Arrow and Parquet lack 256-bit decimals.
+        return if digits.saturating_add_signed(places + ADDED_PLACES) <= DECIMAL128_MAX_PRECISION {
+            cast(left, DataType::Decimal128(digits.saturating_add_signed(places), places))
+        } else {
+            with_scale(left, places, schema)
+        };
+    }
     let is_wide = |it: &Expr| {
         matches!(
             it.get_type(schema),
@@ -179,6 +196,15 @@ pub(super) fn dividend(left: Expr, right: &Expr, schema: &DFSchema) -> Expr {
         with_scale(left, least, schema)
     } else {
         left
+    }
+}
+
+/// Returns the most digits of an integer, or of a decimal without places.
+fn whole_digits(value: &Expr, schema: &DFSchema) -> Option<u8> {
+    match value.get_type(schema).ok()? {
+        DataType::Decimal128(digits, 0) | DataType::Decimal256(digits, 0) => Some(digits),
+        DataType::UInt64 => Some(UNSIGNED_DIGITS),
+        other => other.is_integer().then_some(UNSIGNED_DIGITS - 1),
     }
 }
 

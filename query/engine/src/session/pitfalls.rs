@@ -20,7 +20,6 @@ use crate::walk::visit_expressions;
 
 const CARET: &str = "`^` is the exclusive or in a query on logs and files: write power(a, b) for a power, or a XOR b";
 const DIVISION: &str = "`/` drops the remainder, because this sum, extract or round is an integer: cast it to DOUBLE for a fraction, or to BIGINT";
-const UNSIGNED_DIVISION: &str = "`/` keeps four places, because a rank or the length of a list is unsigned: cast it to BIGINT to drop the remainder, or to DOUBLE for more places";
 const FIRST_MATCH: &str = "array_remove and array_replace change only the first match: append _all to the name, or _n and give a count";
 const SPACESHIP: &str = "`<=>` without a vector is IS NOT DISTINCT FROM";
 const SPACESHIP_HINT: &str = "for the cosine distance, write embedding::vector <=> '[1,0]'";
@@ -161,7 +160,10 @@ impl<'a> Pitfalls<'a> {
                 self.has_caret.then_some(CARET)
             }
             Expr::BinaryExpr(it) if it.op == Operator::Divide => {
-                division_warning([&it.left, &it.right], expr, node)
+                let is_numeric = |it: &Expr| is_computed_from(it, node, is_numeric_call);
+                ((is_numeric(&it.left) || is_numeric(&it.right))
+                    && expr.get_type(&merge_schema(&node.inputs())).ok()?.is_integer())
+                .then_some(DIVISION)
             }
             Expr::ScalarFunction(it) => {
                 matches!(it.name(), "array_remove" | "array_replace").then_some(FIRST_MATCH)
@@ -204,35 +206,6 @@ impl<'a> Pitfalls<'a> {
             _ => false,
         }
     }
-}
-
-/// Returns a warning if a quotient has a fraction in `PostgreSQL` but not here, or the reverse.
-fn division_warning(
-    operands: [&Expr; 2],
-    quotient: &Expr,
-    node: &LogicalPlan,
-) -> Option<&'static str> {
-    let type_of = |it: &Expr| it.get_type(&merge_schema(&node.inputs())).ok();
-    let is_count = |it: &Expr| is_computed_from(it, node, is_unsigned_call);
-    let is_whole = |it: &Expr| match type_of(it) {
-        Some(DataType::Decimal128(_, 0)) => is_count(it),
-        other => other.is_some_and(|it| it.is_integer()),
-    };
-    if operands.into_iter().any(|it| is_computed_from(it, node, is_numeric_call))
-        && type_of(quotient)?.is_integer()
-    {
-        return Some(DIVISION);
-    }
-    (operands.into_iter().any(is_count)
-        && operands.into_iter().all(is_whole)
-        && type_of(quotient)?.is_decimal())
-    .then_some(UNSIGNED_DIVISION)
-}
-
-/// Returns whether a call gives an unsigned integer, whose common type with other integers is a decimal.
-fn is_unsigned_call(expr: &Expr) -> bool {
-    let names = "approx_distinct array_length array_ndims array_position cardinality dense_rank ntile rank regr_count row_number";
-    names.split(' ').any(|it| it == origin::call(expr).0)
 }
 
 /// Returns whether a call gives a `numeric` or a double in `PostgreSQL`, even for integers.
