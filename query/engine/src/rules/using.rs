@@ -28,7 +28,8 @@ use crate::statement::{binary, call, dotted, visit};
 /// The unknown name in a trial statement, and the start of the names of the tables that separate its other tables.
 const TRIAL: &str = "$trial";
 
-/// Rewrites the joins of each `SELECT`. In a statement on tables, `*` has the shared columns first, as in `PostgreSQL`.
+/// Rewrites the joins of each `SELECT`. `*` has a shared column in its left position, as in `DuckDB`. In a statement on tables, it
+/// has the shared columns first, as in `PostgreSQL`.
 ///
 /// # Errors
 /// Fails if the tables of such a join cannot be planned, or lack a shared column.
@@ -173,13 +174,11 @@ async fn columns_of_tables<F: Future<Output = Result<LogicalPlan>>>(
 /// A column of a join.
 #[derive(Clone)]
 struct JoinColumn {
-    /// The column in whose position `*` has this one. Of shared columns, it is the one whose table has the smallest name.
+    /// The column in whose position `*` has this one. Of shared columns, it is the left one.
     position: Column,
     /// The value is the first of these that is not null.
     sources: Vec<Column>,
     is_shared: bool,
-    /// Whether the column in `position` also has this value.
-    is_in_position: bool,
 }
 
 impl JoinColumn {
@@ -202,15 +201,13 @@ impl JoinColumn {
     }
 
     fn merged(&self, operator: &JoinOperator, right: &Self) -> Self {
-        use JoinOperator::{FullOuter, Left, LeftOuter, Right, RightOuter};
-        let first = if right.position < self.position { right } else { self };
-        let (sources, is_in_position) = match operator {
-            Left(_) | LeftOuter(_) => (self.sources.clone(), false),
-            Right(_) | RightOuter(_) => (right.sources.clone(), false),
-            FullOuter(_) => ([&self.sources[..], &right.sources].concat(), false),
-            _ => (self.sources.clone(), first.is_in_position),
+        use JoinOperator::{FullOuter, Right, RightOuter};
+        let sources = match operator {
+            Right(_) | RightOuter(_) => right.sources.clone(),
+            FullOuter(_) => [&self.sources[..], &right.sources].concat(),
+            _ => self.sources.clone(),
         };
-        Self { position: first.position.clone(), sources, is_shared: true, is_in_position }
+        Self { position: self.position.clone(), sources, is_shared: true }
     }
 }
 
@@ -332,7 +329,7 @@ impl Joins {
         }
         let columns = self.tables.next().into_iter().flatten().map(|position| {
             let sources = vec![position.clone()];
-            JoinColumn { position, sources, is_shared: false, is_in_position: true }
+            JoinColumn { position, sources, is_shared: false }
         });
         Ok(columns.collect())
     }
@@ -385,12 +382,11 @@ impl Joins {
             }
             let merged = left.merged(&kind, right);
             if self.is_on_tables {
-                first.push(JoinColumn { is_in_position: false, ..merged });
+                first.push(merged);
                 removed.extend([a, b]);
             } else {
-                let [kept, other] = if merged.position == left.position { [a, b] } else { [b, a] };
-                columns[kept] = merged;
-                removed.push(other);
+                columns[a] = merged;
+                removed.push(b);
             }
         }
         let all = equalities.into_iter().reduce(|a, b| binary(a, BinaryOperator::And, b));
@@ -405,14 +401,7 @@ fn expand(columns: &[JoinColumn], options: &WildcardAdditionalOptions) -> Result
     if options.opt_rename.is_some() {
         return not_impl_err!("RENAME after *");
     }
-    let item = |it: &JoinColumn| {
-        Some(if it.is_in_position {
-            SelectItem::UnnamedExpr(reference(&it.position))
-        } else {
-            it.item()
-        })
-    };
-    let mut items: Vec<_> = columns.iter().map(item).collect();
+    let mut items: Vec<_> = columns.iter().map(|it| Some(it.item())).collect();
     for it in options.opt_replace.iter().flat_map(|it| &it.items) {
         let (expr, alias) = (it.expr.clone(), it.column_name.clone());
         items[find(columns, &it.column_name)?] = Some(SelectItem::ExprWithAlias { expr, alias });
