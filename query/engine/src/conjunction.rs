@@ -7,17 +7,17 @@ use std::fmt;
 use std::sync::Arc;
 
 use datafusion::arrow::array::{
-    Array as _, ArrayRef, BooleanArray, BooleanBufferBuilder, NullArray, RecordBatch,
-    RecordBatchOptions, UInt32Array,
+    Array, ArrayRef, AsArray as _, BooleanArray, BooleanBufferBuilder, MAX_INLINE_VIEW_LEN,
+    NullArray, RecordBatch, RecordBatchOptions, UInt32Array, make_view,
 };
 use datafusion::arrow::buffer::BooleanBuffer;
 use datafusion::arrow::compute::take;
 use datafusion::arrow::datatypes::{DataType, Field, Schema};
-use datafusion::common::Result;
 use datafusion::common::cast::as_boolean_array;
 use datafusion::common::tree_node::Transformed;
+use datafusion::common::{Result, ScalarValue};
 use datafusion::logical_expr::{ColumnarValue, Operator};
-use datafusion::physical_expr::expressions::{BinaryExpr, Column};
+use datafusion::physical_expr::expressions::{BinaryExpr, Column, Literal};
 use datafusion::physical_expr::utils::collect_columns;
 use datafusion::physical_expr::{PhysicalExpr, conjunction, split_conjunction};
 use datafusion::physical_plan::filter::{FilterExec, FilterExecBuilder};
@@ -96,9 +96,39 @@ impl fmt::Display for Conjunction {
 
 /// Returns the rows for which a condition is true.
 fn passing(condition: &Expression, batch: &RecordBatch) -> Result<BooleanBuffer> {
+    if let Some(passed) = with_short_text(condition, batch) {
+        return Ok(passed);
+    }
     let results = condition.evaluate(batch)?.into_array(batch.num_rows())?;
     let results = as_boolean_array(&results)?;
-    Ok(results.nulls().map_or_else(|| results.values().clone(), |it| it.inner() & results.values()))
+    Ok(without_nulls(results.values().clone(), results))
+}
+
+/// Evaluates alternatives such as `level = 'warn' OR level = 'error'`, if each text fits in a view. Arrow's comparison has branches
+/// that the processor cannot predict.
+fn with_short_text(condition: &Expression, batch: &RecordBatch) -> Option<BooleanBuffer> {
+    let operation = condition.downcast_ref::<BinaryExpr>()?;
+    let (left, right) = (operation.left(), operation.right());
+    match (operation.op(), right.downcast_ref::<Literal>().map(Literal::value)) {
+        (Operator::Or, _) => Some(&with_short_text(right, batch)? | &with_short_text(left, batch)?),
+        (Operator::Eq, Some(ScalarValue::Utf8View(Some(text))))
+            if text.len() <= MAX_INLINE_VIEW_LEN as usize =>
+        {
+            let texts =
+                batch.column(left.downcast_ref::<Column>()?.index()).as_string_view_opt()?;
+            let (views, wanted) = (&texts.views()[..], make_view(text.as_bytes(), 0, 0));
+            let equal = BooleanBuffer::collect_bool(views.len(), |row| views[row] == wanted);
+            Some(without_nulls(equal, texts))
+        }
+        _ => None,
+    }
+}
+
+fn without_nulls(rows: BooleanBuffer, values: &dyn Array) -> BooleanBuffer {
+    match values.nulls() {
+        Some(valid) => valid.inner() & &rows,
+        None => rows,
+    }
 }
 
 /// Like [`passing`], but evaluates the condition only for `candidates`.

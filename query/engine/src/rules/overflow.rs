@@ -8,7 +8,8 @@ use datafusion::arrow::array::{ArrayRef, AsArray as _, ListArray, StringViewArra
 use datafusion::arrow::compute::kernels::{cmp, numeric};
 use datafusion::arrow::compute::{CastOptions, cast_with_options};
 use datafusion::arrow::datatypes::{
-    DataType, Decimal128Type, Decimal256Type, Field, FieldRef, Float64Type, Int64Type, i256,
+    DECIMAL128_MAX_PRECISION, DataType, Decimal128Type, Decimal256Type, Field, FieldRef,
+    Float64Type, Int64Type, i256,
 };
 use datafusion::arrow::util::display::array_value_to_string;
 use datafusion::common::{DFSchema, Result, exec_err};
@@ -59,7 +60,7 @@ pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
                 Some(data_type) => checked(Operator::Minus, cast(lit(0), data_type), *value),
                 None => Expr::Negative(value),
             },
-            expr => check_arithmetic(expr, &schema),
+            expr => check_arithmetic(scale_constant(expr, &schema), &schema),
         })
     })?;
     // The sum is computed in a type that cannot overflow, and the cast back fails if the result is too large.
@@ -80,6 +81,27 @@ pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
         let result = result.clone();
         Ok(Some(Box::new(move |sum| cast(sum, result))))
     })
+}
+
+/// Gives a constant the places of the decimal that it is added to or subtracted from. The result has the same type, but Arrow would
+/// otherwise multiply both operands for each row.
+fn scale_constant(mut expr: Expr, schema: &DFSchema) -> Expr {
+    let Expr::BinaryExpr(BinaryExpr { left, op: Operator::Plus | Operator::Minus, right }) =
+        &mut expr
+    else {
+        return expr;
+    };
+    let is_constant =
+        |it: &Expr| matches!(it, Expr::Cast(Cast { expr, .. }) if expr.as_literal().is_some());
+    let (constant, other) = if is_constant(left) { (left, right) } else { (right, left) };
+    if is_constant(constant)
+        && let Ok(DataType::Decimal128(digits, 0)) = constant.get_type(schema)
+        && let Ok(DataType::Decimal128(_, places @ 1..)) = other.get_type(schema)
+        && let digits @ ..=DECIMAL128_MAX_PRECISION = digits.saturating_add_signed(places)
+    {
+        **constant = cast(std::mem::take(&mut **constant), DataType::Decimal128(digits, places));
+    }
+    expr
 }
 
 /// Casts a summand to a wider type with the same scale. Arrow's cast would rescale and validate each value, which takes
