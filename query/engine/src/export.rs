@@ -104,6 +104,8 @@ impl ExportFormat {
             if compression.is_some() {
                 return plan_err!("only CSV, TSV and JSON files can be compressed as a whole");
             }
+            let options = copy.options.iter_mut().filter(|_| encoder == "PARQUET");
+            options.filter(|it| is(&it.0, "compression")).for_each(|it| add_level(&mut it.1));
         } else if let Some(at) = copy.options.iter().position(|it| is(&it.0, "compression")) {
             let name = copy.options.remove(at).1.to_string().trim_matches('\'').to_lowercase();
             compression = Compression::named(&name);
@@ -127,6 +129,16 @@ impl ExportFormat {
             _ => Ok(None),
         }
     }
+}
+
+/// Gives a codec of Parquet its usual level, which the writer requires.
+fn add_level(codec: &mut Value) {
+    let leveled = match &*codec.to_string().trim_matches('\'').to_lowercase() {
+        "zstd" => "zstd(3)",
+        "gzip" => "gzip(6)",
+        _ => return,
+    };
+    *codec = Value::SingleQuotedString(leveled.to_owned());
 }
 
 impl Compression {

@@ -109,8 +109,7 @@ impl Files {
             locations.retain(is_table);
         }
         let first = locations.first().map(ToString::to_string).unwrap_or_default();
-        let directory =
-            first.rsplit('/').nth(1).filter(|it| !name.contains(it) && !is_pattern(name));
+        let directory = first.rsplit('/').nth(1).filter(|it| !name.contains(it));
         if let Some((column, _)) = directory.and_then(|it| it.split_once('=')) {
             let warning = format!(
                 "{name}: directory names such as `{column}=…` are not columns; CREATE EXTERNAL TABLE reads them"

@@ -1,5 +1,6 @@
 //! Parses SQL text into statements.
 
+mod copy;
 mod dialect;
 mod graph;
 mod misread;
@@ -48,7 +49,7 @@ pub fn parse_with<T>(
         let rewritten = graph::rewrite(misread::correct(moment::join(tokens.clone()))?, &tokens)?;
         let rewritten =
             resolve_model_words(name_external(&expand_rdf_views(name_refresh(rewritten))));
-        let rewritten = tensors::rewrite(rewritten)?;
+        let rewritten = copy::rewrite(&tensors::rewrite(rewritten)?)?;
         let mut parser = DFParserBuilder::new(mark_asof_joins(postgres::rewrite(rewritten))?)
             .with_dialect(&SqlDialect)
             .build()?;

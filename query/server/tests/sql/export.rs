@@ -9,6 +9,7 @@ use datafusion::arrow::datatypes::{DataType, Field};
 use datafusion::arrow::ipc::writer::FileWriter;
 use datafusion::parquet::arrow::ArrowWriter;
 use pyralog_query::output::Format;
+use pyralog_query::parse;
 
 use crate::files::Local;
 use crate::server::Served;
@@ -51,6 +52,26 @@ fn every_format_holds_headers_and_nested_columns() {
         }
         assert!(fs::read(path).unwrap().starts_with(start), "{extension}");
     }
+}
+
+#[test]
+fn options_in_parentheses_are_those_of_postgresql_and_duckdb() {
+    let mut local = Local::new();
+    let (rows, text) = ("(SELECT 1 AS k, NULL::INT AS n, 'a;b' AS s)", local.path("out.txt"));
+    for (options, expected) in [
+        ("(FORMAT csv, HEADER)", "k,n,s\n1,,a;b\n"),
+        ("WITH (FORMAT 'csv', HEADER false, DELIMITER ';', NULL 'N', QUOTE '|');", "1;N;|a;b|\n"),
+    ] {
+        local.csv(&format!("COPY {rows} TO '{}' {options}", text.display()));
+        assert_eq!(fs::read_to_string(&text).unwrap(), expected);
+    }
+    let copy = format!("COPY {rows} TO '@/parts'");
+    local.csv(&format!("{copy} (FORMAT parquet, COMPRESSION zstd, PARTITION_BY (k, s))"));
+    assert_eq!(names(&local.path("parts")), ["k=1"]);
+    assert_eq!(local.csv("SELECT count(*) AS n FROM '@/parts/*/*/*.parquet'"), "n\n1\n");
+    assert!(local.warnings().contains("`s=…` are not columns"));
+    let failure = parse(&format!("{copy} (FORMAT csv, FREEZE)")).unwrap_err();
+    assert_eq!(failure.message(), "COPY cannot use the option `freeze`");
 }
 
 #[test]
