@@ -16,6 +16,8 @@ use serde_json::{Value, json};
 use crate::error::{TypeMismatch, cause};
 use crate::padded;
 
+const CAST_TEXT: &str = "cast the text, as in n::DOUBLE or t::TIMESTAMP; TRY_CAST gives null for the values that it cannot convert";
+
 /// A location in the SQL text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SourceSpan {
@@ -270,8 +272,9 @@ fn explain_text(status: Status, text: &str) -> Failure {
     // The planner reports this if the function exists but does not accept the argument types.
     const TYPES: &str = "No function matches the given name and argument types '";
     if let Some((call, _)) = text.split_once(TYPES).and_then(|(_, rest)| rest.split_once('\'')) {
-        return Failure::usage(format!("there is no function {call}"))
-            .hint("use TRY_CAST(column AS DOUBLE) to convert numeric text to a number");
+        let failure = Failure::usage(format!("there is no function {call}"));
+        // A literal is a `Utf8`.
+        return if call.contains("Utf8View") { failure.hint(CAST_TEXT) } else { failure };
     }
     if text.contains("Plan: [\"") {
         return Failure::new(status, "the optimizer cannot find a valid plan for this query")
@@ -299,7 +302,13 @@ fn explain_text(status: Status, text: &str) -> Failure {
     if message.contains("using format") && message.contains("input contains invalid characters") {
         return failure.hint("the format is a strftime pattern, such as '%Y-%m-%d %H:%M:%S'");
     }
-    if message.contains("Cannot cast string") || message.contains("arithmetic expression Utf8") {
+    if message.contains("arithmetic expression") && message.contains("Utf8") {
+        return failure.hint(CAST_TEXT);
+    }
+    if message.ends_with("operator: PGOverlap") {
+        return Failure::usage("`&&` is not supported").hint("write array_has_any(a, b)");
+    }
+    if message.contains("Cannot cast string") {
         return failure
             .hint("use TRY_CAST, which gives null for the values that it cannot convert");
     }

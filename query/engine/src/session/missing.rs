@@ -10,14 +10,20 @@ use crate::moment;
 use datafusion::sql::parser::Statement;
 
 /// Functions of other databases, and the expressions that replace them.
-const EQUIVALENTS: [(&str, &str); 7] = [
+const EQUIVALENTS: [(&str, &str); 13] = [
+    ("age", "a difference of timestamps"),
     ("arg_max argmax max_by", "first_value(x ORDER BY key DESC NULLS LAST)"),
     ("arg_min argmin min_by", "first_value(x ORDER BY key)"),
     ("count_if countif", "count(*) FILTER (WHERE condition)"),
+    ("date", "time::DATE"),
     ("date_diff datediff", "a difference of dates, or extract(epoch FROM later - earlier)"),
     ("every", "bool_and(condition)"),
     ("first last", "first_value(x ORDER BY key) or last_value(x ORDER BY key)"),
     ("if iif", "CASE WHEN condition THEN a ELSE b END"),
+    ("regexp_extract", "regexp_match(text, pattern)[1]"),
+    ("strftime", "to_char(time, pattern)"),
+    ("time_bucket", "date_bin(interval, time)"),
+    ("timezone", "time AT TIME ZONE zone"),
 ];
 
 impl Session {

@@ -9,6 +9,10 @@ use crate::failure::Failure;
 /// The bits of precision of a `FLOAT(p)` that is a double.
 const DOUBLE_BITS: std::ops::RangeInclusive<u8> = 25..=53;
 
+/// The functions of `DuckDB` that read files. The planner would look for a log with such a name.
+const FILE_READERS: &str =
+    "read_csv read_csv_auto read_json read_json_auto read_ndjson read_parquet";
+
 /// Corrects tokens that have no whitespace among them.
 ///
 /// # Errors
@@ -31,8 +35,10 @@ pub(super) fn correct(mut tokens: Vec<TokenWithSpan>) -> Result<Vec<TokenWithSpa
 
 fn check(tokens: &[TokenWithSpan]) -> Result<(), Failure> {
     let [first, second, rest @ ..] = tokens else { return Ok(()) };
-    let Token::Word(Word { value: word, quote_style: None, .. }) = &second.token else {
-        return Ok(());
+    let word = match &second.token {
+        Token::Word(Word { value, quote_style: None, .. }) => value,
+        Token::Sharp => "#",
+        _ => return Ok(()),
     };
     let is_number = matches!(first.token, Token::Number(..));
     let ends_operand = is_number
@@ -48,6 +54,12 @@ fn check(tokens: &[TokenWithSpan]) -> Result<(), Failure> {
         && !matches!(keyword(first), Keyword::AS | Keyword::FROM | Keyword::JOIN)
     {
         Err(Failure::usage("POSITIONAL JOIN is not supported").hint("join on row_number() OVER ()"))
+    } else if FILE_READERS.split(' ').any(|it| word.eq_ignore_ascii_case(it))
+        && rest.first().is_some_and(|it| it.token == Token::LParen)
+        && matches!(keyword(first), Keyword::FROM | Keyword::JOIN)
+    {
+        let failure = Failure::usage(format!("there is no function `{word}`"));
+        Err(failure.hint("write the path in single quotes as the table, as in FROM 'events.csv'"))
     } else {
         Ok(())
     }
