@@ -196,7 +196,10 @@ impl Export {
         )?;
         match &*copy.file_type.get_ext() {
             _ if [SAFETENSORS, ZARR].contains(&&*format.extension) => {}
-            "csv" => columns::nested_as_json(copy)?,
+            "csv" => {
+                columns::nested_as_json(copy)?;
+                columns::quote_texts(copy)?;
+            }
             "json" => columns::rows_as_json(copy)?,
             "parquet" => columns::for_parquet(copy)?,
             _ => Form::Arrow.plan(&mut copy.input)?,

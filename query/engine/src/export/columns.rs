@@ -1,8 +1,10 @@
 //! Converts columns where the writers of `DataFusion` would reject them or change their values.
 
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use datafusion::arrow::array::{AsArray as _, StringViewArray};
 use datafusion::arrow::datatypes::{DataType, Field, IntervalUnit, Schema, TimeUnit};
 use datafusion::common::Result;
 use datafusion::datasource::file_format::csv::CsvFormatFactory;
@@ -108,6 +110,66 @@ pub(super) fn nested_as_json(copy: &mut CopyTo) -> Result<()> {
     });
     project(copy, columns.collect())?;
     Form::Text.plan(&mut copy.input)
+}
+
+/// Quotes the text of a CSV file, because `DataFusion` would write an empty string, or one that equals the null marker, like a null.
+/// Options that are not known here keep its own quoting.
+pub(super) fn quote_texts(copy: &mut CopyTo) -> Result<()> {
+    let names =
+        ["format.delimiter", "format.quote", "format.null_value", "format.has_header", KEEP];
+    let option =
+        |at: usize, default: &str| copy.options.get(names[at]).map_or(default, |it| it).to_owned();
+    let [delimiter, quote, null] = [option(0, ","), option(1, "\""), option(2, "")];
+    // Other delimiters may occur in numbers and times, and a number stands for the character with that code.
+    let is_sign = |it: &str| matches!(it, "," | ";" | "\t" | "|" | "\"" | "'");
+    if !is_sign(&delimiter)
+        || !is_sign(&quote)
+        || null.contains(&delimiter)
+        || copy.options.keys().any(|it| !names.contains(&&**it))
+    {
+        return Ok(());
+    }
+    let quoting =
+        Quoting { special: [&delimiter, &quote, "\r\n"].concat().chars().collect(), quote, null };
+    let (name, types) = (format!("quote {quoting:?}"), [DataType::Utf8View, DataType::Utf8View]);
+    let header = quoting.clone();
+    let convert = conversion(&name, types, move |texts| {
+        let cells = texts.as_string_view().iter().map(|it| it.map(|it| quoting.cell(it)));
+        Ok(Arc::new(cells.collect::<StringViewArray>()))
+    });
+    let columns = copy.input.schema().iter().map(|column @ (_, field)| {
+        let value = match field.data_type() {
+            _ if copy.partition_by.contains(field.name()) => return column.into(),
+            own if own.is_string()
+                || matches!(own, DataType::Dictionary(_, it) if it.is_string()) =>
+            {
+                convert.call(vec![cast(column.into(), DataType::Utf8View)])
+            }
+            _ => column.into(),
+        };
+        value.alias(header.cell(field.name()))
+    });
+    let columns = columns.collect();
+    copy.options.insert("format.quote_style".to_owned(), "never".to_owned());
+    project(copy, columns)
+}
+
+#[derive(Clone, Debug)]
+struct Quoting {
+    /// The characters that only a quoted cell can contain.
+    special: Vec<char>,
+    quote: String,
+    null: String,
+}
+
+impl Quoting {
+    fn cell<'a>(&self, text: &'a str) -> Cow<'a, str> {
+        let Self { special, quote, null } = self;
+        if text != null && !text.contains(&special[..]) {
+            return text.into();
+        }
+        [quote, &*text.replace(quote, &quote.repeat(2)), quote].concat().into()
+    }
 }
 
 /// Encodes the rows of a JSON file, because `DataFusion` would write mixed and padded numbers as other values, and NaN as null. The

@@ -67,7 +67,18 @@ fn clauses(options: &[TokenWithSpan]) -> Result<Vec<TokenWithSpan>, Failure> {
                     _ => values,
                 });
             }
-            ("header", [], Some((_, key))) => pairs.push([word(key), word("true")]),
+            ("header", [] | [_], Some((_, key))) => {
+                let value = values.first().map_or_else(|| "true".to_owned(), Token::to_string);
+                let value = match &*value.trim_matches('\'').to_lowercase() {
+                    "true" | "on" | "1" => "true",
+                    "false" | "off" | "0" => "false",
+                    _ => return Err(Failure::usage("the option HEADER is true or false")),
+                };
+                pairs.push([word(key), word(value)]);
+            }
+            ("delimiter", [Token::SingleQuotedString(tab)], Some((_, key))) if tab == "\\t" => {
+                pairs.push([word(key), Token::SingleQuotedString("\t".to_owned())]);
+            }
             (_, [value], Some((_, key))) => pairs.push([word(key), value.clone()]),
             _ => {
                 return Err(Failure::usage(format!("COPY cannot use the option `{name}`")).hint(

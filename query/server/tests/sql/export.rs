@@ -75,6 +75,22 @@ fn options_in_parentheses_are_those_of_postgresql_and_duckdb() {
 }
 
 #[test]
+fn csv_quotes_the_text_that_would_be_read_as_null() {
+    let mut local = Local::new();
+    let rows = r#"(VALUES (1, ''), (2, NULL), (3, 'NA'), (4, 'a,"b'), (5, chr(10))) v (k, "s,t")"#;
+    for (options, expected) in [
+        ("HEADER 1", "k,\"s,t\"\n1,\"\"\n2,\n3,NA\n4,\"a,\"\"b\"\n5,\"\n\"\n"),
+        (
+            "HEADER 0, NULL 'NA', DELIMITER '\\t'",
+            "1\t\n2\tNA\n3\t\"NA\"\n4\t\"a,\"\"b\"\n5\t\"\n\"\n",
+        ),
+    ] {
+        local.csv(&format!("COPY (SELECT * FROM {rows}) TO '@/a.csv' ({options})"));
+        assert_eq!(fs::read_to_string(local.path("a.csv")).unwrap(), expected);
+    }
+}
+
+#[test]
 fn a_null_key_has_its_own_partition() {
     let mut local = Local::new();
     let rows = "(SELECT * FROM (VALUES (1, 0, ''), (2, NULL, NULL), (3, 0, NULL)) v (id, k, s))";
