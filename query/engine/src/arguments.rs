@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use datafusion::arrow::datatypes::Field;
+use datafusion::arrow::datatypes::{DataType, Field};
 use datafusion::common::ScalarValue;
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{
@@ -316,6 +316,13 @@ impl VisitorMut for Preparer {
         let Some(value) = placeholder_index(expr).and_then(|index| self.values.get(index)) else {
             return ControlFlow::Continue(());
         };
+        if self.contexts.last() == Some(&Context::Constant)
+            && matches!(value.data_type(), DataType::Timestamp(..) | DataType::Date32)
+            && let Some(ticks) = value.cast_to(&DataType::Int64).ok().as_ref().and_then(literal)
+        {
+            *expr = with_type(Expr::value(ticks), value);
+            return ControlFlow::Continue(());
+        }
         let constant = match self.contexts.last().copied().unwrap_or(Context::Clause) {
             Context::Comparison => return ControlFlow::Continue(()),
             context if context == Context::Constant || !self.is_typed => literal(value),
@@ -358,8 +365,8 @@ fn is_decimal(value: f64) -> bool {
     value.to_bits() == 0 || (1e-20..1e20).contains(&value.abs())
 }
 
-/// Wraps a placeholder in a cast to the type of its value.
-fn with_type(placeholder: Expr, value: &ScalarValue) -> Expr {
+/// Wraps an expression that stands for a value in a cast to the type of that value.
+fn with_type(expr: Expr, value: &ScalarValue) -> Expr {
     let data_type = Expr::value(SqlValue::SingleQuotedString(value.data_type().to_string()));
-    call("arrow_cast", vec![placeholder, data_type])
+    call("arrow_cast", vec![expr, data_type])
 }

@@ -271,7 +271,7 @@ pub fn explain(error: &DataFusionError) -> Failure {
 fn explain_text(status: Status, text: &str) -> Failure {
     // The planner reports this if the function exists but does not accept the argument types.
     const TYPES: &str = "No function matches the given name and argument types '";
-    if let Some((call, _)) = text.split_once(TYPES).and_then(|(_, rest)| rest.split_once('\'')) {
+    if let Some((call, _)) = text.split_once(TYPES).and_then(|(_, rest)| rest.split_once("'. ")) {
         let failure = Failure::usage(format!("there is no function {call}"));
         // A literal is a `Utf8`.
         return if call.contains("Utf8View") { failure.hint(CAST_TEXT) } else { failure };

@@ -138,6 +138,7 @@ def check_parameters(server: Server) -> None:
             (count + "status >= %s", "302", 2),
             (count + "status = %s", None, 0),
             (count + "ms > %s", Decimal("2.5"), 2),
+            (count + "ms > 2.5 AND 1 / %s > 0.00003", Decimal("30000"), 2),
             (count + "ok = %s", "yes", 1),
             (count + "path LIKE %s || '%%'", "/", 2),
             (count + "path LIKE %s ESCAPE '/'", "//lo%", 1),

@@ -311,9 +311,16 @@ impl ExprPlanner for JsonPlanner {
 
     fn plan_field_access(
         &self,
-        access: RawFieldAccessExpr,
+        mut access: RawFieldAccessExpr,
         schema: &DFSchema,
     ) -> Result<PlannerResult<RawFieldAccessExpr>> {
+        // The length of a list is unsigned, and its sum with another integer is a decimal.
+        if let GetFieldAccess::ListIndex { key } = &mut access.field_access
+            && matches!(key.get_type(schema), Ok(DataType::UInt64 | DataType::Decimal128(_, 0)))
+            && access.expr.get_type(schema).is_ok_and(|it| it.is_list())
+        {
+            **key = datafusion::logical_expr::cast(std::mem::take(&mut **key), DataType::Int64);
+        }
         Ok(match &access.field_access {
             GetFieldAccess::NamedStructField { name }
                 if access.expr.get_type(schema).is_ok_and(|it| it.is_string()) =>

@@ -13,6 +13,7 @@ use datafusion::logical_expr::{
     Expr, ExprSchemable as _, LogicalPlan, ScalarUDF, WindowFrameUnits, cast, lit, when,
 };
 
+use super::numbers::logarithm;
 use super::{aggregates, distances, input_schema, rewrite_expressions};
 use crate::function::conversion;
 
@@ -56,6 +57,12 @@ fn correct_arguments(expr: &mut Expr, schema: &DFSchema) -> Result<()> {
             if format.as_literal().and_then(ScalarValue::try_as_str) == Some(Some("base64")) =>
         {
             *format = lit("base64pad");
+        }
+        ("date_trunc", [unit, _])
+            if let Some(singular) =
+                unit.as_literal().and_then(|it| it.try_as_str()??.strip_suffix(['s', 'S'])) =>
+        {
+            *unit = lit(singular);
         }
         // The options of the first row would apply to all rows.
         ("array_sort", [_, options @ ..]) if options.iter().any(Expr::any_column_refs) => {
@@ -114,10 +121,9 @@ fn correct_result(expr: Expr, schema: &DFSchema) -> Result<Expr> {
             let stride = lit(ScalarValue::new_interval_mdn(0, 0, nanoseconds));
             Ok(cast(date_bin().call(vec![stride, time.clone()]), to))
         }
-        // The base would be rounded to the type of the value.
-        ("log", [base, value]) if value.get_type(schema)? == DataType::Float32 => {
-            let exact = call.func.call(vec![base.clone(), cast(value.clone(), DataType::Float64)]);
-            Ok(cast(exact, expr.get_type(schema)?))
+        ("log", [value]) => Ok(cast(logarithm(lit(10.0), value.clone()), expr.get_type(schema)?)),
+        ("log", [base, value]) => {
+            Ok(cast(logarithm(base.clone(), value.clone()), expr.get_type(schema)?))
         }
         ("array_intersect", [list, other])
             if let to @ DataType::List(_) = expr.get_type(schema)? =>
@@ -157,7 +163,10 @@ fn correct_result(expr: Expr, schema: &DFSchema) -> Result<Expr> {
                 .when(map.clone().is_not_null(), array_pop_back(expr.clone()))
                 .end()
         }
-        // Coercion would read the bytes as text.
+        // Coercion would read the list or the bytes as text.
+        ("character_length", [list]) if list.get_type(schema).is_ok_and(|it| it.is_list()) => {
+            Ok(cast(array_length(list.clone()), expr.get_type(schema)?))
+        }
         ("character_length", [bytes]) if bytes.get_type(schema).is_ok_and(|it| it.is_binary()) => {
             let length = conversion("byte_length", [DataType::Binary, DataType::Int32], |all| {
                 Ok(compute::kernels::length::length(all)?)

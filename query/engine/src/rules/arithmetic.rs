@@ -15,6 +15,7 @@ use datafusion::arrow::datatypes::{
 };
 use datafusion::common::tree_node::TreeNode as _;
 use datafusion::common::{DFSchema, Result, ScalarValue, exec_err, plan_err};
+use datafusion::functions::math::expr_fn::trunc;
 use datafusion::logical_expr::planner::{ExprPlanner, PlannerResult, RawBinaryExpr};
 use datafusion::logical_expr::{
     Cast, ColumnarValue, Expr, ExprSchemable as _, Operator, ScalarFunctionArgs, ScalarUDF,
@@ -27,9 +28,10 @@ use datafusion::sql::sqlparser::ast::{
 
 use super::as_text;
 use super::differences::{as_interval, convert_operands};
-use super::numbers::{TRUE_DIVIDE, convert_unsigned, keep_fraction, scaled_interval, signed};
-use super::quotients::{UNSIGNED_DIGITS, decimal_scale, dividend, wide_decimal, with_scale};
+use super::numbers::{TRUE_DIVIDE, keep_fraction, scaled_interval};
+use super::quotients::{decimal_scale, dividend, wide_decimal, with_scale};
 use super::rounding::check_fits_double;
+use super::unsigned::{UNSIGNED_DIGITS, convert_unsigned, is_integral, signed};
 use crate::limits::{FACTOR_FRACTION_DIGITS, QUOTIENT_FRACTION_DIGITS};
 use crate::mixed::{fraction_digits, without_exponent};
 use crate::statement::arguments;
@@ -365,7 +367,7 @@ fn is_multiple(interval: &Expr, unit_ns: i64) -> bool {
     }
 }
 
-/// Makes a cast to an integer round text, and a cast to a decimal use all places of a quotient.
+/// Makes a cast to an integer round text and drop the fraction of a quotient of integers, and a cast to a decimal use all places of a quotient.
 fn exact_cast(mut converted: Expr, schema: &DFSchema) -> Expr {
     if let Expr::Cast(Cast { expr: value, field }) | Expr::TryCast(TryCast { expr: value, field }) =
         &mut converted
@@ -373,6 +375,8 @@ fn exact_cast(mut converted: Expr, schema: &DFSchema) -> Expr {
         if field.data_type().is_integer() {
             if value.get_type(schema).is_ok_and(|it| it.is_string()) {
                 **value = Step::RoundText.of(std::mem::take(&mut **value));
+            } else if has_quotient(value) && is_integral(value, schema) {
+                **value = trunc(vec![std::mem::take(&mut **value)]);
             }
         } else if has_quotient(value) {
             **value = Step::Precise.of(std::mem::take(&mut **value));

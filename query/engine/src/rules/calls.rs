@@ -125,6 +125,7 @@ pub(super) fn bare(expr: &Expr) -> Expr {
             Expr::Cast { expr: inner, .. } | Expr::Nested(inner) => {
                 *expr = std::mem::replace(inner, Expr::value(Value::Null));
             }
+            Expr::TypedString(it) => *expr = Expr::Value(it.value.clone()),
             // The planner names a subquery like its column.
             Expr::Subquery(query) => match query.body.as_select().map(|it| &it.projection[..]) {
                 Some([SelectItem::UnnamedExpr(item)]) => *expr = item.clone(),
@@ -142,7 +143,8 @@ pub(super) fn bare(expr: &Expr) -> Expr {
             // The planner names `0.10` and `0.1` alike.
             Expr::Value(it) => {
                 if let Value::Number(text, _) = &mut it.value
-                    && let Some(double) = text.parse::<f64>().ok().filter(|_| text.contains('.'))
+                    && let Some(double) =
+                        text.parse::<f64>().ok().filter(|_| text.contains(['.', 'e', 'E']))
                 {
                     *text = format!("{double:?}");
                 }

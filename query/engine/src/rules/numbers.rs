@@ -1,8 +1,9 @@
-//! Adds `sign`, `true_divide`, negative ranks, and the product and the quotient of an interval and a number, which `DataFusion` lacks.
+//! Adds `sign`, `true_divide`, exact logarithms, and the product and the quotient of an interval and a number, which `DataFusion` lacks.
 
 use std::sync::Arc;
 
 use datafusion::arrow::array::{AsArray as _, IntervalMonthDayNanoArray};
+use datafusion::arrow::compute::binary;
 use datafusion::arrow::datatypes::{
     DataType, Float64Type, Int64Type, IntervalMonthDayNano, IntervalMonthDayNanoType, IntervalUnit,
 };
@@ -14,7 +15,7 @@ use datafusion::logical_expr::{
 use datafusion::sql::sqlparser::ast::BinaryOperator;
 
 use super::differences::as_interval;
-use super::quotients::{LEAST_DIVIDEND_PLACES, UNSIGNED_DIGITS, with_scale};
+use super::quotients::{LEAST_DIVIDEND_PLACES, with_scale};
 use crate::function::{conversion, scalar_function};
 
 pub(super) const INTERVAL: DataType = DataType::Interval(IntervalUnit::MonthDayNano);
@@ -36,6 +37,21 @@ pub(crate) fn sign() -> ScalarUDF {
     })
 }
 
+/// Returns a logarithm that is exact for a power of its base. That of `DataFusion` puts 1,000 below 10 to the power of 3.
+pub(super) fn logarithm(base: Expr, value: Expr) -> Expr {
+    let signature = Signature::uniform(2, vec![DataType::Float64], Volatility::Immutable);
+    let function = scalar_function("logarithm", signature, Some(DataType::Float64), |operands| {
+        let [bases, values] = [0, 1].map(|at| operands[at].as_primitive::<Float64Type>());
+        let each = |base: f64, value: f64| {
+            let near = value.log10() / base.log10();
+            let is_power = base.powf(near.round()).total_cmp(&value).is_eq();
+            if is_power { near.round() } else { near }
+        };
+        Ok(Arc::new(binary::<_, _, _, Float64Type>(bases, values, each)?))
+    });
+    function.call([base, value].map(|it| cast(it, DataType::Float64)).into())
+}
+
 /// Replaces the operator [`TRUE_DIVIDE`] with `/`.
 pub(super) fn keep_fraction(expr: &mut RawBinaryExpr, schema: &DFSchema) {
     let is_integer = |it: &Expr| it.get_type(schema).is_ok_and(|it| it.is_integer());
@@ -44,30 +60,6 @@ pub(super) fn keep_fraction(expr: &mut RawBinaryExpr, schema: &DFSchema) {
         if is_integer(&expr.right) && is_integer(&expr.left) {
             expr.left = with_scale(std::mem::take(&mut expr.left), LEAST_DIVIDEND_PLACES, schema);
         }
-    }
-}
-
-/// Makes an unsigned operand, such as a rank, a decimal where the planner would give the operation a wrong type: a difference can be
-/// negative, and a quotient with a signed operand has a fraction.
-pub(super) fn convert_unsigned(expr: &mut RawBinaryExpr, schema: &DFSchema) {
-    let is_unsigned = |it: &Expr| matches!(it.get_type(schema), Ok(DataType::UInt64));
-    let is_signed = |it: &Expr| it.get_type(schema).is_ok_and(|it| it.is_signed_integer());
-    let operand = match expr.op {
-        BinaryOperator::Minus if is_unsigned(&expr.right) => &mut expr.left,
-        BinaryOperator::Divide if is_signed(&expr.right) => &mut expr.left,
-        BinaryOperator::Divide if is_unsigned(&expr.right) && is_signed(&expr.left) => {
-            &mut expr.right
-        }
-        _ => return,
-    };
-    *operand = signed(std::mem::take(operand), schema);
-}
-
-/// Casts an unsigned integer of 64 bits to a decimal.
-pub(super) fn signed(value: Expr, schema: &DFSchema) -> Expr {
-    match value.get_type(schema) {
-        Ok(DataType::UInt64) => cast(value, DataType::Decimal128(UNSIGNED_DIGITS, 0)),
-        _ => value,
     }
 }
 

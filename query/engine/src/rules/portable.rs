@@ -80,6 +80,7 @@ fn internal_calls() -> Vec<Expr> {
     let steps = [Step::CheckFraction, Step::FitsDouble, Step::RoundText, Step::Precise];
     calls.extend(steps.map(|it| it.of(double())));
     calls.extend([digits::checked(Vec::new()), mean::divide(double(), double())]);
+    calls.push(super::numbers::logarithm(double(), double()));
     for rounded in [round, trunc].map(|call| call(vec![double(), lit(0)])) {
         calls.extend(rounding::round_double(&rounded, &DFSchema::empty()));
     }

@@ -16,13 +16,11 @@ use datafusion::logical_expr::{
 
 use super::arithmetic::Step;
 use super::rational::Formula;
+use super::unsigned::{UNSIGNED_DIGITS, integral_cast, is_integral};
 use super::{compared_operands, input_schema, rewrite_expressions};
 use crate::limits::{
     INTERMEDIATE_FRACTION_DIGITS, QUOTIENT_FRACTION_DIGITS, WHOLE_QUOTIENT_FRACTION_DIGITS,
 };
-
-/// The digits of the decimal that is the common type of signed and unsigned integers of 64 bits.
-pub(super) const UNSIGNED_DIGITS: u8 = 20;
 
 /// The places that Arrow adds to those of a dividend.
 const ADDED_PLACES: i8 = 4;
@@ -164,20 +162,25 @@ impl Quotients<'_> {
     }
 }
 
-/// Adds places to a dividend if an operand has 38 digits and a fraction, or is a long whole number. Fields of a log and ranks get
-/// these types without the user's choice, and their values can differ by many orders of magnitude.
+/// Adds places to a dividend if an operand has 38 digits and a fraction, is a long whole number, or is a decimal parameter. Fields, ranks and
+/// parameters get these types without the user's choice, and their values can differ by many orders of magnitude.
 pub(super) fn dividend(left: Expr, right: &Expr, schema: &DFSchema) -> Expr {
-    if let Some(divisor) = whole_digits(right, schema)
+    let is_parameter = |it: &Expr| is_parameter(it) && decimal_scale(it, schema).is_some();
+    let has_parameter = is_parameter(&left) || is_parameter(right);
+    if let Some(divisor) = whole_digits(right, schema).filter(|_| !has_parameter)
         && let Some(digits) = whole_digits(&left, schema)
         && digits.max(divisor) >= UNSIGNED_DIGITS
     {
         let places = WHOLE_QUOTIENT_FRACTION_DIGITS - ADDED_PLACES;
         // Many readers of Arrow and Parquet lack 256-bit decimals.
-        return if digits.saturating_add_signed(places + ADDED_PLACES) <= DECIMAL128_MAX_PRECISION {
-            cast(left, DataType::Decimal128(digits.saturating_add_signed(places), places))
-        } else {
-            with_scale(left, places, schema)
+        let to = match digits.saturating_add_signed(WHOLE_QUOTIENT_FRACTION_DIGITS) {
+            ..=DECIMAL128_MAX_PRECISION => {
+                DataType::Decimal128(digits.saturating_add_signed(places), places)
+            }
+            _ => common_with_scale(&left, places, schema),
         };
+        let is_of_integers = is_integral(&left, schema) && is_integral(right, schema);
+        return if is_of_integers { integral_cast(left, to) } else { cast(left, to) };
     }
     let is_wide = |it: &Expr| {
         matches!(
@@ -186,9 +189,9 @@ pub(super) fn dividend(left: Expr, right: &Expr, schema: &DFSchema) -> Expr {
         )
     };
     let least = match (is_wide(&left), is_wide(right)) {
-        (_, true) => LEAST_DIVIDEND_PLACES,
-        (true, false) => DECIMAL_DEFAULT_SCALE,
-        (false, false) => return left,
+        (_, is_wide) if is_wide || has_parameter => LEAST_DIVIDEND_PLACES,
+        (true, _) => DECIMAL_DEFAULT_SCALE,
+        (false, _) => return left,
     };
     let is_exact =
         |it: &Expr| it.get_type(schema).is_ok_and(|it| it.is_integer() || it.is_decimal());
@@ -196,6 +199,13 @@ pub(super) fn dividend(left: Expr, right: &Expr, schema: &DFSchema) -> Expr {
         with_scale(left, least, schema)
     } else {
         left
+    }
+}
+
+fn is_parameter(value: &Expr) -> bool {
+    match value {
+        Expr::ScalarFunction(call) if call.name() == "arrow_cast" => is_parameter(&call.args[0]),
+        other => matches!(other, Expr::Placeholder(_)),
     }
 }
 
@@ -210,9 +220,14 @@ fn whole_digits(value: &Expr, schema: &DFSchema) -> Option<u8> {
 
 /// Casts an integer or a decimal to a [`wide_decimal`], or to a wider type if it has more digits before the point.
 pub(super) fn with_scale(value: Expr, places: i8, schema: &DFSchema) -> Expr {
+    let to = common_with_scale(&value, places, schema);
+    cast(value, to)
+}
+
+fn common_with_scale(value: &Expr, places: i8, schema: &DFSchema) -> DataType {
     let own = value.get_type(schema).ok();
     let common = own.and_then(|it| decimal_coercion(&it, &wide_decimal(places)));
-    cast(value, common.unwrap_or_else(|| wide_decimal(places)))
+    common.unwrap_or_else(|| wide_decimal(places))
 }
 
 fn is_variable(expr: &Expr) -> bool {

@@ -10,6 +10,7 @@ use datafusion::logical_expr::planner::{
 use datafusion::logical_expr::{LogicalPlan, LogicalPlanBuilder};
 use datafusion::sql::sqlparser::ast::{Ident, TableAlias, TableFactor};
 
+use super::series;
 use crate::bridge::check_time_limit;
 
 const UNNAMED: MarkerAlias = MarkerAlias("$call");
@@ -50,12 +51,14 @@ impl RelationPlanner for NameTableFunctions {
             _ => return Ok(RelationPlanning::Original(Box::new(table))),
         };
         let call = TableReference::bare(table.to_string());
-        let planned = context.plan(table)?;
-        let [LogicalPlan::TableScan(scan)] = planned.inputs()[..] else {
-            return internal_err!("the call {call} is not a scan");
+        let (name, source) = match series::plan(&table, context)? {
+            Some(series) => series,
+            None => match context.plan(table)?.inputs()[..] {
+                [LogicalPlan::TableScan(scan)] => (scan.table_name.clone(), scan.source.clone()),
+                _ => return internal_err!("the call {call} is not a scan"),
+            },
         };
-        let renamed = LogicalPlanBuilder::scan(call, scan.source.clone(), None)?;
-        let plan = renamed.alias(scan.table_name.clone())?.build()?;
+        let plan = LogicalPlanBuilder::scan(call, source, None)?.alias(name)?.build()?;
         Ok(RelationPlanning::Planned(Box::new(PlannedRelation::new(plan, alias))))
     }
 }

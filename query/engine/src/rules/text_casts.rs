@@ -191,8 +191,9 @@ fn wall_clock(text: &str, zone: Tz) -> Option<String> {
         string_to_datetime(&FixedOffset::east_opt(offset)?, normalized.as_deref().unwrap_or(text))
             .ok()
     };
-    // Only a time with an offset is the same instant in all zones.
-    let instant = read(0).filter(|it| Some(*it) == read(3600));
+    // Only a time with an offset is the same instant in all zones. `epoch` is midnight on any clock.
+    let is_epoch = text.trim_ascii().eq_ignore_ascii_case("epoch");
+    let instant = read(0).filter(|it| !is_epoch && Some(*it) == read(3600));
     instant.map(|it| with_offset(it.to_utc(), zone).naive_local().to_string()).or(normalized)
 }
 

@@ -10,7 +10,7 @@ use crate::moment;
 use datafusion::sql::parser::Statement;
 
 /// Functions of other databases, and the expressions that replace them.
-const EQUIVALENTS: [(&str, &str); 13] = [
+const EQUIVALENTS: [(&str, &str); 14] = [
     ("age", "a difference of timestamps"),
     ("arg_max argmax max_by", "first_value(x ORDER BY key DESC NULLS LAST)"),
     ("arg_min argmin min_by", "first_value(x ORDER BY key)"),
@@ -20,6 +20,7 @@ const EQUIVALENTS: [(&str, &str); 13] = [
     ("every", "bool_and(condition)"),
     ("first last", "first_value(x ORDER BY key) or last_value(x ORDER BY key)"),
     ("if iif", "CASE WHEN condition THEN a ELSE b END"),
+    ("mod", "a % b"),
     ("regexp_extract", "regexp_match(text, pattern)[1]"),
     ("strftime", "to_char(time, pattern)"),
     ("time_bucket", "date_bin(interval, time)"),

@@ -15,11 +15,13 @@ use datafusion::sql::sqlparser::ast::{self, BinaryOperator, Value, VisitorMut};
 
 use crate::origin::{self, comes_from, is_computed_from};
 use crate::padded;
+use crate::rules::is_integral_quotient;
 use crate::statement::visit;
 use crate::walk::visit_expressions;
 
 const CARET: &str = "`^` is the exclusive or in a query on logs and files: write power(a, b) for a power, or a XOR b";
-const DIVISION: &str = "`/` drops the remainder, because this sum, extract or round is an integer: cast it to DOUBLE for a fraction, or to BIGINT";
+const DIVISION: &str = "`/` drops the remainder, because this sum, extract, round or sign is an integer: cast it to DOUBLE for a fraction, or to BIGINT";
+const TWO_DIVISIONS: &str = "one `/` of this sum drops its remainder, and the other keeps it because a rank or a length is unsigned: cast the dividends to DOUBLE or to BIGINT";
 const FIRST_MATCH: &str = "array_remove and array_replace change only the first match: append _all to the name, or _n and give a count";
 const SPACESHIP: &str = "`<=>` without a vector is IS NOT DISTINCT FROM";
 const SPACESHIP_HINT: &str = "for the cosine distance, write embedding::vector <=> '[1,0]'";
@@ -165,6 +167,11 @@ impl<'a> Pitfalls<'a> {
                     && expr.get_type(&merge_schema(&node.inputs())).ok()?.is_integer())
                 .then_some(DIVISION)
             }
+            Expr::BinaryExpr(it) if matches!(it.op, Operator::Plus | Operator::Minus) => {
+                let differ = |a, b| divide_differently(a, b, node);
+                (differ(&it.left, &it.right) || differ(&it.right, &it.left))
+                    .then_some(TWO_DIVISIONS)
+            }
             Expr::ScalarFunction(it) => {
                 matches!(it.name(), "array_remove" | "array_replace").then_some(FIRST_MATCH)
             }
@@ -208,9 +215,18 @@ impl<'a> Pitfalls<'a> {
     }
 }
 
+/// Returns whether of two quotients of integers, only the second has a fraction. `PostgreSQL` and `DuckDB` treat both alike.
+fn divide_differently(first: &Expr, second: &Expr, node: &LogicalPlan) -> bool {
+    matches!(first, Expr::BinaryExpr(it) if it.op == Operator::Divide) && {
+        let schema = merge_schema(&node.inputs());
+        is_integral_quotient(second, &schema)
+            && first.get_type(&schema).is_ok_and(|it| it.is_integer())
+    }
+}
+
 /// Returns whether a call gives a `numeric` or a double in `PostgreSQL`, even for integers.
 fn is_numeric_call(expr: &Expr) -> bool {
-    matches!(origin::call(expr).0, "date_part" | "factorial" | "round" | "sum")
+    matches!(origin::call(expr).0, "date_part" | "factorial" | "round" | "sign" | "sum")
 }
 
 /// Rejects an outer column that is compared with itself or is all that a subquery selects, if that subquery has a column whose

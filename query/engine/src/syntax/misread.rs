@@ -24,6 +24,16 @@ pub(super) fn correct(mut tokens: Vec<TokenWithSpan>) -> Result<Vec<TokenWithSpa
         if let Token::Number(digits, _) | Token::HexStringLiteral(digits) = &mut tokens[at].token {
             digits.retain(|it| it != '_');
         }
+        // A name can contain `@`, so it takes the first character of `@>`.
+        if let [first, second, ..] = &mut tokens[at..]
+            && let Token::Word(Word { value: name, quote_style: None, .. }) = &mut first.token
+            && (second.token == Token::Gt && first.span.end == second.span.start)
+            && name.len() > 1
+            && name.ends_with('@')
+        {
+            name.pop();
+            second.token = Token::AtArrow;
+        }
         if is_double(&tokens[at..]) {
             tokens[at].token = Token::make_keyword("DOUBLE");
             tokens.drain(at + 1..at + 4);

@@ -2,7 +2,7 @@
 
 use std::io::{BufReader, Read as _, Write as _};
 use std::net::TcpStream;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use pyralog_shard::DataConfig;
 use tokio_postgres::types::Type;
@@ -200,6 +200,9 @@ fn a_statement_is_planned_with_the_types_of_its_parameters() {
             let rows = client.query_typed(&sql, &[(&text, Type::TEXT)]).await.unwrap();
             assert_eq!(rows[0].get::<_, &str>(0), expected, "{value}");
         }
+        let sql = "SELECT count(*) FROM generate_series($1::timestamptz, $2::timestamptz, interval '1 hour')";
+        let [start, end] = [0, 2].map(|hours| UNIX_EPOCH + Duration::from_hours(hours));
+        assert_eq!(client.query_one(sql, &[&start, &end]).await.unwrap().get::<_, i64>(0), 3);
         let sql = "SELECT sum(v) FROM (VALUES (1), ($1)) t(v)";
         let rows = client.query_typed(sql, &[(&0.5_f64, Type::FLOAT8)]).await.unwrap();
         assert_eq!(rows[0].get::<_, f64>(0).to_string(), "1.5");

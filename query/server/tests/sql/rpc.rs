@@ -335,6 +335,8 @@ fn a_warning_belongs_to_its_query() {
         ("[n] <=> [1]", true),
         ("n / 2", false),
         ("(row_number() OVER () - 1) / 3", false),
+        ("1 / (60 + rank() OVER ()) + 1 / (60 + n)", true),
+        ("sign(n) / 2", true),
     ] {
         let sql = format!("SELECT {item} FROM (VALUES (1), (2)) t(n)");
         let result = rpc.ask("query.execute", &json!({ "sql": sql }))["result"].take();

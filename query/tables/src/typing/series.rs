@@ -14,6 +14,7 @@ use datafusion::sql::sqlparser::ast::{
     VisitorMut,
 };
 use pyralog_engine::error::external;
+use pyralog_engine::series_source;
 use pyralog_engine::statement::{call, visit};
 
 use super::TypingPlanner;
@@ -149,7 +150,7 @@ impl TypingPlanner {
         let to = self.typer(&schema, zone).series_arguments(&mut arguments).map_err(external)?;
         // The engine takes scans with one name for equal.
         let call = TableReference::bare(format!("{NAME}{arguments:?}"));
-        let source = context.context_provider().get_table_function_source(NAME, arguments)?;
+        let source = series_source(NAME, arguments, context)?;
         let mut plan = LogicalPlanBuilder::scan(call, source, None)?.alias(NAME)?.build()?;
         if to != BigInt {
             let column = Logical::Column(plan.schema().columns().swap_remove(0));
