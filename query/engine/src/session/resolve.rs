@@ -10,7 +10,7 @@ use datafusion::sql::parser::Statement;
 use pyralog_client::{ClientError, ErrorCode, Permission, Scope};
 use pyralog_wire::name::POSITIONS_LOG;
 
-use super::{CATALOG, SCHEMA, Session, log_name};
+use super::{CATALOG, SCHEMA, Session, log_name, parse};
 use crate::error::external;
 use crate::failure::{Failure, explain, refused};
 use crate::file::{Files, is_file, zarr};
@@ -200,11 +200,11 @@ impl Session {
         if let Some(offsets) = Moment::offsets(text) {
             return Ok(offsets);
         }
-        let result = self.context.sql(&format!("SELECT {text}")).await;
-        let result = match result {
-            Ok(result) => result.collect().await,
-            Err(error) => Err(error),
+        let Ok([query]) = <[_; 1]>::try_from(parse(&format!("SELECT {text}"))?) else {
+            return Err(Failure::usage(format!("AS OF {text} is not an expression")));
         };
-        Moment::time(text, &result.map_err(|error| explain(&error))?, &self.time_zone())
+        let plan = Box::pin(self.plan(self.context.state(), query, None)).await?;
+        let rows = Box::pin(self.context.execute_logical_plan(plan)).await?.collect().await?;
+        Moment::time(text, &rows, &self.time_zone())
     }
 }
