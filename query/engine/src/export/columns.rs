@@ -85,7 +85,7 @@ pub(super) fn partition_by_keys(copy: &mut CopyTo, keeps_by_default: bool) -> Re
 pub(super) fn partition_directory(name: &str) -> String {
     match name.split_once(&format!("{KEY_SUFFIX}=")) {
         Some((column, NULL_KEY)) => format!("{column}=__HIVE_DEFAULT_PARTITION__"),
-        Some((column, value)) => format!("{column}={value}"),
+        Some((column, value)) => format!("{column}={}", value.replace('=', "%3D")),
         None => name.to_owned(),
     }
 }
@@ -165,7 +165,9 @@ struct Quoting {
 impl Quoting {
     fn cell<'a>(&self, text: &'a str) -> Cow<'a, str> {
         let Self { special, quote, null } = self;
-        if text != null && !text.contains(&special[..]) {
+        // Readers skip a blank line, and `PostgreSQL` stops at `\.`.
+        let is_blank = !text.is_empty() && text.trim().is_empty();
+        if text != null && text != "\\." && !is_blank && !text.contains(&special[..]) {
             return text.into();
         }
         [quote, &*text.replace(quote, &quote.repeat(2)), quote].concat().into()

@@ -14,6 +14,7 @@ use datafusion::arrow::array::StringArray;
 use datafusion::arrow::compute::regexp_is_match_scalar;
 use datafusion::arrow::datatypes::{DataType, Schema, SchemaRef};
 use datafusion::catalog::{Session, TableProvider, TableProviderFactory};
+use datafusion::common::tree_node::TreeNode as _;
 use datafusion::common::{Constraints, Result, plan_err};
 use datafusion::datasource::file_format::csv::CsvFormat;
 use datafusion::datasource::listing::{
@@ -110,15 +111,23 @@ impl TableProvider for ExternalTable {
         filters: &[Expr],
         limit: Option<usize>,
     ) -> Result<Arc<dyn ExecutionPlan>> {
-        // For a plain `month = 1`, only the directory `month=1` would be listed, and not `month=01`.
-        let has_spellings = |name: &str| {
-            let mut columns = self.files.options().table_partition_cols.iter();
-            columns.any(|(own, it)| own == name && (it.is_primitive() || *it == DataType::Boolean))
+        // For a plain `month = 1`, only the directory `month=1` would be listed, and not `month=01`. Programs also differ in the
+        // characters that they escape.
+        let is_plain = |it: u8| it.is_ascii_alphanumeric() || b"._-".contains(&it);
+        let may_be_escaped = |it: &Expr| {
+            let text = it.as_literal().and_then(|it| it.try_as_str()?);
+            Ok(text.is_some_and(|it| !it.bytes().all(is_plain)))
         };
-        let filters = filters.iter().map(|filter| match filter.clone() {
-            it if filter.column_refs().iter().any(|it| has_spellings(&it.name)) => it.is_true(),
-            it => it,
-        });
+        let has_spellings = |filter: &Expr| {
+            self.files.options().table_partition_cols.iter().any(|(name, own)| {
+                filter.column_refs().iter().any(|it| it.name == *name)
+                    && (own.is_primitive()
+                        || *own == DataType::Boolean
+                        || filter.exists(may_be_escaped).unwrap_or(true))
+            })
+        };
+        let filters =
+            filters.iter().cloned().map(|it| if has_spellings(&it) { it.is_true() } else { it });
         let filters: Vec<_> = filters.collect();
         if is_text(&self.files) {
             return scan_text(&self.files, state, projection, &filters, limit).await;

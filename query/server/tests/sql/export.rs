@@ -88,6 +88,8 @@ fn csv_quotes_the_text_that_would_be_read_as_null() {
         local.csv(&format!("COPY (SELECT * FROM {rows}) TO '@/a.csv' ({options})"));
         assert_eq!(fs::read_to_string(local.path("a.csv")).unwrap(), expected);
     }
+    local.csv(r"COPY (SELECT * FROM (VALUES ('\.'), (' ')) v (s)) TO '@/a.csv'");
+    assert_eq!(fs::read_to_string(local.path("a.csv")).unwrap(), "s\n\"\\.\"\n\" \"\n");
 }
 
 #[test]

@@ -50,6 +50,22 @@ fn a_partition_is_found_however_its_directory_is_spelled() {
 }
 
 #[test]
+fn a_partition_is_found_whichever_characters_are_escaped() {
+    let mut local = Local::new();
+    local.csv("COPY (SELECT 1 AS n, 'a=b' AS p UNION ALL SELECT 2, '9:30') TO '@/d/' (FORMAT csv, PARTITION_BY p)");
+    assert!(local.path("d/p=a%3Db").is_dir());
+    fs::create_dir(local.path("d/p=9%3A30")).unwrap();
+    local.write("d/p=9%3A30/spark.csv", "n\n4\n");
+    local.csv("CREATE EXTERNAL TABLE t STORED AS CSV PARTITIONED BY (p) LOCATION '@/d/'");
+    for (value, sum) in [("a=b", 1), ("9:30", 6)] {
+        assert_eq!(
+            local.csv(&format!("SELECT sum(n) AS x FROM t WHERE p = '{value}'")),
+            format!("x\n{sum}\n")
+        );
+    }
+}
+
+#[test]
 fn rows_can_be_inserted_into_numbered_partitions() {
     let found = Local::new().csv(
         "COPY (SELECT 1 AS n, 9 AS month) TO '@/d/' STORED AS PARQUET PARTITIONED BY (month);
