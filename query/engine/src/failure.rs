@@ -329,6 +329,7 @@ fn with_tensor_names(text: &str) -> String {
 
 /// Truncates a message before a syntax tree or an expression in Rust's debug format. The node's name is kept.
 fn without_debug_output(message: &str) -> &str {
+    let message = message.split(", got Literal(").next().unwrap_or(message);
     let is_debug = ["Ident {", "Span(", "relation: ", ": None", ": Some("];
     if !is_debug.iter().any(|sign| message.contains(sign)) {
         return message;

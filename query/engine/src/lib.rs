@@ -93,7 +93,7 @@ pub use rules::{
     table_name,
 };
 pub use rules::{
-    mark_unions, parse_bytea, regex_replacement, remove_interval_field, series_source,
-    unify_results, unify_unions,
+    mark_unions, parse_bytea, regex_replacement, remove_interval_field, series_rows, unify_results,
+    unify_unions,
 };
 pub use time_text::{format_late_times, shorten_time, with_offset};

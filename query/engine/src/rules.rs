@@ -144,7 +144,7 @@ pub(crate) use portable::{portable_aggregates, portable_functions};
 pub(crate) use qualifiers::{mark_outer_columns, unmarked_column};
 pub use row_subqueries::{ExpandRowTests, column_subqueries, distinct_names};
 pub use rows::{ExpandRowComparisons, elements as row_elements};
-pub use series::series_source;
+pub use series::series_rows;
 pub(crate) use set_operands::NameMatchedItems;
 pub(crate) use sets::correct_set_operations;
 pub(crate) use statistics::statistics;

@@ -13,6 +13,7 @@ use datafusion::logical_expr::{
     Expr, ExprSchemable as _, LogicalPlan, ScalarUDF, WindowFrameUnits, cast, lit, when,
 };
 
+use super::final_types::implicit;
 use super::numbers::logarithm;
 use super::{aggregates, distances, input_schema, rewrite_expressions};
 use crate::function::conversion;
@@ -28,6 +29,7 @@ pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
         aggregates::correct_arguments(&mut expr)?;
         correct_arguments(&mut expr, &schema)?;
         frame_by_groups(&mut expr, &schema);
+        convert_default(&mut expr, &schema);
         correct_result(expr, &schema)
     })
 }
@@ -43,6 +45,17 @@ fn frame_by_groups(expr: &mut Expr, schema: &DFSchema) {
         && (key.is_binary() || matches!(key, Duration(_) | Struct(_) | Time32(_) | Time64(_)))
     {
         frame.units = WindowFrameUnits::Groups;
+    }
+}
+
+/// Casts the default of `lag` or `lead` to the type of a timestamp. The function would do that without the session's zone.
+fn convert_default(expr: &mut Expr, schema: &DFSchema) {
+    if let Expr::WindowFunction(call) = expr
+        && let ("lag" | "lead", [value, _, default]) = (call.fun.name(), &mut call.params.args[..])
+        && let Ok(to @ DataType::Timestamp(..)) = value.get_type(schema)
+        && default.get_type(schema).is_ok_and(|it| it != to && !it.is_null())
+    {
+        *default = implicit(std::mem::take(default), to);
     }
 }
 
@@ -120,6 +133,12 @@ fn correct_result(expr: Expr, schema: &DFSchema) -> Result<Expr> {
         {
             let stride = lit(ScalarValue::new_interval_mdn(0, 0, nanoseconds));
             Ok(cast(date_bin().call(vec![stride, time.clone()]), to))
+        }
+        // The product with a power of ten would be rounded to 32 bits.
+        ("round" | "trunc", [value, places]) if value.get_type(schema)? == DataType::Float32 => {
+            let exact =
+                call.func.call(vec![cast(value.clone(), DataType::Float64), places.clone()]);
+            Ok(cast(exact, DataType::Float32))
         }
         ("log", [value]) => Ok(cast(logarithm(lit(10.0), value.clone()), expr.get_type(schema)?)),
         ("log", [base, value]) => {

@@ -31,10 +31,10 @@ use super::literals::{Exact, Size, Stage, element, exact_column, with_element};
 use super::operands::align_results;
 use super::text_casts::is_valid_literal;
 use super::zones::at_time_zone;
-use super::{bytes, differences, nvl};
+use super::{bytes, differences, nvl, series};
 use crate::function::conversion;
 use crate::mixed::without_exponent;
-use crate::statement::visit;
+use crate::statement::{arguments, visit};
 pub(crate) use relations::UnifyUnions;
 pub use relations::{mark_unions, unify_unions};
 
@@ -141,7 +141,9 @@ impl VisitorMut for FinalTypes {
             ast::Expr::Function(it) => {
                 let name = it.name.to_string().to_lowercase();
                 CHOICES.contains(&&*name)
+                    || series::NAMES.contains(&&*name)
                     || matches!(&*name, "sum" | "avg" | "mean")
+                    || name == "date_bin" && arguments(it).is_some_and(|it| it.len() == 3)
                     || name.starts_with("array_")
                     || name.starts_with("list_")
             }
@@ -204,6 +206,10 @@ impl ExprPlanner for FinalTypes {
                 }
                 align_results(call.args.iter_mut().collect(), schema);
             }
+            Expr::ScalarFunction(call) if series::NAMES.contains(&call.name()) => {
+                series::unify_bounds(&mut call.args, schema);
+            }
+            Expr::ScalarFunction(call) if call.name() == "date_bin" => read_as_origin(call, schema),
             Expr::ScalarFunction(call) => {
                 let operands = list_operands(call);
                 align_results(operands.iter_mut().collect(), schema);
@@ -274,6 +280,16 @@ fn nullif_of_times(call: &ScalarFunction, schema: &DFSchema) -> Option<Expr> {
             when(value.clone().eq(other.clone()).is_not_true(), value.clone()).end().ok()
         }
         _ => None,
+    }
+}
+
+/// Makes the local time of `date_bin` an instant, if its origin is one.
+fn read_as_origin(call: &mut ScalarFunction, schema: &DFSchema) {
+    if let [_, time, origin] = &mut call.args[..]
+        && let Ok(to @ DataType::Timestamp(_, Some(_))) = origin.get_type(schema)
+        && let Ok(DataType::Timestamp(_, None) | DataType::Date32) = time.get_type(schema)
+    {
+        *time = implicit(std::mem::take(time), to);
     }
 }
 

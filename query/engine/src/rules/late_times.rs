@@ -12,7 +12,7 @@ use datafusion::arrow::datatypes::DataType;
 use datafusion::arrow::util::display::FormatOptions;
 use datafusion::common::{DFSchema, Result, exec_err};
 use datafusion::logical_expr::expr::ScalarFunction;
-use datafusion::logical_expr::{Cast, Expr, ExprSchemable as _, LogicalPlan, Projection, TryCast};
+use datafusion::logical_expr::{Cast, Expr, ExprSchemable as _, LogicalPlan, TryCast};
 
 use super::frames::range_offsets;
 use super::literals::element;
@@ -23,18 +23,6 @@ use crate::time_text::{format_late_times, late_times};
 
 /// Corrects or guards the expressions in which Arrow applies a time zone. It needs coerced types.
 pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
-    if let LogicalPlan::TableScan(scan) = &node
-        && ["generate_series(", "generate_series[", "range("]
-            .iter()
-            .any(|it| scan.table_name.table().to_lowercase().starts_with(it))
-        && let [field] = &node.schema().fields()[..]
-        && changing_zone(field.data_type()).is_some()
-    {
-        let mut series = Expr::from(node.schema().qualified_field(0));
-        guard(&mut series, node.schema());
-        let series = series.alias_qualified(Some(scan.table_name.clone()), field.name());
-        return Projection::try_new(vec![series], Arc::new(node)).map(LogicalPlan::Projection);
-    }
     let schema = input_schema(&node);
     rewrite_expressions(node, |mut expr| {
         let needs_guard = match &mut expr {

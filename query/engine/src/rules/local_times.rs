@@ -28,7 +28,7 @@ use datafusion::sql::sqlparser::ast::{
 
 use super::arithmetic::mark;
 use super::final_types::IMPLICIT;
-use super::{input_schema, rewrite_expressions};
+use super::{input_schema, rewrite_expressions, series};
 use crate::function::{conversion, scalar_function};
 use crate::time_text::{has_transitions, instant, ticks_per_second, with_offset};
 
@@ -186,6 +186,7 @@ pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
             Expr::BinaryExpr(it) if matches!(it.op, Operator::Plus | Operator::Minus) => {
                 add_interval(it, &schema)
             }
+            Expr::ScalarFunction(call) => series::in_changing_zone(call, &schema),
             _ => None,
         };
         Ok(replaced.unwrap_or(expr))
@@ -244,7 +245,11 @@ fn add_interval(BinaryExpr { left, op, right }: &BinaryExpr, schema: &DFSchema) 
 }
 
 /// Adds months and days on the wall clock, and then the time.
-fn add(mut time: DateTime<Utc>, interval: IntervalMonthDayNano, zone: Tz) -> Option<DateTime<Utc>> {
+pub(super) fn add(
+    mut time: DateTime<Utc>,
+    interval: IntervalMonthDayNano,
+    zone: Tz,
+) -> Option<DateTime<Utc>> {
     let IntervalMonthDayNano { months, days, nanoseconds } = interval;
     if (months, days) != (0, 0) {
         let local = with_offset(time, zone).naive_local();

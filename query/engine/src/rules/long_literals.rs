@@ -19,7 +19,7 @@ use super::literals::{Exact, ExactValues, Size, with_element};
 use super::selects::each_values;
 use crate::json::shortest_text;
 use crate::mixed::{significant_digits, without_exponent};
-use crate::statement::{long_integer, visit};
+use crate::statement::{arguments_mut, long_integer, visit};
 use crate::walk::visit_expressions;
 
 /// The operator that marks the text of a literal that a double would change. Its right operand is unused.
@@ -78,6 +78,12 @@ impl VisitorMut for LongLiterals {
             ast::Expr::IsNull(value) | ast::Expr::IsNotNull(value) if matches!(&**value, ast::Expr::Function(it) if it.name.to_string().eq_ignore_ascii_case("nullif")) =>
             {
                 self.mark_output(value);
+            }
+            // The function casts its default by itself.
+            ast::Expr::Function(call)
+                if matches!(&*call.name.to_string().to_lowercase(), "lag" | "lead") =>
+            {
+                arguments_mut(call).skip(2).for_each(|it| self.mark_output(it));
             }
             _ if let Some(text) =
                 number(expr).filter(|it| is_long(it)).and_then(without_exponent) =>

@@ -1,89 +1,166 @@
-//! Prepares the arguments of `generate_series` and `range` in `FROM`.
+//! Plans `generate_series` and `range`, as tables and as lists.
 //!
-//! `DataFusion` evaluates them during planning, so they would miss the corrections of the analyzer, such as those of time zones.
+//! `DataFusion` evaluates the arguments of a table during planning, so these would miss the corrections of the analyzer, such as those of time
+//! zones, and `now()` would be earlier than in the rest of the statement.
 
 use std::sync::Arc;
 
-use datafusion::arrow::datatypes::{DataType, Field, TimeUnit};
+use chrono::DateTime;
+use datafusion::arrow::array::timezone::Tz;
+use datafusion::arrow::array::{AsArray as _, ListBuilder, TimestampNanosecondBuilder};
+use datafusion::arrow::datatypes::{
+    DataType, IntervalMonthDayNano, IntervalMonthDayNanoType, TimeUnit, TimestampNanosecondType,
+};
 use datafusion::common::tree_node::TreeNode as _;
-use datafusion::common::{DFSchema, Result, TableReference};
+use datafusion::common::{DFSchema, Result, TableReference, UnnestOptions, exec_datafusion_err};
+use datafusion::logical_expr::expr::ScalarFunction;
 use datafusion::logical_expr::planner::RelationPlannerContext;
 use datafusion::logical_expr::{
-    Cast, Expr, ExprSchemable as _, LogicalPlanBuilder, TableSource, cast,
+    Expr, ExprSchemable as _, LogicalPlan, LogicalPlanBuilder, Signature, Volatility, cast,
 };
 use datafusion::optimizer::Analyzer;
 use datafusion::sql::sqlparser::ast::{FunctionArg, FunctionArgExpr, TableFactor};
 
 use super::compute_exactly;
-use super::final_types::IMPLICIT;
+use super::final_types::implicit;
+use super::local_times::{add, changing_zone};
 use super::numbers::INTERVAL;
+use crate::function::scalar_function;
 
-/// Returns the name and the rows of a table that is a series with constant arguments.
+pub(super) const NAMES: [&str; 2] = ["generate_series", "range"];
+
+/// The name of the only column.
+const VALUE: &str = "value";
+
+/// Plans a table if it is a series.
 pub(super) fn plan(
     table: &TableFactor,
     context: &mut dyn RelationPlannerContext,
-) -> Result<Option<(TableReference, Arc<dyn TableSource>)>> {
+) -> Result<Option<LogicalPlan>> {
     let TableFactor::Table { name, args: Some(call), .. } = table else { return Ok(None) };
-    let name = ["generate_series", "range"].into_iter().find(|it| name.to_string() == *it);
-    let Some(name) = name else { return Ok(None) };
-    let is_variable = |it: &Expr| Ok(matches!(it, Expr::Placeholder(_) | Expr::ScalarSubquery(_)));
-    let constants = call.args.iter().map(|it| {
-        let FunctionArg::Unnamed(FunctionArgExpr::Expr(it)) = it else { return None };
-        let planned = context.sql_to_expr(it.clone(), &DFSchema::empty()).ok()?;
-        (!planned.contains_outer() && !planned.exists(is_variable).ok()?).then_some(planned)
-    });
-    let Some(arguments) = constants.collect::<Option<_>>() else { return Ok(None) };
-    let source = series_source(name, convert(arguments)?, context)?;
+    let Some(name) = NAMES.into_iter().find(|it| name.to_string() == *it) else { return Ok(None) };
+    let (mut arguments, schema) = (Vec::new(), DFSchema::empty());
+    for argument in &call.args {
+        let FunctionArg::Unnamed(FunctionArgExpr::Expr(value)) = argument else { return Ok(None) };
+        let value = context.sql_to_expr(value.clone(), &schema)?;
+        arguments.push(match value.get_type(&schema)? {
+            DataType::Date32 => cast(value, DataType::Timestamp(TimeUnit::Nanosecond, None)),
+            own if own.is_integer() => cast(value, DataType::Int64),
+            _ => value,
+        });
+    }
+    unify_bounds(&mut arguments, &schema);
+    let rows = series_rows(name, &table.to_string(), arguments, context)?;
     // This is the planner's name for the table, which the names of result columns contain.
-    Ok(Some((TableReference::bare(format!("{name}()")), source)))
+    rows.alias(TableReference::bare(format!("{name}()")))?.build().map(Some)
 }
 
-/// Returns the rows of a series with these constant arguments.
+/// Plans the series `name`. The text `call` must differ from that of any other series.
 ///
 /// # Errors
 /// Fails if an argument is invalid.
-pub fn series_source(
+pub fn series_rows(
     name: &str,
-    arguments: Vec<Expr>,
+    call: &str,
+    mut arguments: Vec<Expr>,
     context: &dyn RelationPlannerContext,
-) -> Result<Arc<dyn TableSource>> {
-    let provider = context.context_provider();
-    let mut analyzed = Vec::new();
-    for argument in arguments {
-        let row = LogicalPlanBuilder::empty(true).project([argument.alias(name)])?.build()?;
-        let row = compute_exactly(row, provider.options())?;
-        let row = Analyzer::with_rules(super::all()).execute_and_check(
-            row,
-            provider.options(),
-            |_, _| (),
-        )?;
-        analyzed.extend(row.expressions().into_iter().map(|it| it.unalias_nested().data));
+) -> Result<LogicalPlanBuilder> {
+    let (provider, analyzer) = (context.context_provider(), Analyzer::with_rules(super::all()));
+    let row = |value: Expr| LogicalPlanBuilder::empty(true).project([value.alias(VALUE)]);
+    if let Some(list) = provider.get_function_meta(name).filter(|_| needs_list(&arguments)) {
+        let options = UnnestOptions::new().with_preserve_nulls(false);
+        return row(list.call(arguments))?.unnest_column_with_options(VALUE, options);
     }
-    provider.get_table_function_source(name, analyzed)
+    for argument in &mut arguments {
+        let row = compute_exactly(row(std::mem::take(argument))?.build()?, provider.options())?;
+        let row = analyzer.execute_and_check(row, provider.options(), |_, _| ())?;
+        *argument = row.expressions().swap_remove(0).unalias_nested().data;
+    }
+    let source = provider.get_table_function_source(name, arguments)?;
+    LogicalPlanBuilder::scan(TableReference::bare(call), source, None)
 }
 
-/// Gives the arguments the only types that the function accepts. If one bound is an instant, the other is read in the session's zone.
-fn convert(arguments: Vec<Expr>) -> Result<Vec<Expr>> {
-    let types = arguments.iter().map(|it| it.get_type(&DFSchema::empty()));
-    let types = types.collect::<Result<Vec<_>>>()?;
-    let zones = types.iter().filter_map(|it| match it {
-        DataType::Timestamp(_, zone) => Some(zone.clone()),
+/// Returns whether a series must be computed as a list, which is limited in size. The table function takes only constants, and ends
+/// at the first local time that its zone skips or repeats.
+fn needs_list(arguments: &[Expr]) -> bool {
+    let own = arguments.first().and_then(|it| it.get_type(&DFSchema::empty()).ok());
+    let is_of_times = matches!(own, Some(DataType::Timestamp(..)));
+    let is_late = |it: &Expr| {
+        Ok(match it {
+            Expr::ScalarFunction(it) => {
+                is_of_times && it.func.signature().volatility != Volatility::Immutable
+            }
+            other => matches!(other, Expr::ScalarSubquery(_) | Expr::OuterReferenceColumn(..)),
+        })
+    };
+    own.as_ref().and_then(changing_zone).is_some()
+        || arguments.iter().any(|it| it.exists(is_late).unwrap_or(false))
+}
+
+/// Replaces a list of instants in a zone whose offset changes. It needs coerced types.
+pub(super) fn in_changing_zone(call: &ScalarFunction, schema: &DFSchema) -> Option<Expr> {
+    let [start, _, _] = &call.args[..] else { return None };
+    let name = NAMES.into_iter().find(|it| *it == call.name())?;
+    let time = start.get_type(schema).ok()?;
+    let (TimeUnit::Nanosecond, zone) = changing_zone(&time)? else { return None };
+    let signature =
+        Signature::exact(vec![time.clone(), time.clone(), INTERVAL], Volatility::Immutable);
+    let result = DataType::new_list(time.clone(), true);
+    let function = scalar_function(name, signature, Some(result), move |arguments| {
+        let [starts, ends] =
+            [0, 1].map(|at| arguments[at].as_primitive::<TimestampNanosecondType>());
+        let steps = arguments[2].as_primitive::<IntervalMonthDayNanoType>();
+        let mut lists =
+            ListBuilder::new(TimestampNanosecondBuilder::new().with_data_type(time.clone()));
+        for ((start, end), step) in starts.iter().zip(ends).zip(steps) {
+            if let (Some(start), Some(end), Some(step)) = (start, end, step) {
+                append_times(lists.values(), [start, end], step, zone, name != "range")?;
+            }
+            lists.append(start.and(end).and(step).is_some());
+        }
+        Ok(Arc::new(lists.finish()))
+    });
+    Some(function.call(call.args.clone()))
+}
+
+fn append_times(
+    times: &mut TimestampNanosecondBuilder,
+    [mut time, end]: [i64; 2],
+    step: IntervalMonthDayNano,
+    zone: Tz,
+    includes_end: bool,
+) -> Result<()> {
+    let after = |it| add(DateTime::from_timestamp_nanos(it), step, zone)?.timestamp_nanos_opt();
+    let stalled = || {
+        exec_datafusion_err!(
+            "the step of a series must change each time in one direction, within the years 1678 to 2261"
+        )
+    };
+    let direction =
+        after(time).map(|it| time.cmp(&it)).filter(|it| it.is_ne()).ok_or_else(stalled)?;
+    while time.cmp(&end) == direction {
+        times.append_value(time);
+        time = after(time).filter(|it| time.cmp(it) == direction).ok_or_else(stalled)?;
+    }
+    if includes_end && time == end {
+        times.append_value(time);
+    }
+    Ok(())
+}
+
+/// Gives the bounds of a series one type, if one is a timestamp. If one is an instant, the other is read in the session's zone.
+pub(super) fn unify_bounds(arguments: &mut [Expr], schema: &DFSchema) {
+    let zones = arguments.iter().filter_map(|it| match it.get_type(schema) {
+        Ok(DataType::Timestamp(_, zone)) => Some(zone),
         _ => None,
     });
-    let time = zones.reduce(Option::or).map(|it| DataType::Timestamp(TimeUnit::Nanosecond, it));
-    let converted =
-        arguments.into_iter().zip(types).enumerate().map(|(at, (value, own))| match &time {
-            _ if own.is_integer() => cast(value, DataType::Int64),
-            Some(time) if at < 2 && (own.is_temporal() || own.is_string() || own.is_null()) => {
-                Expr::Cast(Cast::new_from_field(
-                    Box::new(value),
-                    Field::new(IMPLICIT, time.clone(), true).into(),
-                ))
-            }
-            Some(_) if own.is_string() || matches!(own, DataType::Duration(_)) => {
-                cast(value, INTERVAL)
-            }
-            _ => value,
-        });
-    Ok(converted.collect())
+    let Some(zone) = zones.reduce(Option::or) else { return };
+    for (at, value) in arguments.iter_mut().enumerate() {
+        let to =
+            if at < 2 { DataType::Timestamp(TimeUnit::Nanosecond, zone.clone()) } else { INTERVAL };
+        // The function rejects a number, which a cast would accept.
+        if value.get_type(schema).is_ok_and(|it| it != to && !it.is_numeric()) {
+            *value = implicit(std::mem::take(value), to);
+        }
+    }
 }

@@ -50,15 +50,20 @@ impl RelationPlanner for NameTableFunctions {
             }
             _ => return Ok(RelationPlanning::Original(Box::new(table))),
         };
-        let call = TableReference::bare(table.to_string());
-        let (name, source) = match series::plan(&table, context)? {
+        let plan = match series::plan(&table, context)? {
             Some(series) => series,
-            None => match context.plan(table)?.inputs()[..] {
-                [LogicalPlan::TableScan(scan)] => (scan.table_name.clone(), scan.source.clone()),
-                _ => return internal_err!("the call {call} is not a scan"),
-            },
+            None => plan_call(table, context)?,
         };
-        let plan = LogicalPlanBuilder::scan(call, source, None)?.alias(name)?.build()?;
         Ok(RelationPlanning::Planned(Box::new(PlannedRelation::new(plan, alias))))
     }
+}
+
+fn plan_call(table: TableFactor, context: &mut dyn RelationPlannerContext) -> Result<LogicalPlan> {
+    let call = TableReference::bare(table.to_string());
+    let planned = context.plan(table)?;
+    let [LogicalPlan::TableScan(scan)] = planned.inputs()[..] else {
+        return internal_err!("the call {call} is not a scan");
+    };
+    let renamed = LogicalPlanBuilder::scan(call, scan.source.clone(), None)?;
+    renamed.alias(scan.table_name.clone())?.build()
 }

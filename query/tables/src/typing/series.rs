@@ -7,14 +7,14 @@ use std::sync::Arc;
 use datafusion::arrow::datatypes::{DataType, TimeUnit};
 use datafusion::common::{DFSchema, ScalarValue, TableReference};
 use datafusion::logical_expr::planner::{PlannedRelation, RelationPlannerContext};
-use datafusion::logical_expr::{Expr as Logical, LogicalPlanBuilder, cast};
+use datafusion::logical_expr::{Expr as Logical, cast};
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{
     Expr, FunctionArg, FunctionArgExpr, Ident, TableAlias, TableAliasColumnDef, TableFactor,
     VisitorMut,
 };
 use pyralog_engine::error::external;
-use pyralog_engine::series_source;
+use pyralog_engine::series_rows;
 use pyralog_engine::statement::{call, visit};
 
 use super::TypingPlanner;
@@ -148,10 +148,8 @@ impl TypingPlanner {
         let arguments = arguments.into_iter().map(|it| context.sql_to_expr(it, &schema));
         let mut arguments = arguments.collect::<datafusion::common::Result<Vec<_>>>()?;
         let to = self.typer(&schema, zone).series_arguments(&mut arguments).map_err(external)?;
-        // The engine takes scans with one name for equal.
-        let call = TableReference::bare(format!("{NAME}{arguments:?}"));
-        let source = series_source(NAME, arguments, context)?;
-        let mut plan = LogicalPlanBuilder::scan(call, source, None)?.alias(NAME)?.build()?;
+        let call = format!("{NAME}{arguments:?}");
+        let mut plan = series_rows(NAME, &call, arguments, context)?.alias(NAME)?.build()?;
         if to != BigInt {
             let column = Logical::Column(plan.schema().columns().swap_remove(0));
             plan = project(plan, vec![cast(column, to.arrow(&zone.into()))])?;
