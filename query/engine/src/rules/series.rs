@@ -26,6 +26,7 @@ use super::final_types::implicit;
 use super::local_times::{add, changing_zone};
 use super::numbers::INTERVAL;
 use crate::function::scalar_function;
+use crate::statement::dotted;
 
 pub(super) const NAMES: [&str; 2] = ["generate_series", "range"];
 
@@ -37,10 +38,15 @@ pub(super) fn plan(
     table: &TableFactor,
     context: &mut dyn RelationPlannerContext,
 ) -> Result<Option<LogicalPlan>> {
-    let TableFactor::Table { name, args: Some(call), .. } = table else { return Ok(None) };
-    let Some(name) = NAMES.into_iter().find(|it| name.to_string() == *it) else { return Ok(None) };
+    // The suffix is in the planner's name for the table, which the names of result columns contain.
+    let (name, written, suffix) = match table {
+        TableFactor::Table { name, args: Some(call), .. } => (name, &call.args, "()"),
+        TableFactor::Function { name, args, .. } => (name, args, ""),
+        _ => return Ok(None),
+    };
+    let Some(name) = NAMES.into_iter().find(|it| dotted(name) == *it) else { return Ok(None) };
     let (mut arguments, schema) = (Vec::new(), DFSchema::empty());
-    for argument in &call.args {
+    for argument in written {
         let FunctionArg::Unnamed(FunctionArgExpr::Expr(value)) = argument else { return Ok(None) };
         let value = context.sql_to_expr(value.clone(), &schema)?;
         arguments.push(match value.get_type(&schema)? {
@@ -51,8 +57,7 @@ pub(super) fn plan(
     }
     unify_bounds(&mut arguments, &schema);
     let rows = series_rows(name, &table.to_string(), arguments, context)?;
-    // This is the planner's name for the table, which the names of result columns contain.
-    rows.alias(TableReference::bare(format!("{name}()")))?.build().map(Some)
+    rows.alias(TableReference::bare(format!("{name}{suffix}")))?.build().map(Some)
 }
 
 /// Plans the series `name`. The text `call` must differ from that of any other series.
