@@ -91,9 +91,12 @@ impl Dialect {
         let lacks_name = has_header
             && !dialect.header[0].is_empty()
             && later.any(|(name, it)| name.is_empty() && it.is_numeric);
+        let may_be_table = |it: &Row<'_>| {
+            it.filled() > 0 && (!is_comment(it) || it.filled() > 1 && it.cells.len() == cells.len())
+        };
         let doubts = [
             (has_header && is_second_header(data), SECOND_HEADER),
-            (best.rows[..first].iter().any(|it| it.filled() > 0 && !is_comment(it)), TITLE),
+            (best.rows[..first].iter().any(may_be_table), TITLE),
             (lacks_name, UNNAMED_NUMBERS),
         ];
         dialect.doubts.extend(doubts.into_iter().filter(|it| it.0).map(|it| it.1));
@@ -163,6 +166,15 @@ impl<'a> Sample<'a> {
             // A comment with as many cells as the data is the header, as NumPy writes it.
             let is_remark = |row: &Row<'_>| is_comment(row) && row.cells.len() != self.width;
             return if titles.iter().all(is_remark) { index } else { 0 };
+        }
+        // A name such as `# of items` begins a header, unless the numbers of later rows show that the next row is one.
+        if let [only] = titles
+            && is_comment(only)
+            && only.cells.len() == self.width
+            && only.cells.iter().all(|it| !it.is_empty() && !it.starts_with(' '))
+            && !data.iter().any(has_number)
+        {
+            return 0;
         }
         // A later export, which has more columns, was appended to the file.
         if titles[0].filled() > 1 && header.cells.starts_with(&titles[0].cells) {
