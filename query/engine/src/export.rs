@@ -3,6 +3,7 @@
 //! `DataFusion` encodes and partitions the rows. This module then names and compresses the files, and publishes them.
 
 mod columns;
+mod quoting;
 mod safetensors;
 mod staging;
 mod zarr;
@@ -32,6 +33,7 @@ use crate::padded::Form;
 use crate::session::{Session, Sink, Stopped};
 use crate::tensors::{Budget, SAFETENSORS, ZARR};
 pub use columns::with_unique_names;
+pub use quoting::Quoting;
 pub(crate) use staging::STAGING_PREFIX;
 use staging::{FILE_PREFIX, LocalStaging, is_exported, staging_name};
 

@@ -74,7 +74,7 @@ pub mod walk;
 pub use computed::limit_folding;
 pub use copies::parquet_properties;
 pub use derived::remove_encrypted_files;
-pub use export::with_unique_names;
+pub use export::{Quoting, with_unique_names};
 pub use file::without_float_statistics;
 pub use file::{FileReference, ReferencedFiles, check_file_root, format_extension, is_json_number};
 pub use found::is_log_or_file;

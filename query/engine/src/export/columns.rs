@@ -1,6 +1,5 @@
 //! Converts columns where the writers of `DataFusion` would reject them or change their values.
 
-use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -14,6 +13,7 @@ use datafusion::functions::regex::expr_fn::regexp_replace;
 use datafusion::logical_expr::dml::CopyTo;
 use datafusion::logical_expr::{Expr, LogicalPlanBuilder, Signature, Volatility, cast, lit};
 
+use super::quoting::Quoting;
 use crate::function::{conversion, scalar_function};
 use crate::interval::intervals_as_durations;
 use crate::mixed::Classes;
@@ -23,7 +23,7 @@ use crate::time_text::has_transitions;
 use crate::{json, to_char};
 
 /// The option that also writes the partition columns into the files.
-const KEEP: &str = "execution.keep_partition_by_columns";
+pub(super) const KEEP: &str = "execution.keep_partition_by_columns";
 
 /// The end of the name of a column that stands for a partition column.
 const KEY_SUFFIX: &str = "__pyralog";
@@ -113,24 +113,8 @@ pub(super) fn nested_as_json(copy: &mut CopyTo) -> Result<()> {
 }
 
 /// Quotes the text of a CSV file, because `DataFusion` would write an empty string, or one that equals the null marker, like a null.
-/// Options that are not known here keep its own quoting.
 pub(super) fn quote_texts(copy: &mut CopyTo) -> Result<()> {
-    let names =
-        ["format.delimiter", "format.quote", "format.null_value", "format.has_header", KEEP];
-    let option =
-        |at: usize, default: &str| copy.options.get(names[at]).map_or(default, |it| it).to_owned();
-    let [delimiter, quote, null] = [option(0, ","), option(1, "\""), option(2, "")];
-    // Other delimiters may occur in numbers and times, and a number stands for the character with that code.
-    let is_sign = |it: &str| matches!(it, "," | ";" | "\t" | "|" | "\"" | "'");
-    if !is_sign(&delimiter)
-        || !is_sign(&quote)
-        || null.contains(&delimiter)
-        || copy.options.keys().any(|it| !names.contains(&&**it))
-    {
-        return Ok(());
-    }
-    let quoting =
-        Quoting { special: [&delimiter, &quote, "\r\n"].concat().chars().collect(), quote, null };
+    let Some(quoting) = Quoting::of(&copy.options) else { return Ok(()) };
     let (name, types) = (format!("quote {quoting:?}"), [DataType::Utf8View, DataType::Utf8View]);
     let header = quoting.clone();
     let convert = conversion(&name, types, move |texts| {
@@ -152,26 +136,6 @@ pub(super) fn quote_texts(copy: &mut CopyTo) -> Result<()> {
     let columns = columns.collect();
     copy.options.insert("format.quote_style".to_owned(), "never".to_owned());
     project(copy, columns)
-}
-
-#[derive(Clone, Debug)]
-struct Quoting {
-    /// The characters that only a quoted cell can contain.
-    special: Vec<char>,
-    quote: String,
-    null: String,
-}
-
-impl Quoting {
-    fn cell<'a>(&self, text: &'a str) -> Cow<'a, str> {
-        let Self { special, quote, null } = self;
-        // Readers skip a blank line, and `PostgreSQL` stops at `\.`.
-        let is_blank = !text.is_empty() && text.trim().is_empty();
-        if text != null && text != "\\." && !is_blank && !text.contains(&special[..]) {
-            return text.into();
-        }
-        [quote, &*text.replace(quote, &quote.repeat(2)), quote].concat().into()
-    }
 }
 
 /// Encodes the rows of a JSON file, because `DataFusion` would write mixed and padded numbers as other values, and NaN as null. The

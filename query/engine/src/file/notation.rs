@@ -22,6 +22,8 @@ pub(super) enum Notation {
     DecimalComma,
     /// `true` and `false` in any letter case.
     Boolean,
+    /// Digits that are all text, because some start with a zero, as postal codes do.
+    Code,
 }
 
 /// The result of examining the first cells of a column.
@@ -40,6 +42,7 @@ impl Notation {
         let (mark, separator) = match self {
             Self::DecimalPoint => ('.', ','),
             Self::DecimalComma => (',', '.'),
+            Self::Code => return None,
             Self::Boolean => {
                 let word = cell.trim().to_ascii_lowercase();
                 return matches!(&*word, "true" | "false").then_some(word);
@@ -105,6 +108,7 @@ pub(super) fn detect(rows: &[Row<'_>], width: usize, delimiter: u8) -> Vec<Colum
             && cells.iter().all(|it| lenient_number(it).is_some());
         let ambiguous = cells.iter().find(|cell| cell.contains(['.', ',']) && is_number(cell));
         let notation = match marks {
+            _ if are_codes(cells) => Some(Notation::Code),
             [true, false] => Some(Notation::DecimalPoint),
             [false, true] => allows_comma.then_some(Notation::DecimalComma),
             [true, true] => file_notation
@@ -130,16 +134,21 @@ pub(super) fn detect(rows: &[Row<'_>], width: usize, delimiter: u8) -> Vec<Colum
     columns.iter().zip(marks).map(format).collect()
 }
 
+fn are_codes(cells: &[&str]) -> bool {
+    cells.iter().all(|it| it.bytes().all(|it| it.is_ascii_digit()))
+        && cells.iter().any(|it| it.len() > 1 && it.starts_with('0'))
+}
+
 /// Returns whether cells can be numbers with a decimal point, and with a decimal comma. A minority may be words.
 fn possible_marks(cells: &[&str]) -> [bool; 2] {
     // Telephone numbers, IPv4 addresses, lists of ids and footnotes can look like numbers.
     let triples = |cell: &str| {
         cell.split([' ', '.', ',']).try_fold(0, |count, it| (it.len() == 3).then_some(count + 1))
     };
-    let are_codes = cells.iter().all(|it| it.starts_with('(') || triples(it).is_some())
+    let are_groups = cells.iter().all(|it| it.starts_with('(') || triples(it).is_some())
         && cells.iter().any(|it| it.starts_with('(') || triples(it) > Some(2));
     let numbers = || cells.iter().filter(|cell| !cell.contains(char::is_alphabetic));
-    let is_possible = 2 * numbers().count() > cells.len() && !are_codes;
+    let is_possible = 2 * numbers().count() > cells.len() && !are_groups;
     [Notation::DecimalPoint, Notation::DecimalComma]
         .map(|it| is_possible && numbers().all(|cell| it.token(cell).is_some()))
 }

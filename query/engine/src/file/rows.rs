@@ -243,7 +243,7 @@ impl Column {
         if cell.is_empty() || (is_numeric || notation.is_some()) && cell.trim().is_empty() {
             return Some("null".into());
         }
-        if self.is_text && cell.contains('.') {
+        if notation == Some(Notation::Code) || self.is_text && cell.contains('.') {
             return None;
         }
         let is_plain = is_plain_number(cell) || matches!(cell, "true" | "false");

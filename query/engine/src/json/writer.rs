@@ -1,5 +1,5 @@
 //! Encodes values as JSON. The numbers of a [mixed](crate::mixed) value are written without quotes, so that a reader infers
-//! a column that is ordered in the same way.
+//! a column that is ordered in the same way. So is an empty object, because a field that is always one is mixed.
 
 use std::sync::Arc;
 
@@ -75,17 +75,32 @@ impl EncoderFactory for JsonEncoders {
         _: &'a EncoderOptions,
     ) -> Result<Option<NullableEncoder<'a>>, ArrowError> {
         let value_type = padded::value_type(array.data_type());
+        let with_text_keys = with_text_keys(array.data_type());
         let texts = match padded::texts(field, array) {
+            None if let Some(to) = &with_text_keys => {
+                Some(encode(&cast(array, to)?, &Classes::default())?)
+            }
             None if value_type.is_floating() => special_floats(array)?,
             None => format_late_times(array, &FormatOptions::new())?,
             texts => texts,
         };
         Ok(texts.map(|texts| {
             let (nulls, is_number) = (texts.nulls().cloned(), value_type.is_numeric());
-            let is_json = tensors::type_of(value_type).is_some();
+            let is_json = with_text_keys.is_some() || tensors::type_of(value_type).is_some();
             NullableEncoder::new(Box::new(TextEncoder { texts, is_number, is_json }), nulls)
         }))
     }
+}
+
+/// Returns the type that a map must be cast to, if its keys cannot be the names of a JSON object.
+fn with_text_keys(map: &DataType) -> Option<DataType> {
+    let DataType::Map(entries, is_sorted) = map else { return None };
+    let DataType::Struct(parts) = entries.data_type() else { return None };
+    let key = parts.first().filter(|it| !it.data_type().is_string())?;
+    let parts = [Field::clone(key).with_data_type(DataType::Utf8), Field::clone(&parts[1])];
+    let entries =
+        Field::clone(entries).with_data_type(DataType::Struct(parts.into_iter().collect()));
+    Some(DataType::Map(entries.into(), *is_sorted))
 }
 
 /// Returns the texts of floats, if one of them is not finite.
@@ -116,12 +131,12 @@ struct MixedEncoder(ArrayRef);
 
 impl Encoder for MixedEncoder {
     fn encode(&mut self, row: usize, out: &mut Vec<u8>) {
-        push(self.0.as_string_view().value(row), is_json_number, out);
+        push(self.0.as_string_view().value(row), |it| it == "{}" || is_json_number(it), out);
     }
 }
 
-fn push(text: &str, is_number: impl Fn(&str) -> bool, out: &mut Vec<u8>) {
-    if is_number(text) {
+fn push(text: &str, is_json: impl Fn(&str) -> bool, out: &mut Vec<u8>) {
+    if is_json(text) {
         out.extend_from_slice(text.as_bytes());
     } else {
         serde_json::to_writer(out, text).expect("a string can be written to memory");

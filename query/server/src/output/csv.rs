@@ -5,7 +5,7 @@ use datafusion::arrow::datatypes::SchemaRef;
 use datafusion::arrow::error::ArrowError;
 
 use super::text::{Texts, is_text};
-use pyralog_engine::JsonEncoders;
+use pyralog_engine::{JsonEncoders, Quoting};
 
 /// An encoder for a result in CSV format.
 #[derive(Debug)]
@@ -15,13 +15,7 @@ pub(super) struct Csv {
 
 /// Appends a cell, and quotes it if necessary.
 fn cell(value: &str, line: &mut String) {
-    if !value.contains(['"', ',', '\n', '\r']) && !value.starts_with(' ') && !value.ends_with(' ') {
-        line.push_str(value);
-        return;
-    }
-    line.push('"');
-    line.push_str(&value.replace('"', "\"\""));
-    line.push('"');
+    line.push_str(&Quoting::default().cell(value));
 }
 
 /// Appends untrusted text. A spreadsheet would execute text that starts like a formula, so such text is prefixed with
@@ -31,8 +25,6 @@ fn user_cell(value: &str, line: &mut String) {
         value.starts_with(['=', '+', '-', '@', '\t', '\r']) && value.parse::<f64>().is_err();
     if is_formula {
         cell(&format!("'{value}"), line);
-    } else if value.is_empty() {
-        line.push_str("\"\""); // An unquoted empty cell means null.
     } else {
         cell(value, line);
     }

@@ -93,6 +93,31 @@ fn csv_quotes_the_text_that_would_be_read_as_null() {
 }
 
 #[test]
+fn csv_keeps_empty_text_with_other_options() {
+    let mut local = Local::new();
+    let options = "OPTIONS ('format.date_format' '%d.%m.%Y', 'format.delimiter' '~')";
+    local.csv(&format!(
+        "COPY (SELECT '' AS s, NULL AS n, DATE '2026-03-01' AS d) TO '@/a.csv' {options}"
+    ));
+    assert_eq!(fs::read_to_string(local.path("a.csv")).unwrap(), "s~n~d\n\"\"~~01.03.2026\n");
+}
+
+#[test]
+fn json_keeps_codes_empty_objects_and_numeric_keys() {
+    let mut local = Local::new();
+    local.write("a.csv", "zip,n\n10001,1\n02134,2\n");
+    local.write("a.jsonl", "{\"labels\":{}}\n");
+    for (rows, expected) in [
+        ("SELECT * FROM '@/a.csv' WHERE zip > 9999", "{\"zip\":\"10001\",\"n\":1}\n"),
+        ("SELECT * FROM '@/a.jsonl'", "{\"labels\":{}}\n"),
+        ("SELECT MAP {1: 'x'} AS m", "{\"m\":{\"1\":\"x\"}}\n"),
+    ] {
+        assert_eq!(local.csv(&format!("COPY ({rows}) TO '@/out.jsonl'")), "count\n1\n");
+        assert_eq!(fs::read_to_string(local.path("out.jsonl")).unwrap(), expected);
+    }
+}
+
+#[test]
 fn a_null_key_has_its_own_partition() {
     let mut local = Local::new();
     let rows = "(SELECT * FROM (VALUES (1, 0, ''), (2, NULL, NULL), (3, 0, NULL)) v (id, k, s))";
