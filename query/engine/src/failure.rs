@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 use crate::error::{TypeMismatch, cause};
 use crate::padded;
 
-const CAST_TEXT: &str = "cast the text, as in n::DOUBLE or t::TIMESTAMP; TRY_CAST gives null for the values that it cannot convert";
+const CAST_TEXT: &str = "cast the text, as in n::DOUBLE, t::TIMESTAMP or b::BOOLEAN; TRY_CAST gives null for the values that it cannot convert";
 
 /// A location in the SQL text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -305,6 +305,9 @@ fn explain_text(status: Status, text: &str) -> Failure {
     if message.contains("arithmetic expression") && message.contains("Utf8") {
         return failure.hint(CAST_TEXT);
     }
+    if message.contains("Utf8View") && message.to_lowercase().contains("boolean") {
+        return failure.hint(CAST_TEXT);
+    }
     if message.ends_with("operator: PGOverlap") {
         return Failure::usage("`&&` is not supported").hint("write array_has_any(a, b)");
     }
@@ -338,6 +341,12 @@ fn without_debug_output(message: &str) -> &str {
 }
 
 fn explain_schema(error: &SchemaError) -> Failure {
+    if let SchemaError::AmbiguousReference { field } = error
+        && field.relation.is_some()
+    {
+        return Failure::usage(format!("two columns are named `{}`", field.name))
+            .hint("give one of them another name with AS");
+    }
     let SchemaError::FieldNotFound { field, valid_fields } = error else {
         return explain_text(Status::Usage, &error.to_string());
     };

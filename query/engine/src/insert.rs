@@ -48,11 +48,14 @@ pub(crate) struct Insert {
 }
 
 impl Insert {
-    /// Returns the statement as an `INSERT`, or `None` if it is another kind of statement.
+    /// Returns the statement as an `INSERT` into a log, or `None` if it is another kind of statement.
     ///
     /// # Errors
     /// Fails if the statement has an unsupported clause, or has `VALUES` without a column list.
-    pub(crate) fn of(statement: &Statement) -> Result<Option<Self>, Failure> {
+    pub(crate) fn of(
+        statement: &Statement,
+        is_table: impl Fn(&str) -> bool,
+    ) -> Result<Option<Self>, Failure> {
         let Statement::Statement(statement) = statement else { return Ok(None) };
         let SqlStatement::Insert(insert) = &**statement else { return Ok(None) };
         let Parsed { table: TableObject::TableName(table), columns, source: Some(query), .. } =
@@ -69,6 +72,9 @@ impl Insert {
             let failure =
                 Failure::usage("this form of INSERT is not supported: a log is append-only");
             return Err(failure.hint("INSERT INTO log (a, b) VALUES …, or SELECT …"));
+        }
+        if is_table(&dotted(table)) {
+            return Ok(None);
         }
         if names.is_empty() && matches!(&*query.body, SetExpr::Values(_)) {
             let failure = Failure::usage("INSERT with VALUES requires a column list");
@@ -253,7 +259,7 @@ impl Columns {
                 let failure = Failure::usage(
                     "`value` sets the whole record value, and cannot be combined with field columns",
                 );
-                Err(failure.hint("omit `value`, or combine it only with `_key`, `_time`, `_headers` and `_partition`"))
+                Err(failure.hint("rename it with AS to store it as a field, or combine it only with `_key`, `_time`, `_headers` and `_partition`"))
             }
             (None, true) => Err(Failure::usage("the records have no value")
                 .hint("add the column `value`, or at least one field column")),

@@ -67,6 +67,7 @@ mod simplifier;
 mod sliding;
 mod sort_keys;
 mod statistics;
+mod stored_values;
 mod subquery;
 mod sum;
 mod table_functions;
@@ -148,6 +149,7 @@ pub use series::series_rows;
 pub(crate) use set_operands::NameMatchedItems;
 pub(crate) use sets::correct_set_operations;
 pub(crate) use statistics::statistics;
+pub(crate) use stored_values::{convert_stored, mark_inserted};
 pub(crate) use sum::sum_placeholders;
 pub(crate) use table_functions::NameTableFunctions;
 pub(crate) use text_casts::NormalizeIntervals;
@@ -200,6 +202,7 @@ pub(crate) fn all() -> Vec<Arc<dyn AnalyzerRule + Send + Sync>> {
         Arc::new(Rule("bind_collections", crate::search::text::bind_collections)),
         Arc::new(zones::CheckTruncatedStrings),
         Arc::new(Rule("values_as_union", values::rewrite)),
+        Arc::new(Rule("drop_remainders", unsigned::rewrite)),
         Arc::new(Rule("lateral_unnest", unnest::rewrite)),
         Arc::new(ResolveGroupingFunction::new()),
         Arc::new(classes::MarkOuterReferences),

@@ -1,6 +1,7 @@
 //! Executes statements one at a time: resolves their tables, infers the schemas, then plans and runs them.
 
 mod context;
+mod defaults;
 mod embedding;
 mod missing;
 mod pitfalls;
@@ -212,9 +213,7 @@ impl Session {
         let listing = Box::pin(self.index_listing(statement)).await?;
         let written = listing.as_ref().unwrap_or(statement);
         let statement = &self.with_views(written)?;
-        if let Some(insert) = Insert::of(statement)?
-            && !self.context.table_exist(insert.log.as_str()).unwrap_or(false)
-        {
+        if let Some(insert) = Insert::of(statement, |name| self.has_table(&name.into()))? {
             return self.insert(&insert, sink).await;
         }
         if self.views.drop(statement) || Box::pin(self.change_views(statement)).await? {

@@ -3,7 +3,7 @@
 use std::collections::HashSet;
 
 use datafusion::arrow::datatypes::DataType;
-use datafusion::common::{Result, ScalarValue, not_impl_err, plan_err};
+use datafusion::common::{DFSchema, Result, ScalarValue, not_impl_err, plan_err};
 use datafusion::functions_aggregate::first_last::first_value_udaf;
 use datafusion::logical_expr::expr::{
     AggregateFunction, NullTreatment, WindowFunction, WindowFunctionParams,
@@ -11,8 +11,9 @@ use datafusion::logical_expr::expr::{
 use datafusion::logical_expr::planner::{
     ExprPlanner, PlannerResult, RawAggregateExpr, RawWindowExpr,
 };
-use datafusion::logical_expr::{Expr, cast};
+use datafusion::logical_expr::{Expr, ExprSchemable as _, cast};
 
+use super::arithmetic::Step;
 use super::sliding::plain;
 use super::{call_parts, constant};
 use crate::limits::SEPARATOR_BYTES_MAX;
@@ -68,8 +69,9 @@ impl ExprPlanner for CorrectAggregates {
 }
 
 /// Corrects a call of an aggregate or window function, and keeps its type.
-pub(super) fn correct_arguments(expr: &mut Expr) -> Result<()> {
+pub(super) fn correct_arguments(expr: &mut Expr, schema: &DFSchema) -> Result<()> {
     correct_distinct(expr)?;
+    check_distinct_integers(expr, schema);
     // The memory of a result is counted only after a whole batch has added its separators.
     if let Some(("string_agg", [_, separator], _)) = call_parts(expr)
         && constant(separator).is_some_and(|it| it.size() > SEPARATOR_BYTES_MAX)
@@ -104,6 +106,18 @@ pub(super) fn correct_arguments(expr: &mut Expr) -> Result<()> {
         _ => {}
     }
     Ok(())
+}
+
+/// Makes a statistic of distinct integers fail if it would round them to doubles, and thereby merge them.
+fn check_distinct_integers(call: &mut Expr, schema: &DFSchema) {
+    let is_distinct = matches!(call, Expr::AggregateFunction(it) if it.params.distinct)
+        || matches!(call, Expr::WindowFunction(it) if it.params.distinct);
+    if let Some(("median" | "percentile_cont" | "var" | "var_pop", [value, ..], _)) =
+        call_parts(call).filter(|_| is_distinct)
+        && matches!(value.get_type(schema), Ok(DataType::Int64 | DataType::UInt64))
+    {
+        *value = Step::FitsDouble.of(std::mem::take(value));
+    }
 }
 
 fn correct_distinct(call: &mut Expr) -> Result<()> {

@@ -14,7 +14,7 @@ use datafusion::logical_expr::{
 };
 
 use super::final_types::implicit;
-use super::numbers::logarithm;
+use super::numbers::{inverse_hyperbolic, logarithm};
 use super::{aggregates, distances, input_schema, rewrite_expressions};
 use crate::function::conversion;
 
@@ -26,7 +26,7 @@ pub(crate) fn named_has_all() -> ScalarUDF {
 pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
     let schema = input_schema(&node);
     rewrite_expressions(node, |mut expr| {
-        aggregates::correct_arguments(&mut expr)?;
+        aggregates::correct_arguments(&mut expr, &schema)?;
         correct_arguments(&mut expr, &schema)?;
         frame_by_groups(&mut expr, &schema);
         convert_default(&mut expr, &schema);
@@ -139,6 +139,9 @@ fn correct_result(expr: Expr, schema: &DFSchema) -> Result<Expr> {
             let exact =
                 call.func.call(vec![cast(value.clone(), DataType::Float64), places.clone()]);
             Ok(cast(exact, DataType::Float32))
+        }
+        (name @ ("asinh" | "acosh"), [value]) => {
+            Ok(cast(inverse_hyperbolic(name, value.clone()), expr.get_type(schema)?))
         }
         ("log", [value]) => Ok(cast(logarithm(lit(10.0), value.clone()), expr.get_type(schema)?)),
         ("log", [base, value]) => {

@@ -15,11 +15,10 @@ use datafusion::arrow::datatypes::{
 };
 use datafusion::common::tree_node::TreeNode as _;
 use datafusion::common::{DFSchema, Result, ScalarValue, exec_err, plan_err};
-use datafusion::functions::math::expr_fn::trunc;
 use datafusion::logical_expr::planner::{ExprPlanner, PlannerResult, RawBinaryExpr};
 use datafusion::logical_expr::{
     Cast, ColumnarValue, Expr, ExprSchemable as _, Operator, ScalarFunctionArgs, ScalarUDF,
-    ScalarUDFImpl, Signature, TryCast, Volatility, cast, try_cast,
+    ScalarUDFImpl, Signature, TryCast, Volatility, cast, lit, try_cast,
 };
 use datafusion::sql::sqlparser::ast::{
     self, BinaryOperator, ExactNumberInfo, FunctionArg, FunctionArgExpr, FunctionArguments,
@@ -31,7 +30,7 @@ use super::differences::{as_interval, convert_operands};
 use super::numbers::{TRUE_DIVIDE, keep_fraction, scaled_interval};
 use super::quotients::{decimal_scale, dividend, wide_decimal, with_scale};
 use super::rounding::check_fits_double;
-use super::unsigned::{UNSIGNED_DIGITS, convert_unsigned, is_integral, signed};
+use super::unsigned::{UNSIGNED_DIGITS, convert_unsigned, signed};
 use crate::limits::{FACTOR_FRACTION_DIGITS, QUOTIENT_FRACTION_DIGITS};
 use crate::mixed::{fraction_digits, without_exponent};
 use crate::statement::arguments;
@@ -59,6 +58,9 @@ const AS_TEXT: &str = "$text";
 
 /// The operator that marks an operand that must be an interval if it is a difference of timestamps, and must have a sign.
 const AS_INTERVAL: &str = "$interval";
+
+/// The operator that marks a value that is later cast to the type of a column.
+pub(super) const STORED: &str = "$stored";
 
 /// Keeps a literal that is cast to a decimal from becoming a double first, and marks expressions for [`ExactArithmetic`].
 pub(crate) struct MarkExactCasts;
@@ -232,6 +234,10 @@ impl ExprPlanner for ExactArithmetic {
                     if name == TRUNCATED { before_truncation(value, schema) } else { value };
                 return Ok(PlannerResult::Planned(value));
             }
+            BinaryOperator::Custom(name) if name == STORED => {
+                let places = lit(i64::from(QUOTIENT_FRACTION_DIGITS));
+                return Ok(PlannerResult::Planned(with_places(expr.left, &places, schema)));
+            }
             BinaryOperator::Custom(name) if name == NARROWED => {
                 return Ok(PlannerResult::Planned(narrowed(expr.left, schema)));
             }
@@ -367,7 +373,7 @@ fn is_multiple(interval: &Expr, unit_ns: i64) -> bool {
     }
 }
 
-/// Makes a cast to an integer round text and drop the fraction of a quotient of integers, and a cast to a decimal use all places of a quotient.
+/// Makes a cast to an integer round text, and a cast to a decimal use all places of a quotient.
 fn exact_cast(mut converted: Expr, schema: &DFSchema) -> Expr {
     if let Expr::Cast(Cast { expr: value, field }) | Expr::TryCast(TryCast { expr: value, field }) =
         &mut converted
@@ -375,8 +381,6 @@ fn exact_cast(mut converted: Expr, schema: &DFSchema) -> Expr {
         if field.data_type().is_integer() {
             if value.get_type(schema).is_ok_and(|it| it.is_string()) {
                 **value = Step::RoundText.of(std::mem::take(&mut **value));
-            } else if has_quotient(value) && is_integral(value, schema) {
-                **value = trunc(vec![std::mem::take(&mut **value)]);
             }
         } else if has_quotient(value) {
             **value = Step::Precise.of(std::mem::take(&mut **value));

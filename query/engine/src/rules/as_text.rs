@@ -1,4 +1,4 @@
-//! Converts times and intervals to the text that `PostgreSQL` gives them, and the nulls of a list to `NULL`.
+//! Converts times, intervals and UUIDs to the text that `PostgreSQL` gives them, and the nulls of a list to `NULL`.
 
 use std::sync::Arc;
 
@@ -9,6 +9,7 @@ use datafusion::arrow::util::display::{ArrayFormatter, FormatOptions};
 use datafusion::common::{DFSchema, Result};
 use datafusion::logical_expr::{Expr, ExprSchemable as _, LogicalPlan, Operator, ScalarUDF, cast};
 
+use super::bytes::UUID;
 use super::numbers::INTERVAL;
 use super::{call_parts, input_schema, rewrite_expressions};
 use crate::failure::Failure;
@@ -61,11 +62,13 @@ pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
     })
 }
 
-/// Replaces a time, an interval or a list with its text.
+/// Replaces a time, an interval, a UUID or a list with its text.
 pub(super) fn convert(value: &mut Expr, schema: &DFSchema) {
     let converted = match value.get_type(schema) {
         Ok(DataType::Duration(_)) => cast(std::mem::take(value), INTERVAL),
-        Ok(own) if is_time(&own) || matches!(own, DataType::List(_)) => std::mem::take(value),
+        Ok(own) if is_time(&own) || matches!(own, DataType::List(_) | UUID) => {
+            std::mem::take(value)
+        }
         _ => return,
     };
     *value = hidden("as_text", DataType::Utf8View, texts, converted);
@@ -101,6 +104,8 @@ fn texts(values: &ArrayRef) -> Result<ArrayRef> {
         let mut text = formatter.value(row).try_to_string()?;
         if is_time(own) {
             shorten_time(&mut text);
+        } else if *own == UUID {
+            [20, 16, 12, 8].into_iter().for_each(|at| text.insert(at, '-'));
         }
         Ok(text)
     };

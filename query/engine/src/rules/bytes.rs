@@ -10,6 +10,9 @@ use datafusion::logical_expr::{Expr, ExprSchemable as _, cast, lit};
 
 use crate::function::conversion;
 
+/// The type that a UUID has in a Parquet or Arrow file.
+pub(super) const UUID: DataType = DataType::FixedSizeBinary(16);
+
 /// Decodes the operand of a cast, if it is text. Only a literal has escapes, because the backslashes in a record's JSON must stay.
 pub(super) fn decode(value: &mut Expr, is_try: bool, schema: &DFSchema) -> Result<()> {
     if let Some(text) = value.as_literal().and_then(|it| it.try_as_str()?) {
@@ -33,12 +36,15 @@ pub(super) fn decode(value: &mut Expr, is_try: bool, schema: &DFSchema) -> Resul
 
 /// Decodes the string literals among the operands of a comparison or a choice, if another operand is binary.
 pub(super) fn decode_literals(operands: &mut [&mut Expr], schema: &DFSchema) {
-    if operands.iter().any(|it| it.get_type(schema).is_ok_and(|it| it.is_binary())) {
-        for operand in operands {
-            if let Some(bytes) = operand.as_literal().and_then(|it| parse_bytea(it.try_as_str()??))
-            {
-                **operand = lit(ScalarValue::Binary(Some(bytes)));
-            }
+    let mut types = operands.iter().flat_map(|it| it.get_type(schema));
+    let Some(binary) = types.find(DataType::is_binary) else { return };
+    for operand in operands {
+        let Some(text) = operand.as_literal().and_then(|it| it.try_as_str()?) else { continue };
+        let uuid = || from_hex(&text.replace('-', "")).filter(|it| it.len() == 16);
+        if let Some(bytes) = (binary == UUID).then(uuid).flatten() {
+            **operand = lit(ScalarValue::FixedSizeBinary(16, Some(bytes)));
+        } else if let Some(bytes) = parse_bytea(text) {
+            **operand = lit(ScalarValue::Binary(Some(bytes)));
         }
     }
 }

@@ -76,9 +76,22 @@ pub(crate) fn separate_items(statement: &mut Statement) {
                 _ => {}
             }
         }
+        let columns = select.projection.iter().filter_map(|item| match item {
+            SelectItem::UnnamedExpr(expr) => column_name(expr).map(|it| it.value.clone()),
+            _ => None,
+        });
+        let columns: BTreeSet<_> = columns.collect();
         for (item, position) in select.projection.iter_mut().zip(1..) {
             let SelectItem::UnnamedExpr(expr) = item else { continue };
             let (key, text) = (bare(expr), expr.to_string());
+            // The planner would name such a subquery like the column, without a table.
+            if let (Expr::Subquery(_), Expr::CompoundIdentifier(_)) = (&*expr, &key)
+                && let Some(name) = column_name(&key).filter(|it| columns.contains(&it.value))
+            {
+                let alias = quoted(&format!("{}_{position}", name.value));
+                *item = SelectItem::ExprWithAlias { expr: expr.clone(), alias };
+                continue;
+            }
             let is_in_star = !matches!(expr, Expr::Subquery(_))
                 && matches!((&key, &star), (Expr::Identifier(name), Some(options)) if !options.contains(&name.value));
             if counts[&key.to_string()] == 1 && !is_in_star {

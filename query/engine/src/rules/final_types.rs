@@ -45,11 +45,14 @@ const FINAL: &str = "$final";
 pub(super) const CHOICES: [&str; 7] =
     ["coalesce", "greatest", "ifnull", "least", "make_array", "nullif", "nvl"];
 
+/// The functions that compute a double, also from a `REAL`.
+const OF_DOUBLES: &str = "acos acosh asin asinh atan atan2 atanh cbrt cos cosh cot degrees exp ln log log10 log2 radians sin sinh sqrt tan tanh";
+
 /// The name of the field of an implicit cast. Unlike an explicit one, it leaves mixed values mixed, keeps the exact value
 /// of a number, and reads a local time in the session's zone.
 pub(super) const IMPLICIT: &str = "$implicit";
 
-/// Marks and plans `CASE`, choices, parameters, sums, casts to `BYTEA` and `AT TIME ZONE`.
+/// Marks and plans `CASE`, choices, parameters, sums, functions of doubles, casts to `BYTEA` and `AT TIME ZONE`.
 #[derive(Clone, Debug)]
 pub(crate) struct FinalTypes {
     /// The type of each parameter's value.
@@ -142,6 +145,7 @@ impl VisitorMut for FinalTypes {
                 let name = it.name.to_string().to_lowercase();
                 CHOICES.contains(&&*name)
                     || series::NAMES.contains(&&*name)
+                    || is_of_doubles(&name)
                     || matches!(&*name, "sum" | "avg" | "mean")
                     || name == "date_bin" && arguments(it).is_some_and(|it| it.len() == 3)
                     || name.starts_with("array_")
@@ -209,6 +213,9 @@ impl ExprPlanner for FinalTypes {
             Expr::ScalarFunction(call) if series::NAMES.contains(&call.name()) => {
                 series::unify_bounds(&mut call.args, schema);
             }
+            Expr::ScalarFunction(call) if is_of_doubles(call.name()) => {
+                call.args.iter_mut().for_each(|it| widen_real(it, schema));
+            }
             Expr::ScalarFunction(call) if call.name() == "date_bin" => read_as_origin(call, schema),
             Expr::ScalarFunction(call) => {
                 let operands = list_operands(call);
@@ -234,6 +241,16 @@ impl ExprPlanner for FinalTypes {
             _ => {}
         }
         Ok(PlannerResult::Planned(expr.left))
+    }
+}
+
+fn is_of_doubles(function: &str) -> bool {
+    OF_DOUBLES.split(' ').any(|it| it == function)
+}
+
+fn widen_real(value: &mut Expr, schema: &DFSchema) {
+    if matches!(value.get_type(schema), Ok(DataType::Float32)) {
+        *value = cast(std::mem::take(value), DataType::Float64);
     }
 }
 

@@ -1,8 +1,9 @@
 //! Adds `sign`, `true_divide`, exact logarithms, and the product and the quotient of an interval and a number, which `DataFusion` lacks.
 
+use std::f64::consts::LN_2;
 use std::sync::Arc;
 
-use datafusion::arrow::array::{AsArray as _, IntervalMonthDayNanoArray};
+use datafusion::arrow::array::{ArrayRef, AsArray as _, IntervalMonthDayNanoArray};
 use datafusion::arrow::compute::binary;
 use datafusion::arrow::datatypes::{
     DataType, Float64Type, Int64Type, IntervalMonthDayNano, IntervalMonthDayNanoType, IntervalUnit,
@@ -50,6 +51,20 @@ pub(super) fn logarithm(base: Expr, value: Expr) -> Expr {
         Ok(Arc::new(binary::<_, _, _, Float64Type>(bases, values, each)?))
     });
     function.call([base, value].map(|it| cast(it, DataType::Float64)).into())
+}
+
+/// Returns `asinh` or `acosh` of a value. Those of the standard library overflow for the largest doubles.
+pub(super) fn inverse_hyperbolic(name: &str, value: Expr) -> Expr {
+    let near = if name == "asinh" { f64::asinh } else { f64::acosh };
+    // Both functions are the logarithm of twice a large argument.
+    let each = move |it: f64| {
+        if it.abs() > 1e300 { near(it / 4.0) + (2.0 * LN_2).copysign(it) } else { near(it) }
+    };
+    let convert = move |all: &ArrayRef| -> Result<ArrayRef> {
+        Ok(Arc::new(all.as_primitive::<Float64Type>().unary::<_, Float64Type>(each)))
+    };
+    conversion(&format!("wide_{name}"), [DataType::Float64, DataType::Float64], convert)
+        .call(vec![cast(value, DataType::Float64)])
 }
 
 /// Replaces the operator [`TRUE_DIVIDE`] with `/`.

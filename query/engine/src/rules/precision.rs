@@ -13,7 +13,9 @@ use datafusion::arrow::datatypes::{
 use datafusion::common::{
     DFSchema, Result, ScalarValue, exec_datafusion_err, exec_err, internal_err, plan_err,
 };
+use datafusion::functions::math::expr_fn::abs;
 use datafusion::functions_aggregate::array_agg::array_agg_udaf;
+use datafusion::functions_aggregate::min_max::max_udaf;
 use datafusion::logical_expr::function::AccumulatorArgs;
 use datafusion::logical_expr::{
     Accumulator, Cast, Expr, ExprSchemable as _, LogicalPlan, Signature, Volatility, cast,
@@ -23,7 +25,8 @@ use datafusion::logical_expr::{
 use super::numbers::INTERVAL;
 use super::rounding::{round_double, with_fixed_type};
 use super::{
-    ResultConversion, call_parts, constant, convert_aggregates, input_schema, rewrite_expressions,
+    Companions, ResultConversion, call_parts, constant, convert_aggregates, input_schema,
+    rewrite_expressions, with_function,
 };
 use crate::function::{conversion, scalar_function};
 use crate::time_text::ticks_per_second;
@@ -42,9 +45,36 @@ pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
         ];
         Ok(replacements.iter().find_map(|it| it(&expr, &schema)).unwrap_or(expr))
     })?;
-    convert_aggregates(node, |call, result, _| {
-        Ok(percentile(call, result).or_else(|| average(call, result, &schema)))
+    convert_aggregates(node, |call, result, companions| {
+        Ok(percentile(call, result)
+            .or_else(|| average(call, result, &schema))
+            .or_else(|| check_median(call, result, companions)))
     })
+}
+
+/// Makes `median` fail if the sum of its two middle values overflows.
+fn check_median(
+    call: &mut Expr,
+    result: &DataType,
+    companions: &mut Companions,
+) -> Option<ResultConversion> {
+    let mut largest = with_function(call, max_udaf());
+    let ("median", ..) = call_parts(call).filter(|_| result.is_floating())? else { return None };
+    let (_, [value], _) = call_parts(&mut largest)? else { return None };
+    *value = abs(value.clone());
+    let largest = companions.add(largest);
+    let signature = Signature::any(2, Volatility::Immutable);
+    let check = scalar_function("finite_median", signature, None, |columns| {
+        let doubles = |at: usize| compute::cast(&columns[at], &DataType::Float64);
+        let (medians, largest) = (doubles(0)?, doubles(1)?);
+        let mut rows =
+            medians.as_primitive::<Float64Type>().iter().zip(largest.as_primitive::<Float64Type>());
+        if rows.any(|(a, b)| a.is_some_and(f64::is_infinite) && b.is_some_and(f64::is_finite)) {
+            return exec_err!("median overflows\nuse quantile_cont(x, 0.5)");
+        }
+        Ok(Arc::clone(&columns[0]))
+    });
+    Some(Box::new(move |median| check.call(vec![median, largest])))
 }
 
 /// Rejects a default of `lag` or `lead` that would lose its fraction, and a null offset, which would count as 1.
@@ -290,7 +320,12 @@ fn interpolate(mut values: Vec<f64>, fraction: f64, is_descending: bool) -> Resu
     let order = |a: &f64, b: &f64| if is_descending { b.total_cmp(a) } else { a.total_cmp(b) };
     let (_, &mut value, rest) = values.select_nth_unstable_by(position as usize, order);
     Ok(Some(match rest.iter().copied().min_by(order) {
-        Some(next) if position.fract() > 0.0 => value + (next - value) * position.fract(),
+        Some(next) if position.fract() > 0.0 => between(value, next, position.fract()),
         _ => value,
     }))
+}
+
+fn between(from: f64, to: f64, share: f64) -> f64 {
+    let distance = to - from;
+    if distance.is_finite() { from + distance * share } else { from * (1.0 - share) + to * share }
 }

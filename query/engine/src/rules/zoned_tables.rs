@@ -9,7 +9,7 @@ use datafusion::common::Result;
 use datafusion::logical_expr::planner::{
     PlannedRelation, RelationPlanner, RelationPlannerContext, RelationPlanning,
 };
-use datafusion::logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder, WriteOp, cast};
+use datafusion::logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder, cast};
 use datafusion::sql::sqlparser::ast::TableFactor;
 
 use super::table_functions::MarkerAlias;
@@ -30,31 +30,6 @@ impl ZonedTables {
             copy.input = Arc::new(self.convert((*copy.input).clone())?);
         }
         Ok(plan)
-    }
-
-    /// Makes an `INSERT` read local times in this zone instead of that of the table. Other plans are returned as they are.
-    pub(crate) fn convert_inserted(&self, mut plan: LogicalPlan) -> LogicalPlan {
-        if let LogicalPlan::Dml(change) = &mut plan
-            && matches!(change.op, WriteOp::Insert(_))
-            && let LogicalPlan::Projection(columns) = Arc::make_mut(&mut change.input)
-        {
-            // The planner casts to the types of the table in both of these nodes.
-            columns.expr.iter_mut().for_each(|it| self.read_before_cast(it));
-            if let LogicalPlan::Values(rows) = Arc::make_mut(&mut columns.input) {
-                rows.values.iter_mut().flatten().for_each(|it| self.read_before_cast(it));
-            }
-        }
-        plan
-    }
-
-    fn read_before_cast(&self, value: &mut Expr) {
-        match value {
-            Expr::Alias(alias) => self.read_before_cast(&mut alias.expr),
-            Expr::Cast(outer) if let Some(to) = self.other_type(&outer.field) => {
-                *outer.expr = cast(std::mem::take(&mut *outer.expr), to);
-            }
-            _ => {}
-        }
     }
 
     fn convert(&self, scan: LogicalPlan) -> Result<LogicalPlan> {

@@ -3,6 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 
+use chrono::DateTime;
+use datafusion::arrow::array::timezone::Tz;
 use datafusion::arrow::datatypes::{DataType, Fields};
 use datafusion::common::tree_node::{TreeNode as _, TreeNodeRecursion};
 use datafusion::common::{Column, Result, ScalarValue, plan_err};
@@ -17,12 +19,14 @@ use crate::origin::{self, comes_from, is_computed_from};
 use crate::padded;
 use crate::rules::is_integral_quotient;
 use crate::statement::visit;
+use crate::time_text::{to_rfc_3339, with_offset};
 use crate::walk::visit_expressions;
 
 const CARET: &str = "`^` is the exclusive or in a query on logs and files: write power(a, b) for a power, or a XOR b";
 const DIVISION: &str = "`/` drops the remainder, because this sum, extract, round or sign is an integer: cast it to DOUBLE for a fraction, or to BIGINT";
 const TWO_DIVISIONS: &str = "one `/` of this sum drops its remainder, and the other keeps it because a rank or a length is unsigned: cast the dividends to DOUBLE or to BIGINT";
 const FIRST_MATCH: &str = "array_remove and array_replace change only the first match: append _all to the name, or _n and give a count";
+const OFFSET: &str = "a TIMESTAMP or DATE literal with an offset is converted to the session's time zone: write TIMESTAMPTZ, or omit the offset";
 const SPACESHIP: &str = "`<=>` without a vector is IS NOT DISTINCT FROM";
 const SPACESHIP_HINT: &str = "for the cosine distance, write embedding::vector <=> '[1,0]'";
 const UNENFORCED: &str = "a temporary table does not enforce PRIMARY KEY or UNIQUE";
@@ -37,8 +41,10 @@ pub(super) struct Pitfalls<'a> {
     has_vector_text: bool,
     /// The names without quotes, in lower case.
     unquoted: BTreeSet<String>,
-    /// The warning about a clause of a definition that has no effect.
-    ignored: Option<&'static str>,
+    /// The session's time zone, if casts convert a time with an offset to it.
+    zone: Option<String>,
+    /// The warnings that do not depend on the plan.
+    warnings: BTreeSet<&'static str>,
 }
 
 fn ignored_clause(statement: &Statement) -> Option<&'static str> {
@@ -65,6 +71,15 @@ impl VisitorMut for Pitfalls<'_> {
                 self.has_vector_text |= visit_expressions(&*expr, find).is_break();
                 self.has_spaceship = true;
             }
+            ast::Expr::TypedString(it) if let Value::SingleQuotedString(text) = &it.value.value => {
+                self.check_offset(text, &it.data_type);
+            }
+            ast::Expr::Cast { expr, data_type, .. }
+                if let ast::Expr::Value(literal) = &**expr
+                    && let Value::SingleQuotedString(text) = &literal.value =>
+            {
+                self.check_offset(text, data_type);
+            }
             ast::Expr::Identifier(name) => self.note(std::slice::from_ref(name)),
             ast::Expr::CompoundIdentifier(names) => self.note(names),
             _ => {}
@@ -74,11 +89,29 @@ impl VisitorMut for Pitfalls<'_> {
 }
 
 impl<'a> Pitfalls<'a> {
-    pub(super) fn of(statement: &mut Statement, parameters: &'a [ScalarValue]) -> Self {
-        let mut found = Self { parameters, ..Self::default() };
+    pub(super) fn of(
+        statement: &mut Statement,
+        parameters: &'a [ScalarValue],
+        zone: Option<String>,
+    ) -> Self {
+        let mut found = Self { parameters, zone, ..Self::default() };
         visit(statement, &mut found);
-        found.ignored = ignored_clause(statement);
+        found.warnings.extend(ignored_clause(statement));
         found
+    }
+
+    /// Warns if a cast to a local time gives another time of day than its text has.
+    fn check_offset(&mut self, text: &str, to: &ast::DataType) {
+        use ast::DataType::{Date, Timestamp};
+        use ast::TimezoneInfo::{None, WithoutTimeZone};
+        if matches!(to, Date | Timestamp(_, None | WithoutTimeZone))
+            && let Some(Ok(zone)) = self.zone.as_deref().map(str::parse::<Tz>)
+            && let Some(time) = to_rfc_3339(text).filter(|_| text.contains(':'))
+            && let Ok(written) = DateTime::parse_from_str(&time, "%Y-%m-%dT%H:%M:%S%.f%#z")
+            && written.naive_local() != with_offset(written.to_utc(), zone).naive_local()
+        {
+            self.warnings.insert(OFFSET);
+        }
     }
 
     fn note(&mut self, names: &[ast::Ident]) {
@@ -123,7 +156,7 @@ impl<'a> Pitfalls<'a> {
     /// # Errors
     /// Fails if rows are sorted by the equality of embeddings in ascending order. Only a search for the nearest rows has that form.
     pub(super) fn check(&self, plan: &LogicalPlan, warn: impl Fn(String)) -> Result<()> {
-        self.ignored.map(str::to_owned).into_iter().for_each(&warn);
+        self.warnings.iter().for_each(|it| warn((*it).to_owned()));
         let check = |expr: &Expr, node: &LogicalPlan| {
             check_outer_name(expr, node)?;
             if let Some(warning) = self.warning(expr, node) {

@@ -11,6 +11,7 @@ use datafusion::logical_expr::{Expr, LogicalPlan, Projection};
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast;
 
+use super::defaults::Defaults;
 use super::pitfalls::Pitfalls;
 use super::time_zone::{self, IMPLIED_ZONE};
 use super::{Session, StatementRewrite};
@@ -32,7 +33,10 @@ impl Session {
     ) -> Result<LogicalPlan> {
         rules::check_planning_cost(&mut statement)?;
         Box::pin(self.convert_changed_tables(&statement)).await?;
-        let pitfalls = Pitfalls::of(&mut statement, &self.parameters);
+        let is_on_tables = matches!(rewrite, Some(StatementRewrite(Some(_))));
+        let zone = Some(self.time_zone()).filter(|_| !is_on_tables);
+        let pitfalls = Pitfalls::of(&mut statement, &self.parameters, zone);
+        let defaults = Defaults::of(&statement);
         let plan = Box::pin(self.plan_in(state, statement, rewrite)).await;
         // The limit may have failed a step whose errors are ignored or reworded.
         check_time_limit()?;
@@ -40,7 +44,9 @@ impl Session {
         if let Some(zone) = self.explicit_time_zone() {
             plan = rules::ZonedTables(zone).convert_copied(plan)?;
         }
-        let plan = rules::ZonedTables(self.time_zone()).convert_inserted(plan);
+        defaults.record(&mut plan);
+        self.plan_defaults(&mut plan, rewrite).await?;
+        rules::convert_stored(&mut plan, &self.time_zone());
         pitfalls.check(&plan, |it| self.warn(it))?;
         Box::pin(check_files(&plan, &self.context, |it| self.warn(it))).await?;
         push_down_slices(plan)
@@ -63,7 +69,7 @@ impl Session {
     }
 
     /// Plans a statement, and again with the names of the nested fields in its subqueries if it needs them.
-    async fn plan_in(
+    pub(super) async fn plan_in(
         &self,
         state: SessionState,
         mut statement: Statement,
@@ -166,6 +172,7 @@ impl Session {
         } else {
             visit(&mut statement, &mut rules::ExpandRowTests);
             visit(&mut statement, &mut rules::MarkExactCasts);
+            rules::mark_inserted(&mut statement);
             state.register_expr_planner(Arc::new(rules::ExactArithmetic))?;
             if let Some(planner) = rules::LongLiterals::mark(&mut statement) {
                 state.register_expr_planner(Arc::new(planner))?;

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use datafusion::parquet::data_type::DataType as PhysicalType;
+use datafusion::parquet::data_type::{DataType as PhysicalType, FixedLenByteArrayType};
 use datafusion::parquet::file::writer::SerializedFileWriter;
 use datafusion::parquet::schema::parser::parse_message_type;
 use pyralog_client::Security;
@@ -236,6 +236,35 @@ fn a_clause_without_an_effect_causes_a_warning() {
     let mut local = Local::new();
     local.csv("CREATE TABLE t (a INT PRIMARY KEY)");
     assert!(local.warnings().contains("does not enforce"));
+}
+
+#[test]
+fn a_local_time_whose_offset_changes_it_causes_a_warning() {
+    for (zone, literal, warns) in [
+        ("UTC", "TIMESTAMP '2026-01-01 10:00+02'", true),
+        ("UTC", "'2026-01-01T10:00:00Z'::TIMESTAMP", false),
+        ("UTC", "TIMESTAMPTZ '2026-01-01 10:00+02'", false),
+        ("Asia/Tokyo", "'2026-01-01T20:00:00Z'::DATE", true),
+        ("Asia/Tokyo", "TIMESTAMP '2026-01-01 10:00+09:00'", false),
+    ] {
+        let mut local = Local::new();
+        local.csv(&format!("SET TIME ZONE '{zone}'; SELECT {literal}"));
+        assert_eq!(local.warnings().contains("with an offset"), warns, "{literal}");
+    }
+}
+
+#[test]
+fn a_uuid_of_parquet_is_compared_and_cast_by_its_text() {
+    const UUID: &str = "550e8400-e29b-41d4-a716-446655440000";
+    let mut local = Local::new();
+    let ids = [0x550e_8400_e29b_41d4_a716_4466_5544_0000_u128, 1];
+    let ids = ids.map(|it| it.to_be_bytes().to_vec().into());
+    let column = "required fixed_len_byte_array(16) u (UUID);";
+    local.write("a.parquet", parquet::<FixedLenByteArrayType>(column, &[&ids]));
+    for condition in [format!("u = '{UUID}'"), format!("u IN ('{}', 'a')", UUID.to_uppercase())] {
+        let found = local.csv(&format!("SELECT u::TEXT AS u FROM '@/a.parquet' WHERE {condition}"));
+        assert_eq!(found, format!("u\n{UUID}\n"), "{condition}");
+    }
 }
 
 #[test]

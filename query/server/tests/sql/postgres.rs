@@ -203,6 +203,10 @@ fn a_statement_is_planned_with_the_types_of_its_parameters() {
         let sql = "SELECT count(*) FROM generate_series($1::timestamptz, $2::timestamptz, interval '1 hour')";
         let [start, end] = [0, 2].map(|hours| UNIX_EPOCH + Duration::from_hours(hours));
         assert_eq!(client.query_one(sql, &[&start, &end]).await.unwrap().get::<_, i64>(0), 3);
+        let sql =
+            "SELECT now() - $1 * interval '1 day', '2026-01-01'::timestamptz + $2, now() + $3";
+        let described = client.prepare(sql).await.unwrap();
+        assert_eq!(described.params(), [Type::FLOAT8, Type::INTERVAL, Type::INTERVAL]);
         let sql = "SELECT sum(v) FROM (VALUES (1), ($1)) t(v)";
         let rows = client.query_typed(sql, &[(&0.5_f64, Type::FLOAT8)]).await.unwrap();
         assert_eq!(rows[0].get::<_, f64>(0).to_string(), "1.5");

@@ -8,8 +8,8 @@ use std::ops::ControlFlow::{self, Break, Continue};
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::helpers::attached_token::AttachedToken;
 use datafusion::sql::sqlparser::ast::{
-    BinaryOperator, CaseWhen, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArguments,
-    SetExpr, TableFactor, UnaryOperator, Value, VisitorMut,
+    BinaryOperator, CaseWhen, DataType, Expr, Function, FunctionArg, FunctionArgExpr,
+    FunctionArguments, SetExpr, TableFactor, UnaryOperator, Value, VisitorMut,
 };
 use pyralog_engine::ExpandRowComparisons;
 use pyralog_engine::statement::{arguments, call, dotted, visit};
@@ -115,6 +115,13 @@ impl TypeHints {
             }
             _ if matches!(op, Multiply | Divide | Modulo) && has_fraction(other) => {
                 self.literals.insert(index, oid::NUMERIC);
+            }
+            Expr::Interval(_) if matches!(op, Multiply | Divide) => self.hint(operand, oid::FLOAT8),
+            Expr::Cast { data_type: DataType::Timestamp(..), .. } if *op == Plus => {
+                self.hint(operand, oid::INTERVAL);
+            }
+            Expr::Function(it) if *op == Plus && dotted(&it.name).eq_ignore_ascii_case("now") => {
+                self.hint(operand, oid::INTERVAL);
             }
             Expr::Extract { .. } => self.fractions.extend([index]),
             Expr::Function(it) if dotted(&it.name).eq_ignore_ascii_case("sum") => {
