@@ -276,6 +276,13 @@ fn explain_text(status: Status, text: &str) -> Failure {
         // A literal is a `Utf8`.
         return if call.contains("Utf8View") { failure.hint(CAST_TEXT) } else { failure };
     }
+    if text.contains("does not support logical expression ScalarSubquery") {
+        return Failure::usage("a subquery is not supported in this place")
+            .hint("run it as a separate query, or rewrite it as a join");
+    }
+    if text.contains("`retract_batch` is not implemented") {
+        return Failure::usage("this aggregate is not supported in a sliding frame");
+    }
     if text.contains("Plan: [\"") {
         return Failure::new(status, "the optimizer cannot find a valid plan for this query")
             .hint("compute its sort keys and partition keys in a subquery");

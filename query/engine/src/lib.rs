@@ -86,7 +86,7 @@ pub use interval::{
 };
 pub use json::{JsonEncoders, is_double};
 pub use mixed::is_mixed;
-pub use rules::{ExpandRowComparisons, free_names, is_volatile};
+pub use rules::{ExpandRowComparisons, free_names, is_of_doubles, is_volatile};
 pub use rules::{ExpandRowTests, column_subqueries, distinct_names, row_elements};
 pub use rules::{
     MATCHED, QUOTED_OFFSET, TRUE_DIVIDE, add_matched_columns, range_offsets, scale_interval,

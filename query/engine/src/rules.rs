@@ -124,7 +124,7 @@ pub(crate) use distances::DISTANCE_PREFIX;
 pub(crate) use facts::{OpaqueExec, join_type};
 pub(crate) use field_names::needs_field_names;
 pub(crate) use final_types::{FinalTypes, UnifyUnions};
-pub use final_types::{mark_unions, unify_results, unify_unions};
+pub use final_types::{is_of_doubles, mark_unions, unify_results, unify_unions};
 pub use frames::{QUOTED_OFFSET, range_offsets};
 pub(crate) use keys::Keyless;
 pub(crate) use late_times::reject_late_times;

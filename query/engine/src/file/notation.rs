@@ -22,7 +22,7 @@ pub(super) enum Notation {
     DecimalComma,
     /// `true` and `false` in any letter case.
     Boolean,
-    /// Digits that are all text, because some start with a zero, as postal codes do.
+    /// Digits of one length, some with a leading zero, like postal codes. They are all text, and still sort like numbers.
     Code,
 }
 
@@ -135,7 +135,7 @@ pub(super) fn detect(rows: &[Row<'_>], width: usize, delimiter: u8) -> Vec<Colum
 }
 
 fn are_codes(cells: &[&str]) -> bool {
-    cells.iter().all(|it| it.bytes().all(|it| it.is_ascii_digit()))
+    cells.iter().all(|it| it.len() == cells[0].len() && it.bytes().all(|it| it.is_ascii_digit()))
         && cells.iter().any(|it| it.len() > 1 && it.starts_with('0'))
 }
 

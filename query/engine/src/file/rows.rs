@@ -93,8 +93,7 @@ impl RowParser {
             .has_repeated_header
             .then_some("a later row repeats the header and is read as data; exclude it with WHERE");
         let layout = self.dialect.doubts.iter().copied().chain(repeated);
-        let is_table = self.dialect.syntax.delimiter != NO_DELIMITER;
-        let empty = (is_table && self.empty_rows > 0).then(|| {
+        let empty = (self.empty_rows > 0).then(|| {
             format!(
                 "rows with only empty cells are skipped at the end of the file: {}",
                 self.empty_rows

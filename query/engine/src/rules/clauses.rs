@@ -15,7 +15,7 @@ use datafusion::sql::sqlparser::ast::{
 use super::calls::bare;
 use super::frames::mark_offsets;
 use super::group_keys::plain_keys;
-use super::selects::{column_name, each_select, quoted};
+use super::selects::{column_name, each_own_expression, each_select, quoted};
 use super::with::VOLATILE_FUNCTIONS;
 use super::with::reads;
 use crate::statement::{arguments, wildcard_options};
@@ -290,7 +290,8 @@ pub(crate) fn bind_aliases(statement: &mut Statement) {
     });
 }
 
-/// Replaces the position of an item such as `sum(n) + 1` or `key::text` with that expression. The planner finds its position only if it has an alias.
+/// Lets a grouped query be sorted by the position of a computed item, such as `sum(n) + 1` or `key + 1`. The planner finds it only if it has an alias.
+/// Where possible, the expression replaces the position instead, so that the column keeps its name.
 pub(crate) fn order_by_aggregates(statement: &mut Statement, state: &SessionState) {
     let is_aggregate = |it: &Expr| {
         matches!(it, Expr::Function(call) if call.over.is_none()
@@ -303,28 +304,43 @@ pub(crate) fn order_by_aggregates(statement: &mut Statement, state: &SessionStat
         }
         _ => matches!(it, Expr::Subquery(_) | Expr::Exists { .. } | Expr::InSubquery { .. }),
     };
-    let contains = |item: &Expr, test: &dyn Fn(&Expr) -> bool| {
-        visit_expressions(item, |it| if test(it) { Break(()) } else { Continue(()) }).is_break()
-    };
     each_select(statement, |select, order| {
         let Some(OrderBy { kind: OrderByKind::Expressions(keys), .. }) = order else { return };
-        for key in keys {
-            if let Some(at) = position(&key.expr)
-                && let Some(item) = item_at(&select.projection, at)
-                && (!is_aggregate(&bare(&item)) && contains(&item, &is_aggregate)
-                    || casts_a_key(&item, select))
-                && !contains(&item, &is_unrepeatable)
+        let mut is_grouped =
+            matches!(&select.group_by, GroupByExpr::Expressions(keys, _) if !keys.is_empty());
+        each_own_expression(&mut select.projection, |it| is_grouped |= is_aggregate(it));
+        for key in keys.iter_mut().filter(|_| is_grouped) {
+            let Some(at) = position(&key.expr) else { continue };
+            let Some(item) = item_at(&select.projection, at) else { continue };
+            let is_repeatable = !contains(&item, &is_unrepeatable);
+            if column_name(&item).is_some()
+                || is_group_key(&item, at, select)
+                || matches!(select.group_by, GroupByExpr::All(_)) && !contains(&item, &is_aggregate)
+                || is_aggregate(&bare(&item)) && is_repeatable
             {
-                // With `DISTINCT`, the planner does not find the expression either.
-                if select.distinct == Some(Distinct::Distinct) {
-                    let alias = quoted(&item.to_string());
-                    select.projection[at - 1] = SelectItem::ExprWithAlias { expr: item, alias };
-                } else {
-                    key.expr = item;
-                }
+                continue;
+            }
+            // With `DISTINCT`, the planner does not find the expression either.
+            if (contains(&item, &is_aggregate) || casts_a_key(&item, select))
+                && is_repeatable
+                && select.distinct != Some(Distinct::Distinct)
+            {
+                key.expr = item;
+            } else if let SelectItem::UnnamedExpr(expr) = select.projection[at - 1].clone() {
+                let alias = quoted(&expr.to_string());
+                select.projection[at - 1] = SelectItem::ExprWithAlias { expr, alias };
             }
         }
     });
+}
+
+fn contains(item: &Expr, test: &dyn Fn(&Expr) -> bool) -> bool {
+    visit_expressions(item, |it| if test(it) { Break(()) } else { Continue(()) }).is_break()
+}
+
+fn is_group_key(item: &Expr, at: usize, select: &Select) -> bool {
+    let GroupByExpr::Expressions(keys, _) = &select.group_by else { return false };
+    keys.iter().any(|key| key == item || position(key) == Some(at))
 }
 
 /// Returns whether an item is a cast of a group key, but not a key itself.

@@ -45,7 +45,6 @@ const FINAL: &str = "$final";
 pub(super) const CHOICES: [&str; 7] =
     ["coalesce", "greatest", "ifnull", "least", "make_array", "nullif", "nvl"];
 
-/// The functions that compute a double, also from a `REAL`.
 const OF_DOUBLES: &str = "acos acosh asin asinh atan atan2 atanh cbrt cos cosh cot degrees exp ln log log10 log2 radians sin sinh sqrt tan tanh";
 
 /// The name of the field of an implicit cast. Unlike an explicit one, it leaves mixed values mixed, keeps the exact value
@@ -244,7 +243,9 @@ impl ExprPlanner for FinalTypes {
     }
 }
 
-fn is_of_doubles(function: &str) -> bool {
+/// Returns whether a function computes a double, also from a `REAL`.
+#[must_use]
+pub fn is_of_doubles(function: &str) -> bool {
     OF_DOUBLES.split(' ').any(|it| it == function)
 }
 

@@ -100,9 +100,7 @@ impl Session {
         rules::resolve_shadowing_aliases(&mut statement, &state);
         let written = (!is_on_tables && is_query(&statement)).then(|| statement.clone());
         rules::before_planning(&mut statement, &state)?;
-        if !is_on_tables {
-            rules::order_by_aggregates(&mut statement, &state);
-        }
+        rules::order_by_aggregates(&mut statement, &state);
         // The state may have an implied zone, which does not apply to the columns of tables.
         if let Some(zone) = self.explicit_time_zone() {
             state.register_relation_planner(Arc::new(rules::ZonedTables(zone)))?;

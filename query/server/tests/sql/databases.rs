@@ -572,3 +572,12 @@ fn array_literals_work_on_logs() {
     let sql = "SELECT id, array_distance(e, '{0,0}'::float8[]) FROM events WHERE id = ANY('{1,2}') OR id = ANY('{}')";
     shop.check(sql, "\n1,5.0\n");
 }
+
+#[test]
+fn computed_items_of_a_grouping_can_be_sort_keys() {
+    let shop =
+        Shop::new("CREATE TABLE t (k int, r real); INSERT INTO t VALUES (4, 8), (9, 2), (9, 2)");
+    let sql = "SELECT -k, count(*) + 1, cbrt(min(r)) FROM t GROUP BY k ORDER BY 1, 2, 3";
+    let found = shop.run(sql).unwrap();
+    assert_eq!(found.lines().skip(1).collect::<Vec<_>>(), ["-9,3,1.2599210498948732", "-4,2,2.0"]);
+}

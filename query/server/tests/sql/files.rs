@@ -203,6 +203,8 @@ fn a_doubtful_column_or_row_is_kept_with_a_warning() {
         ("# exported,today\na,b\nx,1\n", "sum(b)", "1", "above the header"),
         ("a,b\nx,1\n,\n,\n", "count(*)", "1", "at the end of the file: 2"),
         ("a,b\n,\nx,1\n\n", "count(*)", "2", ""),
+        ("b\n1\n\n2\n\n", "count(*)", "3", "at the end of the file: 1"),
+        ("a,b\nx,9\ny,07\nz,100\n", "max(b)", "100", ""),
         ("ann,,\nbob,2,3\ncy,3,4\n", "count(*)", "2", "does not name a column"),
         ("a,b\n1,2\n\u{feff}a,b\n3,4\n", "count(*)", "3", "repeats the header"),
         ("a,b\nx,9:05\ny,10:15\n", "max(b)", "9:05", "AS TIME"),

@@ -11,7 +11,7 @@ use datafusion::functions_nested::expr_fn::array_element;
 use datafusion::functions_nested::remove::array_remove_all_udf;
 use datafusion::functions_nested::replace::array_replace_all_udf;
 use datafusion::logical_expr::{Expr, ExprSchemable as _, lit, when};
-use pyralog_engine::regex_replacement;
+use pyralog_engine::{is_of_doubles, regex_replacement};
 
 use super::coercion::{Operand, Typer, text};
 use super::operators::checked_double;
@@ -143,6 +143,13 @@ impl Typer<'_> {
                 if first.is_some_and(ColumnType::is_number) =>
             {
                 Some(self.transcendental(function.name(), value.clone())?)
+            }
+            (name, values)
+                if is_of_doubles(name)
+                    && values.iter().any(|it| self.type_of(it) == Some(Real)) =>
+            {
+                let doubles = values.iter().map(|it| self.coerce(it.clone(), Double));
+                Some(function.call(doubles.collect::<Result<_>>()?))
             }
             _ => None,
         };
