@@ -14,8 +14,7 @@ use datafusion::logical_expr::{
 };
 
 use super::final_types::implicit;
-use super::numbers::{inverse_hyperbolic, logarithm};
-use super::{aggregates, distances, input_schema, rewrite_expressions};
+use super::{aggregates, distances, input_schema, numbers, rewrite_expressions};
 use crate::function::conversion;
 
 /// Returns an `array_has_all` that is unequal to the function of `@>`. Only the former ignores the nulls that it looks for.
@@ -123,6 +122,9 @@ fn correct_result(expr: Expr, schema: &DFSchema) -> Result<Expr> {
     if let Some(distance) = distances::replace(call) {
         return Ok(distance);
     }
+    if let Some(exact) = numbers::replace(call) {
+        return Ok(cast(exact, expr.get_type(schema)?));
+    }
     match (call.name(), &call.args[..]) {
         // A constant before 1970 would be rounded up, unlike a column.
         ("date_trunc", [unit, time])
@@ -139,13 +141,6 @@ fn correct_result(expr: Expr, schema: &DFSchema) -> Result<Expr> {
             let exact =
                 call.func.call(vec![cast(value.clone(), DataType::Float64), places.clone()]);
             Ok(cast(exact, DataType::Float32))
-        }
-        (name @ ("asinh" | "acosh"), [value]) => {
-            Ok(cast(inverse_hyperbolic(name, value.clone()), expr.get_type(schema)?))
-        }
-        ("log", [value]) => Ok(cast(logarithm(lit(10.0), value.clone()), expr.get_type(schema)?)),
-        ("log", [base, value]) => {
-            Ok(cast(logarithm(base.clone(), value.clone()), expr.get_type(schema)?))
         }
         ("array_intersect", [list, other])
             if let to @ DataType::List(_) = expr.get_type(schema)? =>

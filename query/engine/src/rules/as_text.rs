@@ -105,7 +105,9 @@ fn texts(values: &ArrayRef) -> Result<ArrayRef> {
         if is_time(own) {
             shorten_time(&mut text);
         } else if *own == UUID {
-            [20, 16, 12, 8].into_iter().for_each(|at| text.insert(at, '-'));
+            for at in [20, 16, 12, 8] {
+                text.insert(at, '-');
+            }
         }
         Ok(text)
     };

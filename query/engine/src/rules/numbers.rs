@@ -9,9 +9,10 @@ use datafusion::arrow::datatypes::{
     DataType, Float64Type, Int64Type, IntervalMonthDayNano, IntervalMonthDayNanoType, IntervalUnit,
 };
 use datafusion::common::{DFSchema, Result, exec_datafusion_err, exec_err};
+use datafusion::logical_expr::expr::ScalarFunction;
 use datafusion::logical_expr::planner::RawBinaryExpr;
 use datafusion::logical_expr::{
-    Expr, ExprSchemable as _, Operator, ScalarUDF, Signature, Volatility, cast,
+    Expr, ExprSchemable as _, Operator, ScalarUDF, Signature, Volatility, cast, lit,
 };
 use datafusion::sql::sqlparser::ast::BinaryOperator;
 
@@ -38,6 +39,16 @@ pub(crate) fn sign() -> ScalarUDF {
     })
 }
 
+/// Returns the replacement of a call of a function of doubles, if the built-in one is inexact.
+pub(super) fn replace(call: &ScalarFunction) -> Option<Expr> {
+    Some(match (call.name(), &call.args[..]) {
+        ("log", [value]) => logarithm(lit(10.0), value.clone()),
+        ("log", [base, value]) => logarithm(base.clone(), value.clone()),
+        (name @ ("asinh" | "acosh"), [value]) => inverse_hyperbolic(name, value.clone()),
+        _ => return None,
+    })
+}
+
 /// Returns a logarithm that is exact for a power of its base. That of `DataFusion` puts 1,000 below 10 to the power of 3.
 pub(super) fn logarithm(base: Expr, value: Expr) -> Expr {
     let signature = Signature::uniform(2, vec![DataType::Float64], Volatility::Immutable);
@@ -54,7 +65,7 @@ pub(super) fn logarithm(base: Expr, value: Expr) -> Expr {
 }
 
 /// Returns `asinh` or `acosh` of a value. Those of the standard library overflow for the largest doubles.
-pub(super) fn inverse_hyperbolic(name: &str, value: Expr) -> Expr {
+fn inverse_hyperbolic(name: &str, value: Expr) -> Expr {
     let near = if name == "asinh" { f64::asinh } else { f64::acosh };
     // Both functions are the logarithm of twice a large argument.
     let each = move |it: f64| {

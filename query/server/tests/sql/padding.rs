@@ -8,7 +8,7 @@ const TABLE: &str =
     "CREATE TABLE t (id INT PRIMARY KEY, p NUMERIC, c CHAR(3)); CREATE CHANGEFEED FOR t INTO feed;
                      INSERT INTO t VALUES (1, 19.90, 'a'), (2, 7, NULL), (3, NULL, 'abc')";
 const ROWS: &str = "SELECT p, c, coalesce(c, 'z ') AS d FROM t ORDER BY id";
-const CSV: &str = "p,c,d\n19.90,a  ,a  \n7,,z \n,abc,abc\n";
+const CSV: &str = "p,c,d\n19.90,\"a  \",\"a  \"\n7,,\"z \"\n,abc,abc\n";
 
 #[test]
 fn files_keep_the_padding() {
@@ -31,7 +31,7 @@ fn files_keep_the_padding() {
 #[test]
 fn results_keep_the_padding() {
     let shop = Shop::new(TABLE);
-    shop.check(ROWS, "p,c,d\n19.90,\"a  \",\"a  \"\n7,,\"z \"\n,abc,abc\n");
+    shop.check(ROWS, CSV);
     shop.check("SELECT sum(p) FROM t", "sum(t.p)\n26.90\n");
     let print = |format| {
         let sql = "SELECT p, c, ARRAY[p, 1] AS l FROM t WHERE id = 1";
