@@ -68,6 +68,7 @@ pub mod tensors;
 mod time_text;
 mod to_char;
 mod usage;
+pub mod uuid;
 mod views;
 pub mod walk;
 

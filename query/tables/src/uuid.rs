@@ -4,6 +4,8 @@ use std::sync::Arc;
 
 use datafusion::logical_expr::{ColumnarValue, ScalarUDF};
 use pyralog_engine::Function;
+pub use pyralog_engine::uuid::format;
+use pyralog_engine::uuid::parse;
 
 use crate::column_type::ColumnType;
 
@@ -22,14 +24,5 @@ pub(crate) fn cast_function() -> ScalarUDF {
 /// Returns the canonical form of a UUID, or `None` if the text is not a UUID.
 #[must_use]
 pub fn normalize(text: &str) -> Option<String> {
-    let digits = text.trim().replace(['-', '{', '}'], "");
-    let is_valid = digits.len() == 32 && !digits.starts_with('+');
-    u128::from_str_radix(&digits, 16).ok().filter(|_| is_valid).map(format)
-}
-
-/// Returns the canonical form of a UUID.
-#[must_use]
-pub fn format(uuid: u128) -> String {
-    let hex = format!("{uuid:032x}");
-    [&hex[..8], &hex[8..12], &hex[12..16], &hex[16..20], &hex[20..]].join("-")
+    parse(text).map(format)
 }

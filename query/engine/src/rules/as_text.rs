@@ -16,6 +16,7 @@ use crate::failure::Failure;
 use crate::function::Function;
 use crate::interval::format_interval;
 use crate::time_text::{format_late_times, shorten_time};
+use crate::uuid;
 
 const OPTIONS: FormatOptions<'static> = FormatOptions::new()
     .with_null("NULL")
@@ -105,9 +106,7 @@ fn texts(values: &ArrayRef) -> Result<ArrayRef> {
         if is_time(own) {
             shorten_time(&mut text);
         } else if *own == UUID {
-            for at in [20, 16, 12, 8] {
-                text.insert(at, '-');
-            }
+            text = uuid::parse(&text).map_or(text, uuid::format);
         }
         Ok(text)
     };

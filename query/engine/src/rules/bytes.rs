@@ -9,6 +9,7 @@ use datafusion::common::{DFSchema, Result, ScalarValue, plan_err};
 use datafusion::logical_expr::{Expr, ExprSchemable as _, cast, lit};
 
 use crate::function::conversion;
+use crate::uuid;
 
 /// The type that a UUID has in a Parquet or Arrow file.
 pub(super) const UUID: DataType = DataType::FixedSizeBinary(16);
@@ -40,9 +41,8 @@ pub(super) fn decode_literals(operands: &mut [&mut Expr], schema: &DFSchema) {
     let Some(binary) = types.find(DataType::is_binary) else { return };
     for operand in operands {
         let Some(text) = operand.as_literal().and_then(|it| it.try_as_str()?) else { continue };
-        let uuid = || from_hex(&text.replace('-', "")).filter(|it| it.len() == 16);
-        if let Some(bytes) = (binary == UUID).then(uuid).flatten() {
-            **operand = lit(ScalarValue::FixedSizeBinary(16, Some(bytes)));
+        if let Some(uuid) = uuid::parse(text).filter(|_| binary == UUID) {
+            **operand = lit(ScalarValue::FixedSizeBinary(16, Some(uuid.to_be_bytes().into())));
         } else if let Some(bytes) = parse_bytea(text) {
             **operand = lit(ScalarValue::Binary(Some(bytes)));
         }
