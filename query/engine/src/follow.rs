@@ -6,7 +6,7 @@
 use std::ops::Range;
 
 use datafusion::arrow::array::RecordBatch;
-use datafusion::arrow::datatypes::{Field, SchemaRef};
+use datafusion::arrow::datatypes::{DataType, Field, SchemaRef};
 use datafusion::common::tree_node::TreeNodeRecursion::{Continue, Stop};
 use datafusion::datasource::source_as_provider;
 use datafusion::logical_expr::LogicalPlan;
@@ -92,6 +92,11 @@ fn check_types(before: &SchemaRef, now: &SchemaRef) -> Result<(), Failure> {
     Ok(())
 }
 
+/// Returns the names and types of the columns. Their metadata can change without any effect on the output.
+fn columns(schema: &SchemaRef) -> impl Iterator<Item = (&String, &DataType)> {
+    schema.fields().iter().map(|it| (it.name(), it.data_type()))
+}
+
 /// Waits until the log has a record at or after the end of one of these ranges.
 async fn wait(log: &Log, ends: &[Range<u64>]) -> Result<(), ClientError> {
     let starts = (0_u32..).zip(ends).map(|(partition, range)| {
@@ -146,7 +151,7 @@ impl Session {
             self.run_on(statement, &mut tables, &mut check, &mut round).await?;
             let Some(schema) = round.schema else { return Ok(()) };
             // A record with new fields may have changed the columns.
-            if shown.as_ref() != Some(&schema) {
+            if shown.as_ref().is_none_or(|shown| columns(shown).ne(columns(&schema))) {
                 if let Some(shown) = &shown {
                     check_types(shown, &schema)?;
                     sink.end()?;
