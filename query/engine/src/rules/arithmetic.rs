@@ -30,6 +30,7 @@ use super::differences::{as_interval, convert_operands};
 use super::numbers::{TRUE_DIVIDE, keep_fraction, scaled_interval};
 use super::quotients::{decimal_scale, dividend, wide_decimal, with_scale};
 use super::rounding::check_fits_double;
+use super::spelling::{is_text, spell_literals};
 use super::unsigned::{UNSIGNED_DIGITS, convert_unsigned, signed};
 use crate::limits::{FACTOR_FRACTION_DIGITS, QUOTIENT_FRACTION_DIGITS};
 use crate::mixed::{fraction_digits, without_exponent};
@@ -50,8 +51,8 @@ const ROUNDED: &str = "$rounded";
 /// The operator that marks a call of `round`, whose result has more digits before the point than its argument.
 const NARROWED: &str = "$narrowed";
 
-/// The operator that marks a call of `floor` or `ceil`, or of `trunc` without a number of places.
-const WHOLE: &str = "$whole";
+/// The operator that marks a call of `floor`, `ceil` or `trunc`, whose result has fewer places than its argument.
+const SHORTENED: &str = "$shortened";
 
 /// The operator that marks the operand of a cast to text.
 const AS_TEXT: &str = "$text";
@@ -72,6 +73,7 @@ impl VisitorMut for MarkExactCasts {
         use ast::DataType::{
             BigInt, Decimal, Int, Int2, Int4, Int8, Integer, Numeric, SmallInt, TinyInt,
         };
+        spell_literals(expr);
         mark_times(expr);
         if let ast::Expr::Function(call) = expr
             && call.name.to_string().eq_ignore_ascii_case(TRUE_DIVIDE)
@@ -83,7 +85,7 @@ impl VisitorMut for MarkExactCasts {
         }
         if let ast::Expr::Floor { expr: value, .. } | ast::Expr::Ceil { expr: value, .. } = expr {
             mark(value, TRUNCATED);
-            mark(expr, WHOLE);
+            mark(expr, SHORTENED);
         }
         if let ast::Expr::Function(call) = expr
             && let name @ ("round" | "trunc" | "floor" | "ceil") =
@@ -98,11 +100,7 @@ impl VisitorMut for MarkExactCasts {
             {
                 **right = most_places(places);
             }
-            if name == "round" {
-                mark(expr, NARROWED);
-            } else if rest.is_empty() {
-                mark(expr, WHOLE);
-            }
+            mark(expr, if name == "round" { NARROWED } else { SHORTENED });
         }
         let ast::Expr::Cast { expr: value, data_type, .. } = expr else {
             return ControlFlow::Continue(());
@@ -125,21 +123,9 @@ impl VisitorMut for MarkExactCasts {
 
 /// Marks the operand of a cast to text, of a negation, and of the extraction of a field other than `epoch`.
 fn mark_times(expr: &mut ast::Expr) {
-    use ast::DataType::{Char, CharVarying, Character, CharacterVarying, Text, Varchar};
     let is_epoch = |field: &dyn Display| field.to_string().to_lowercase().contains("epoch");
     let (value, marker) = match expr {
-        ast::Expr::Cast {
-            expr,
-            data_type:
-                Text
-                | Varchar(_)
-                | Char(_)
-                | Character(_)
-                | CharVarying(_)
-                | CharacterVarying(_)
-                | ast::DataType::String(_),
-            ..
-        } => (&mut **expr, AS_TEXT),
+        ast::Expr::Cast { expr, data_type, .. } if is_text(data_type) => (&mut **expr, AS_TEXT),
         ast::Expr::UnaryOp { op: UnaryOperator::Minus, expr } => (&mut **expr, AS_INTERVAL),
         ast::Expr::Extract { field, expr, .. } if !is_epoch(field) => (&mut **expr, AS_INTERVAL),
         ast::Expr::Function(ast::Function {
@@ -241,8 +227,8 @@ impl ExprPlanner for ExactArithmetic {
             BinaryOperator::Custom(name) if name == NARROWED => {
                 return Ok(PlannerResult::Planned(narrowed(expr.left, schema)));
             }
-            BinaryOperator::Custom(name) if name == WHOLE => {
-                return Ok(PlannerResult::Planned(without_places(expr.left, schema)));
+            BinaryOperator::Custom(name) if name == SHORTENED => {
+                return Ok(PlannerResult::Planned(without_zeros(expr.left, schema)));
             }
             BinaryOperator::Divide
                 if [&expr.right, &expr.left]
@@ -332,17 +318,24 @@ fn before_truncation(value: Expr, schema: &DFSchema) -> Expr {
     }
 }
 
-/// Drops the places of a quotient that has been truncated, which are zeros.
-fn without_places(value: Expr, schema: &DFSchema) -> Expr {
-    match value.get_type(schema) {
+/// Drops the places that truncating a quotient has made zero.
+fn without_zeros(call: Expr, schema: &DFSchema) -> Expr {
+    let Expr::ScalarFunction(function) = &call else { return call };
+    let places = match function.args.get(1).map(Expr::as_literal) {
+        None => 0,
+        Some(Some(&ScalarValue::Int64(Some(it)))) if let Ok(it) = i8::try_from(it.max(0)) => it,
+        Some(_) => return call,
+    };
+    match call.get_type(schema) {
         Ok(DataType::Decimal128(precision, scale) | DataType::Decimal256(precision, scale))
             if let digits @ ..=DECIMAL128_MAX_PRECISION =
-                precision.saturating_sub_signed(scale)
-                && has_quotient(&value) =>
+                precision.saturating_sub_signed(scale).saturating_add_signed(places)
+                && places < scale
+                && has_quotient(&call) =>
         {
-            cast(value, DataType::Decimal128(digits.max(UNSIGNED_DIGITS), 0))
+            cast(call, DataType::Decimal128(digits.max(UNSIGNED_DIGITS), places))
         }
-        _ => value,
+        _ => call,
     }
 }
 

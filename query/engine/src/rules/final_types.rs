@@ -31,7 +31,7 @@ use super::literals::{Exact, Size, Stage, element, exact_column, with_element};
 use super::operands::align_results;
 use super::text_casts::is_valid_literal;
 use super::zones::at_time_zone;
-use super::{bytes, differences, nvl, series};
+use super::{bytes, differences, nvl, quotients, series};
 use crate::function::conversion;
 use crate::mixed::without_exponent;
 use crate::statement::{arguments, visit};
@@ -229,6 +229,7 @@ impl ExprPlanner for FinalTypes {
             }
             Expr::TryCast(it) => bytes::decode(&mut it.expr, true, schema)?,
             Expr::AggregateFunction(_) | Expr::WindowFunction(_) => {
+                quotients::plan_average(planned, schema);
                 if let Some(total) = differences::total(planned, schema) {
                     expr.left = total;
                 }

@@ -23,12 +23,14 @@ use datafusion::logical_expr::{
 };
 
 use super::numbers::INTERVAL;
+use super::quotients::uncoerced;
 use super::rounding::{round_double, with_fixed_type};
 use super::{
     Companions, ResultConversion, call_parts, constant, convert_aggregates, input_schema,
     rewrite_expressions, with_function,
 };
 use crate::function::{conversion, scalar_function};
+use crate::limits::SUMMAND_PRECISION;
 use crate::time_text::ticks_per_second;
 
 pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
@@ -128,14 +130,19 @@ fn interval_epoch(expr: &Expr, schema: &DFSchema) -> Option<Expr> {
 /// Rounds the average of decimals, which would be truncated, by computing one more place.
 fn average(call: &mut Expr, result: &DataType, schema: &DFSchema) -> Option<ResultConversion> {
     let ("avg", [value], _) = call_parts(call)? else { return None };
-    let DataType::Decimal128(precision, scale) = value.get_type(schema).ok()? else { return None };
+    let (DataType::Decimal128(precision, scale)
+    | DataType::Decimal256(precision @ ..SUMMAND_PRECISION, scale)) =
+        value.get_type(schema).ok()?
+    else {
+        return None;
+    };
     // The average has four more digits than its argument.
     let wider = if precision + 5 <= DECIMAL128_MAX_PRECISION {
         DataType::Decimal128
     } else {
         DataType::Decimal256
     };
-    *value = cast(value.clone(), wider(precision + 1, scale + 1));
+    *value = cast(uncoerced(value, schema).clone(), wider(precision + 1, scale + 1));
     let result = result.clone();
     Some(Box::new(move |average| cast(average, result)))
 }

@@ -14,10 +14,11 @@ use datafusion::logical_expr::{
     BinaryExpr, Cast, Expr, ExprSchemable as _, LogicalPlan, Operator, TryCast, cast, lit,
 };
 
-use super::arithmetic::Step;
+use super::arithmetic::{Step, has_quotient};
+use super::literals::Size;
 use super::rational::Formula;
 use super::unsigned::{UNSIGNED_DIGITS, integral_cast, is_integral};
-use super::{compared_operands, input_schema, rewrite_expressions};
+use super::{call_parts, compared_operands, input_schema, rewrite_expressions};
 use crate::limits::{
     INTERMEDIATE_FRACTION_DIGITS, QUOTIENT_FRACTION_DIGITS, WHOLE_QUOTIENT_FRACTION_DIGITS,
 };
@@ -27,6 +28,12 @@ const ADDED_PLACES: i8 = 4;
 
 /// The places that a dividend needs for a quotient with [`QUOTIENT_FRACTION_DIGITS`].
 pub(super) const LEAST_DIVIDEND_PLACES: i8 = QUOTIENT_FRACTION_DIGITS - ADDED_PLACES;
+
+/// The least places of a dividend whose quotient has 128 bits. That quotient has the places of `NUMERIC`.
+const NARROW_DIVIDEND_PLACES_MIN: u16 = 6;
+
+/// The most places of a dividend whose quotient has 128 bits. That leaves 16 digits before the point.
+const NARROW_DIVIDEND_PLACES_MAX: i8 = 18;
 
 pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
     let schema = input_schema(&node);
@@ -112,7 +119,7 @@ impl Quotients<'_> {
     }
 
     fn formula(&self, value: &Expr) -> Formula {
-        Formula::of(value).unwrap_or_else(|| Formula::operand(self.uncoerced(value).clone()))
+        Formula::of(value).unwrap_or_else(|| Formula::operand(uncoerced(value, self.0).clone()))
     }
 
     /// Makes a comparison use the unrounded values of its operands, unless a column or subquery may be a rounded copy of one.
@@ -121,7 +128,7 @@ impl Quotients<'_> {
         let scale = self.scale(quotient);
         let may_be_copy = |it: &Expr| {
             Formula::of(it).is_none()
-                && self.scale(self.uncoerced(it)) == scale
+                && self.scale(uncoerced(it, self.0)) == scale
                 && it.exists(|it| Ok(is_variable(it))).unwrap_or(false)
         };
         if !operands.iter().any(|it| may_be_copy(it)) {
@@ -149,21 +156,23 @@ impl Quotients<'_> {
             .clamp(INTERMEDIATE_FRACTION_DIGITS, DECIMAL256_MAX_SCALE)
     }
 
-    /// Removes a cast that only adds places, as the coercion of operands does.
-    fn uncoerced<'e>(&self, expr: &'e Expr) -> &'e Expr {
-        let Expr::Cast(Cast { expr: inner, .. }) = expr else { return expr };
-        let is_integer = inner.get_type(self.0).is_ok_and(|it| it.is_integer());
-        let places = if is_integer { Some(0) } else { self.scale(inner) };
-        if places.is_some() && places <= self.scale(expr) { inner } else { expr }
-    }
-
     fn scale(&self, expr: &Expr) -> Option<i8> {
         decimal_scale(expr, self.0)
     }
 }
 
-/// Adds places to a dividend if an operand has 38 digits and a fraction, is a long whole number, or is a decimal parameter. Fields, ranks and
-/// parameters get these types without the user's choice, and their values can differ by many orders of magnitude.
+/// Removes a cast that only adds places, as the coercion of operands does.
+pub(super) fn uncoerced<'e>(expr: &'e Expr, schema: &DFSchema) -> &'e Expr {
+    let Expr::Cast(Cast { expr: inner, .. }) = expr else { return expr };
+    let is_integer = inner.get_type(schema).is_ok_and(|it| it.is_integer());
+    let places = if is_integer { Some(0) } else { decimal_scale(inner, schema) };
+    if places.is_some() && places <= decimal_scale(expr, schema) { inner } else { expr }
+}
+
+/// Adds places to a dividend, so that a subquery or an aggregate passes on about as many digits of the quotient as a double has.
+///
+/// A divisor with 38 digits and a fraction, and a decimal parameter, need more. Fields and parameters get these types without the
+/// user's choice, and their values can differ by many orders of magnitude.
 pub(super) fn dividend(left: Expr, right: &Expr, schema: &DFSchema) -> Expr {
     let is_parameter = |it: &Expr| is_parameter(it) && decimal_scale(it, schema).is_some();
     let has_parameter = is_parameter(&left) || is_parameter(right);
@@ -182,23 +191,39 @@ pub(super) fn dividend(left: Expr, right: &Expr, schema: &DFSchema) -> Expr {
         let is_of_integers = is_integral(&left, schema) && is_integral(right, schema);
         return if is_of_integers { integral_cast(left, to) } else { cast(left, to) };
     }
-    let is_wide = |it: &Expr| {
-        matches!(
-            it.get_type(schema),
-            Ok(DataType::Decimal128(DECIMAL128_MAX_PRECISION, 1..) | DataType::Decimal256(_, 1..))
-        )
-    };
-    let least = match (is_wide(&left), is_wide(right)) {
-        (_, is_wide) if is_wide || has_parameter => LEAST_DIVIDEND_PLACES,
-        (true, _) => DECIMAL_DEFAULT_SCALE,
-        (false, _) => return left,
-    };
-    let is_exact =
-        |it: &Expr| it.get_type(schema).is_ok_and(|it| it.is_integer() || it.is_decimal());
-    if is_exact(&left) && is_exact(right) && decimal_scale(&left, schema).unwrap_or(0) < least {
-        with_scale(left, least, schema)
-    } else {
-        left
+    let size = |it: &Expr| Size::of_type(&it.get_type(schema).ok().filter(DataType::is_numeric)?);
+    let (Some(own), Some(divisor)) = (size(&left), size(right)) else { return left };
+    let places = i8::try_from(own.places).unwrap_or(i8::MAX);
+    let is_wide = divisor.places > 0 && divisor.digits() >= DECIMAL128_MAX_PRECISION.into();
+    if (is_wide || has_parameter) && places < LEAST_DIVIDEND_PLACES {
+        return with_scale(left, LEAST_DIVIDEND_PLACES, schema);
+    }
+    if places < DECIMAL_DEFAULT_SCALE {
+        let added = own.whole + divisor.places + u16::from(ADDED_PLACES.unsigned_abs());
+        let room = u16::from(DECIMAL128_MAX_PRECISION).saturating_sub(added);
+        let wanted = room.clamp(own.places, DECIMAL_DEFAULT_SCALE.unsigned_abs().into());
+        return match (Size { places: wanted, ..own }).decimal() {
+            Some(narrow) if room >= NARROW_DIVIDEND_PLACES_MIN => cast(left, narrow),
+            _ => with_scale(left, DECIMAL_DEFAULT_SCALE, schema),
+        };
+    }
+    // Each division of a chain takes places from the digits before the point.
+    if places > NARROW_DIVIDEND_PLACES_MAX { with_scale(left, places, schema) } else { left }
+}
+
+/// Gives an average of decimals the places of a quotient. That of quotients keeps theirs, so that it can equal one of them.
+pub(super) fn plan_average(call: &mut Expr, schema: &DFSchema) {
+    let Some(("avg", [value], _)) = call_parts(call) else { return };
+    match value.get_type(schema) {
+        Ok(DataType::Decimal128(_, ..DECIMAL_DEFAULT_SCALE)) => {
+            *value = dividend(std::mem::take(value), &lit(1_i64), schema);
+        }
+        Ok(own @ (DataType::Decimal128(..) | DataType::Decimal256(_, DECIMAL_DEFAULT_SCALE..)))
+            if has_quotient(value) =>
+        {
+            *call = cast(std::mem::take(call), own);
+        }
+        _ => {}
     }
 }
 

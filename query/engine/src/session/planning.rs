@@ -36,7 +36,7 @@ impl Session {
         let is_on_tables = matches!(rewrite, Some(StatementRewrite(Some(_))));
         let zone = Some(self.time_zone()).filter(|_| !is_on_tables);
         let pitfalls = Pitfalls::of(&mut statement, &self.parameters, zone);
-        let defaults = Defaults::of(&statement);
+        let (defaults, stored) = (Defaults::of(&statement), rules::StoredValues::of(&statement));
         let plan = Box::pin(self.plan_in(state, statement, rewrite)).await;
         // The limit may have failed a step whose errors are ignored or reworded.
         check_time_limit()?;
@@ -46,7 +46,7 @@ impl Session {
         }
         defaults.record(&mut plan);
         self.plan_defaults(&mut plan, rewrite).await?;
-        rules::convert_stored(&mut plan, &self.time_zone());
+        stored.convert(&mut plan, &self.time_zone());
         pitfalls.check(&plan, |it| self.warn(it))?;
         Box::pin(check_files(&plan, &self.context, |it| self.warn(it))).await?;
         push_down_slices(plan)
