@@ -4,6 +4,7 @@ import re
 from collections.abc import Callable
 from random import Random
 
+from instants import equal_instants
 from layers import Layers
 from subqueries import subquery
 
@@ -158,6 +159,21 @@ class Questions:
         time = f"DATE '2026-03-02' + INTERVAL '{hours} hours'"
         return f"SELECT id, CAST({quotient} AS TEXT) AS q, {time} > seen AS t FROM {TABLE}{self.where()}"
 
+    def passed_quotient(self) -> str:
+        """Round a quotient or an average of decimals after a subquery or an aggregate has passed it on."""
+        digits = self.random.choice([10, 18, 30, 38])
+        # The divisor is a prime, so that no result is a tie, which DuckDB would round as a double.
+        value = f"CAST(score AS DECIMAL({digits}, 2)) / {self.random.choice([7, 20011, 1000003])}"
+        source, places = f"{TABLE}{self.where()}", self.random.randint(4, 6)
+        return self.random.choice(
+            [
+                f"SELECT id, CAST(round(q, {places}) AS DOUBLE) AS r FROM (SELECT id, {value} AS q FROM {source})",
+                f"SELECT small, CAST(round(sum({value}), {places}) AS DOUBLE) AS r FROM {source} GROUP BY 1",
+                f"SELECT small, CAST(avg(CAST(small + id % 3 AS DECIMAL({digits}, 2))) AS DOUBLE) AS a "
+                f"FROM {source} GROUP BY 1",
+            ]
+        )
+
     def groups(self) -> str:
         """Group by one or two keys."""
         keys = self.random.sample([*TEXTS, "small", "is_new", f"{self.number(1)} % 7"], self.random.randint(1, 2))
@@ -281,6 +297,7 @@ class Questions:
             self.rows, self.first_rows, self.groups, self.groups, self.join, self.window, self.sets, self.nested,
             self.messy, self.messy, self.mixed_order, self.mixed_order, self.mixed_numbers,
             self.hidden_column, self.arithmetic, lambda: subquery(self.random), lambda: subquery(self.random),
-            Layers(self.random).query, Layers(self.random).query, self.computed_key,
+            Layers(self.random).query, Layers(self.random).query, self.computed_key, self.passed_quotient,
+            lambda: equal_instants(self.random),
         ]  # fmt: skip
         return self.random.choice(kinds)()

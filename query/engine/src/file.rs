@@ -148,7 +148,7 @@ impl Files {
         records_max: u64,
     ) -> Result<RecordSchema> {
         // The limit counts records, so it requires that no row is skipped.
-        let needs = if records_max == u64::MAX { Needs::Types } else { Needs::Everything };
+        let needs = if records_max == u64::MAX { Needs::Types } else { Needs::TypesOfRows };
         let tasks = self.reading(needs).tasks(&ScanBounds::default(), streams).await?;
         let mut schema = infer(tasks, records_max, Progress::default()).await?;
         // A header without rows yields no record.

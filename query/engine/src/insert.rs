@@ -33,7 +33,7 @@ use crate::failure::{Failure, explain};
 use crate::json;
 use crate::mixed::Classes;
 use crate::padded::{self, Form};
-use crate::rules::result_classes;
+use crate::rules::{numerals_warning, result_classes};
 use crate::schema::{SYSTEM, headers_type};
 use crate::session::{Session, Sink};
 use crate::statement::dotted;
@@ -175,12 +175,15 @@ impl Session {
         };
         let mut rows = Spool::new(self.disk());
         let mut tables = self.find_tables(&insert.query).await?;
-        let mut classes = Vec::new();
+        let (mut classes, mut warning) = (Vec::new(), None);
         let mut inspect = |plan: &LogicalPlan| {
-            classes = result_classes(plan);
+            (classes, warning) = (result_classes(plan), numerals_warning(plan));
             Ok(true)
         };
         self.run_on(&insert.query, &mut tables, &mut inspect, &mut rows).await?;
+        if let Some(warning) = warning {
+            self.warn(warning);
+        }
         rows.send(&log.client, (&log.name, &insert.columns), (classes, self.time_zone()), sink)
             .await
     }

@@ -29,8 +29,9 @@ use datafusion::logical_expr::{
     Volatility,
 };
 
+use crate::file::is_json_number;
 use crate::limits::{SUMMAND_FRACTION_DIGITS, SUMMAND_PRECISION};
-use crate::time_text::{instant, is_late, starts_with_date, to_rfc_3339};
+use crate::time_text::{instant, is_late, starts_with_date, to_rfc_3339, with_offset};
 
 /// The bias that makes the exponent in a key positive, with nine hexadecimal digits.
 const EXPONENT_BIAS: i64 = 1 << 34;
@@ -49,11 +50,17 @@ pub(crate) enum TextClass {
     Times,
     /// Text, timestamps and numbers.
     Mixed,
+    /// Mixed values, some of whose numbers may have been [strings](is_numeral). Only their JSON differs: all of them are strings in it.
+    Numerals,
 }
 
 impl TextClass {
-    const NAMES: [(Self, &str); 3] =
-        [(Self::HidesField, "raw"), (Self::Times, "times"), (Self::Mixed, "mixed")];
+    const NAMES: [(Self, &str); 4] = [
+        (Self::HidesField, "raw"),
+        (Self::Times, "times"),
+        (Self::Mixed, "mixed"),
+        (Self::Numerals, "numerals"),
+    ];
 
     pub(crate) fn mark(self, field: Field) -> Field {
         let name = Self::NAMES.into_iter().find(|it| it.0 == self);
@@ -86,9 +93,26 @@ impl Classes {
         }
     }
 
-    /// Returns the class of the value itself, or of its elements.
+    /// Returns the class by which the value itself, or its elements, are compared.
     pub(crate) fn own(&self) -> TextClass {
+        self.written().min(TextClass::Mixed)
+    }
+
+    /// Works like [`Self::own`], but distinguishes [`TextClass::Numerals`].
+    pub(crate) fn written(&self) -> TextClass {
         self.0.get(&Vec::new()).copied().unwrap_or_default()
+    }
+
+    /// Returns whether any part of the value has the class [`TextClass::Numerals`].
+    pub(crate) fn has_numerals(&self) -> bool {
+        self.0.values().any(|class| *class == TextClass::Numerals)
+    }
+
+    /// Returns the parts that have timestamps but no numbers, if there are any.
+    pub(crate) fn times(&self) -> Option<Self> {
+        let times = self.0.iter().filter(|(_, class)| **class == TextClass::Times);
+        let times: BTreeMap<_, _> = times.map(|(path, class)| (path.clone(), *class)).collect();
+        (!times.is_empty()).then_some(Self(times))
     }
 
     /// Returns whether any part of the value is ordered by its key.
@@ -119,7 +143,7 @@ impl Classes {
             DataType::Struct(fields) => DataType::Struct(
                 fields.iter().map(|it| self.field(it.name()).map_leaves(it, map)).collect(),
             ),
-            _ => return Arc::new(map(self.own(), field.clone())),
+            _ => return Arc::new(map(self.written(), field.clone())),
         };
         Arc::new(field.clone().with_data_type(data_type))
     }
@@ -148,6 +172,8 @@ pub(crate) enum KeyConversion {
     Number,
     /// Works like `Comparable` for timestamps, and gives null for other values.
     Timestamp,
+    /// Gives equal keys to equal timestamps, but does not order them. Dates and other text are their own keys.
+    Instant,
     /// Appends the text to the key, which makes the key reversible.
     Reversible,
     /// Reverses `Reversible`.
@@ -202,6 +228,7 @@ impl KeyConversion {
         match self {
             Self::Number => return write_number(text, out).is_some(),
             Self::Timestamp => return write_timestamp(text, zone, out).is_some(),
+            Self::Instant => write_instant(text, zone, out),
             Self::Value => {
                 let value = text.strip_prefix('6').or(text.split_once(' ').map(|it| it.1));
                 out.push_str(value.unwrap_or_default());
@@ -309,6 +336,21 @@ fn write_number(text: &str, out: &mut String) -> Option<()> {
     Some(())
 }
 
+/// Returns whether the content of a string is also a JSON number.
+#[inline]
+pub(crate) fn is_numeral(text: &[u8]) -> bool {
+    // Ids often begin or end with a digit, so one branch for both ends is easier to predict than two.
+    let may_be_number =
+        |first: &u8, last: &u8| (b'-'..=b'9').contains(first) & last.is_ascii_digit();
+    text.first().zip(text.last()).is_some_and(|(first, last)| may_be_number(first, last))
+        && is_number(text)
+}
+
+#[inline(never)]
+fn is_number(text: &[u8]) -> bool {
+    str::from_utf8(text).is_ok_and(is_json_number)
+}
+
 /// Returns whether a string is a date or a timestamp in the form of ISO 8601, whose date may also have slashes. The seconds and the
 /// offset are optional.
 #[inline]
@@ -360,9 +402,28 @@ fn parse_rfc_3339(text: &str, zone: Tz) -> Option<DateTime<Utc>> {
     })
 }
 
+/// Writes the key for [`KeyConversion::Instant`]. The start of a day has its date as the key, so that dates need no parsing.
+fn write_instant(text: &str, zone: Tz, out: &mut String) {
+    let is_date = text.len() == 10 && starts_with_date(text.as_bytes());
+    let Some(time) = (!is_date).then(|| parse_timestamp(text, zone)).flatten() else {
+        // A null character starts the other keys.
+        return out.extend([if text.starts_with('\0') { "\0" } else { "" }, text]);
+    };
+    let day = with_offset(time, zone).date_naive();
+    if instant(day.into(), zone) == Some(time) {
+        out.push_str(&day.to_string());
+    } else {
+        out.push('\0');
+        write_time(time, out);
+    }
+}
+
 /// Writes the key of a timestamp. Writes nothing for other text.
 fn write_timestamp(text: &str, zone: Tz, out: &mut String) -> Option<()> {
-    let time = sort_instant(text, zone)?;
+    write_time(sort_instant(text, zone)?, out)
+}
+
+fn write_time(time: DateTime<Utc>, out: &mut String) -> Option<()> {
     // This equals `write!(out, "5{key:019x}")`, which would take longer than parsing the text.
     let seconds = u128::try_from(time.timestamp() + (1 << 42)).ok()?;
     let key = 5 << 76 | seconds << 32 | u128::from(time.timestamp_subsec_nanos());
@@ -386,6 +447,7 @@ impl ScalarUDFImpl for KeyFunction {
             KeyConversion::Comparable => "text_key",
             KeyConversion::Number => "number_key",
             KeyConversion::Timestamp => "timestamp_key",
+            KeyConversion::Instant => "instant_key",
             KeyConversion::Reversible => "reversible_key",
             KeyConversion::Value => "value_of_key",
         }
@@ -447,6 +509,25 @@ mod tests {
         assert!(keys.is_sorted_by(|a, b| a < b), "{keys:?}");
         let values = keys.iter().map(|key| convert(KeyConversion::Value, key));
         assert_eq!(values.collect::<Vec<_>>().join("|"), ascending);
+    }
+
+    #[test]
+    fn only_equal_instants_have_equal_keys() {
+        let groups = [
+            "2026-03-01|2026/3/1|2026-03-01 00:00:00|2026-02-28T23:00:00Z",
+            "2026-03-01T10:00:00Z|2026-03-01 11:00|2026-03-01T12:00:00.000+02:00",
+            "2026-03-01T10:00:00.000000001Z",
+            "2200-07-01|2200-06-30T22:00:00Z",
+            "2026-03",
+            "2026-13-01",
+            "n/a",
+        ];
+        let keys = groups.map(|group| {
+            let keys = group.split('|').map(|text| convert(KeyConversion::Instant, text));
+            keys.collect::<std::collections::BTreeSet<_>>()
+        });
+        assert!(keys.iter().all(|it| it.len() == 1), "{keys:?}");
+        assert_eq!(keys.iter().collect::<std::collections::BTreeSet<_>>().len(), groups.len());
     }
 
     quickcheck! {

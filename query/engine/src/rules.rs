@@ -20,6 +20,7 @@ mod differences;
 mod digits;
 mod distances;
 mod distinct_rows;
+mod equal_times;
 mod equal_values;
 mod equivalence;
 mod facts;
@@ -117,7 +118,7 @@ pub use bytes::parse_bytea;
 pub(crate) use calls::separate_items;
 pub(crate) use casts::contains;
 pub(crate) use chains::BalanceChains;
-pub(crate) use classes::{is_work_table, mark_table_columns, result_classes};
+pub(crate) use classes::{is_work_table, mark_table_columns, numerals_warning, result_classes};
 pub(crate) use clauses::{bind_aliases, order_by_aggregates};
 pub(crate) use counted::count_copies;
 pub(crate) use differences::output_durations;
@@ -212,6 +213,7 @@ pub(crate) fn all() -> Vec<Arc<dyn AnalyzerRule + Send + Sync>> {
         Arc::new(Rule("concatenate_as_text", as_text::rewrite)),
         // Coercion would cast a mixed column to the type of the number that it is compared with.
         Arc::new(Rule("compare_by_key", comparison::rewrite)),
+        Arc::new(Rule("equate_times", equal_times::rewrite)),
         Arc::new(Rule("translate_patterns", patterns::rewrite)),
         Arc::new(Rule("guard_arguments", arguments::rewrite)),
         Arc::new(Rule("round_exactly", rounding::rewrite)),
@@ -395,6 +397,12 @@ fn call_parts(call: &mut Expr) -> Option<(&str, &mut [Expr], Option<&Expr>)> {
         }
         _ => None,
     }
+}
+
+/// Returns whether a call of an aggregate or window function has `DISTINCT`.
+fn is_distinct(call: &Expr) -> bool {
+    matches!(call, Expr::AggregateFunction(it) if it.params.distinct)
+        || matches!(call, Expr::WindowFunction(it) if it.params.distinct)
 }
 
 /// Returns a call of an aggregate or window function with another function.

@@ -103,8 +103,26 @@ impl Listing {
             let fields: Fields = schema.fields().iter().map(with_plain_encoding).collect();
             schemas.push(Schema::new_with_metadata(fields, schema.metadata().clone()));
         }
-        Ok(Schema::try_merge(schemas)?)
+        merge(&schemas)
     }
+}
+
+/// Merges schemas. A column has the widest of its classes of text, whose metadata would otherwise conflict.
+fn merge(schemas: &[Schema]) -> Result<Schema> {
+    let mut classes = HashMap::<&String, Classes>::new();
+    for field in schemas.iter().flat_map(Schema::fields) {
+        let known = classes.entry(field.name()).or_default();
+        *known = [std::mem::take(known), Classes::of(field)].into_iter().collect();
+    }
+    let mark = |field: &FieldRef| match &classes[field.name()] {
+        widest if widest.has_keys() => widest.mark(field),
+        _ => Arc::clone(field),
+    };
+    let marked = schemas.iter().map(|schema| {
+        let fields: Fields = schema.fields().iter().map(mark).collect();
+        Schema::new_with_metadata(fields, schema.metadata().clone())
+    });
+    Ok(Schema::try_merge(marked)?)
 }
 
 /// Returns a field without dictionaries, and with one type each for all texts and all lists of variable length.
@@ -139,14 +157,14 @@ async fn merged_footers(files: &[&FileLocation]) -> Result<Option<Schema>> {
     let mut merged = Schema::empty();
     for file in files {
         let Some(schema) = file.arrow_schema().await? else { return Ok(None) };
-        merged = Schema::try_merge([merged, schema])?;
+        merged = merge(&[merged, schema])?;
     }
     Ok(Some(merged))
 }
 
 /// Removes the metadata of a schema and its columns, except the classes of text.
 fn only_classes(schema: &Schema) -> Schema {
-    let fields = schema.fields().iter().map(|it| Classes::of(it).own().mark((**it).clone()));
+    let fields = schema.fields().iter().map(|it| Classes::of(it).written().mark((**it).clone()));
     Schema::new(fields.collect::<Vec<_>>())
 }
 

@@ -22,8 +22,6 @@ pub(super) enum Notation {
     DecimalComma,
     /// `true` and `false` in any letter case.
     Boolean,
-    /// Digits of one length, some with a leading zero, like postal codes. They are all text, and still sort like numbers.
-    Code,
 }
 
 /// The result of examining the first cells of a column.
@@ -42,7 +40,6 @@ impl Notation {
         let (mark, separator) = match self {
             Self::DecimalPoint => ('.', ','),
             Self::DecimalComma => (',', '.'),
-            Self::Code => return None,
             Self::Boolean => {
                 let word = cell.trim().to_ascii_lowercase();
                 return matches!(&*word, "true" | "false").then_some(word);
@@ -108,7 +105,6 @@ pub(super) fn detect(rows: &[Row<'_>], width: usize, delimiter: u8) -> Vec<Colum
             && cells.iter().all(|it| lenient_number(it).is_some());
         let ambiguous = cells.iter().find(|cell| cell.contains(['.', ',']) && is_number(cell));
         let notation = match marks {
-            _ if are_codes(cells) => Some(Notation::Code),
             [true, false] => Some(Notation::DecimalPoint),
             [false, true] => allows_comma.then_some(Notation::DecimalComma),
             [true, true] => file_notation
@@ -132,11 +128,6 @@ pub(super) fn detect(rows: &[Row<'_>], width: usize, delimiter: u8) -> Vec<Colum
         ColumnFormat { is_numeric, notation, warning }
     };
     columns.iter().zip(marks).map(format).collect()
-}
-
-fn are_codes(cells: &[&str]) -> bool {
-    cells.iter().all(|it| it.len() == cells[0].len() && it.bytes().all(|it| it.is_ascii_digit()))
-        && cells.iter().any(|it| it.len() > 1 && it.starts_with('0'))
 }
 
 /// Returns whether cells can be numbers with a decimal point, and with a decimal comma. A minority may be words.

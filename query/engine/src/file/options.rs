@@ -44,6 +44,8 @@ pub(super) struct ReadOptions {
 pub(super) enum Needs {
     #[default]
     Everything,
+    /// The types of all rows.
+    TypesOfRows,
     /// Only the rows that give a column a new type.
     Types,
     /// Only the columns with these names.

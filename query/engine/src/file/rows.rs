@@ -208,6 +208,7 @@ impl RowParser {
         }
         // The first record lists all columns, which fixes their order.
         let is_first = !std::mem::replace(&mut self.has_records, true);
+        let is_for_types = matches!(self.options.needs, Needs::Types | Needs::TypesOfRows);
         if matches!(self.options.needs, Needs::Types) {
             let cells = self.columns.iter_mut().zip(&row.cells);
             if !cells.fold(is_first, |is_new, (column, cell)| column.observe(cell) | is_new) {
@@ -225,6 +226,8 @@ impl RowParser {
                 json.extend_from_slice(&column.key);
                 match token {
                     Some(token) => json.extend_from_slice(token.as_bytes()),
+                    // The numbers beside a code are codes too, so inference must see a number in a string.
+                    None if is_for_types && is_code(cell) => write_string("0", json),
                     None => write_string(cell, json),
                 }
                 json.push(b',');
@@ -242,7 +245,7 @@ impl Column {
         if cell.is_empty() || (is_numeric || notation.is_some()) && cell.trim().is_empty() {
             return Some("null".into());
         }
-        if notation == Some(Notation::Code) || self.is_text && cell.contains('.') {
+        if self.is_text && cell.contains('.') {
             return None;
         }
         let is_plain = is_plain_number(cell) || matches!(cell, "true" | "false");
@@ -266,6 +269,7 @@ impl Column {
                 }
                 kind
             }
+            None if is_code(cell) => Kind::Numerals,
             // The strings of a column need to include only one timestamp.
             None if self.kinds.contains(&Kind::Time) => return false,
             None if is_timestamp(cell.as_bytes()) => Kind::Time,
@@ -275,4 +279,9 @@ impl Column {
         self.kinds.extend(is_new.then_some(kind));
         is_new || self.digits != digits
     }
+}
+
+/// Returns whether a cell that is not read as a number has the form of one, like `02134` and `+49`.
+fn is_code(cell: &str) -> bool {
+    cell.ends_with(|last: char| last.is_ascii_digit()) && cell.parse::<f64>().is_ok()
 }

@@ -282,7 +282,8 @@ impl ScalarUDFImpl for JsonFunction {
         if call.arg_fields.is_empty() {
             return plan_err!("{} needs a JSON document", self.name);
         }
-        let class = if self.output == Output::Field { TextClass::Mixed } else { TextClass::Plain };
+        let class =
+            if self.output == Output::Field { TextClass::Numerals } else { TextClass::Plain };
         Ok(Arc::new(class.mark(Field::new(self.name, self.output.data_type(), true))))
     }
 

@@ -35,6 +35,8 @@ pub(crate) enum Kind {
     Time,
     /// Values of any type, as text: the content of a string, and the JSON text of any other value.
     Mixed,
+    /// Mixed values with a string whose content is a number.
+    Numerals,
     Object(Fields),
     /// Lists. Any other value is read as a list with one element.
     List(Box<Kind>),
@@ -108,7 +110,8 @@ impl Kind {
     pub(crate) fn casts_to(&self, wider: &Self) -> bool {
         match (self, wider) {
             (Self::Small, Self::Int | Self::Float)
-            | (Self::Text | Self::Time, Self::Time | Self::Mixed) => true,
+            | (Self::Text | Self::Time, Self::Time | Self::Mixed | Self::Numerals)
+            | (Self::Mixed, Self::Numerals) => true,
             (Self::Object(own), Self::Object(wider)) if own.other == wider.other => {
                 let casts = |(name, kind): &(String, Self)| {
                     wider.get(name).is_some_and(|it| *kind == Self::Null || kind.casts_to(it))
@@ -127,7 +130,9 @@ impl Kind {
             Self::Whole => DataType::Decimal128(38, 0),
             Self::Decimal(places) => DataType::Decimal128(38, places.cast_signed()),
             Self::Float => DataType::Float64,
-            Self::Null | Self::Text | Self::Time | Self::Mixed => DataType::Utf8View,
+            Self::Null | Self::Text | Self::Time | Self::Mixed | Self::Numerals => {
+                DataType::Utf8View
+            }
             Self::Object(fields) => {
                 let parts = fields.parts();
                 DataType::Struct(parts.iter().map(|(name, kind)| kind.field(name)).collect())
@@ -140,6 +145,7 @@ impl Kind {
         let class = match self {
             Self::Time => TextClass::Times,
             Self::Mixed => TextClass::Mixed,
+            Self::Numerals => TextClass::Numerals,
             _ => TextClass::Plain,
         };
         Arc::new(class.mark(Field::new(name, self.data_type(), true)))

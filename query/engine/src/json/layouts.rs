@@ -13,7 +13,7 @@ use super::digits::Digits;
 use super::kind::Kind;
 use super::observed::ObservedFields;
 use crate::limits::{LAYOUT_CHOICES_MAX, LAYOUT_STEPS_MAX, LAYOUT_TEXT_BYTES_MAX};
-use crate::mixed::is_timestamp;
+use crate::mixed::{is_numeral, is_timestamp};
 
 /// The layouts of records that a schema already holds.
 #[derive(Debug, Default)]
@@ -30,6 +30,8 @@ struct Step {
     value: Value,
     /// The bounds of a [`Kind::Float`].
     digits: Digits,
+    /// Whether the content of a string has been a number.
+    has_numerals: bool,
     next: Vec<Step>,
 }
 
@@ -37,7 +39,7 @@ struct Step {
 enum Value {
     /// The content of a string that is not a timestamp.
     Text,
-    /// The content of any string. It was a timestamp, and no other string widens that type.
+    /// The content of a string that may be a timestamp.
     Time,
     Token(Kind),
     /// The end of the record.
@@ -51,8 +53,12 @@ impl Step {
     fn skip<'a>(&self, record: &'a [u8]) -> Option<&'a [u8]> {
         let rest = after_prefix(record, &self.text)?;
         let len = match &self.value {
-            Value::Text => string_len(rest).filter(|len| !is_timestamp(&rest[..*len]))?,
-            Value::Time => string_len(rest)?,
+            Value::Text | Value::Time => {
+                let text = &rest[..string_len(rest)?];
+                let is_new = matches!(self.value, Value::Text) && is_timestamp(text)
+                    || !self.has_numerals && is_numeral(text);
+                (!is_new).then_some(text.len())?
+            }
             Value::Token(Kind::Small) if let Some(len) = small_integer_len(rest) => len,
             Value::Token(kind) => {
                 let token = &rest[..token_len(rest)];
@@ -116,6 +122,7 @@ impl Layouts {
                     text: text.into(),
                     value,
                     digits: Digits::default(),
+                    has_numerals: false,
                     next: Vec::new(),
                 });
                 self.effort += 1;
@@ -123,6 +130,9 @@ impl Layouts {
             if let Step { value: Value::Token(Kind::Float), digits, .. } = &mut choices[index] {
                 *digits =
                     digits.widened(Digits::of(&record[start..][..token_len(&record[start..])]));
+            }
+            if is_in_string && let Some(len) = string_len(&record[start..]) {
+                choices[index].has_numerals |= is_numeral(&record[start..][..len]);
             }
             let Some(rest) = choices[index].skip(record) else { return };
             (record, choices) = (rest, &mut choices[index].next);
@@ -170,6 +180,7 @@ mod tests {
             r#"{"a": 1.5, "b":{"c":["x",true]},"t":""}"#,
             r#"{"a": 1, "b":{"d":["x",true]},"t":""}"#,
             r#"{"a": 1, "b":{"c":["2026-01-01",true]},"t":""}"#,
+            r#"{"a": 1, "b":{"c":["x",true]},"t":"7"}"#,
             r#"{"a": 1, "b":{"c":["x",true]},"t":""} x"#,
             r#"{"a": 1, "b":{"c":["x",true]},"t":""#,
         ] {
@@ -179,7 +190,7 @@ mod tests {
 
     quickcheck! {
         fn layouts_do_not_change_the_schema(records: Vec<(u8, u8, u8)>) -> bool {
-            let scalars = r#"1|8999999999999999|9007199254740993|1x|1.5|22.25|0.12345678901234567891|null|None|:x||"a"|"\""|"\"|"2026-01-01""#;
+            let scalars = r#"1|8999999999999999|9007199254740993|1x|1.5|22.25|0.12345678901234567891|null|None|:x||"a"|"7"|"\""|"\"|"2026-01-01""#;
             let nested = r#"[]|[1"a"]|[1,"a"]|{"b":1}|{"b" : "c"}|{"b" 1}"#;
             let values: Vec<&str> = scalars.split('|').chain(nested.split('|')).collect();
             let (mut layouts, mut fast) = (Layouts::default(), ObservedFields::default());

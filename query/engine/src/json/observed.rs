@@ -9,7 +9,7 @@ use super::cursor::{Cursor, Malformed};
 use super::digits::Digits;
 use super::kind::{Fields, Kind};
 use crate::limits::{COLUMNS_MAX, DEPTH_MAX, FIELDS_MAX, SCHEMA_FIELDS_MAX};
-use crate::mixed::is_timestamp;
+use crate::mixed::{is_numeral, is_timestamp};
 
 /// The fields of objects, in the order of their first appearance.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -28,6 +28,9 @@ struct Observed {
     /// Whether the structure is no longer tracked, because it was too wide, too deep or malformed.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_opaque: bool,
+    /// Whether the content of a string has been a number.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    has_numerals: bool,
 }
 
 impl ObservedFields {
@@ -47,7 +50,7 @@ impl ObservedFields {
         while self.size() > SCHEMA_FIELDS_MAX
             && let Some((_, largest)) = self.0.iter_mut().max_by_key(|(_, it)| it.size())
         {
-            *largest = Observed::opaque();
+            largest.make_opaque();
         }
     }
 
@@ -125,14 +128,16 @@ impl ObservedFields {
 }
 
 impl Observed {
-    fn opaque() -> Self {
-        Self { scalar: Kind::Mixed, is_opaque: true, ..Self::default() }
+    fn make_opaque(&mut self) {
+        let has_numerals = self.has_numerals;
+        *self = Self { scalar: Kind::Mixed, is_opaque: true, has_numerals, ..Self::default() };
     }
 
     fn observe(&mut self, cursor: &mut Cursor<'_>, depth: usize) -> Result<(), Malformed> {
         match cursor.peek() {
             b'"' => {
                 let text = cursor.text()?.raw;
+                self.has_numerals = self.has_numerals || is_numeral(text);
                 match self.scalar {
                     Kind::Time | Kind::Mixed => {}
                     _ if is_timestamp(text) => self.scalar.widen(Kind::Time),
@@ -146,7 +151,7 @@ impl Observed {
                     // A truncated record fails here, so the field keeps its structure.
                     *cursor = start;
                     cursor.raw()?;
-                    *self = Self::opaque();
+                    self.make_opaque();
                 }
             }
             _ => {
@@ -175,6 +180,7 @@ impl Observed {
 
     fn widen(&mut self, other: Self) {
         self.scalar.widen(other.scalar);
+        self.has_numerals |= other.has_numerals;
         self.digits = self.digits.widened(other.digits);
         if let Some(items) = other.list {
             self.list.get_or_insert_default().widen(*items);
@@ -182,7 +188,7 @@ impl Observed {
         let fits =
             other.object.is_none_or(|it| self.object.get_or_insert_default().widen(it, FIELDS_MAX));
         if self.is_opaque || other.is_opaque || !fits {
-            *self = Self::opaque();
+            self.make_opaque();
         }
     }
 
@@ -192,12 +198,16 @@ impl Observed {
     }
 
     fn kind(&self, name: &str, is_structured: &dyn Fn(&str) -> bool) -> Kind {
+        let mixed = if self.has_numerals { Kind::Numerals } else { Kind::Mixed };
         let forms = [self.scalar != Kind::Null, self.object.is_some(), self.list.is_some()];
         if forms.into_iter().filter(|it| *it).count() > 1 && !is_structured(name) {
-            return Kind::Mixed;
+            return mixed;
         }
-        let scalar =
-            if self.scalar == Kind::Float { self.digits.kind() } else { self.scalar.clone() };
+        let scalar = match &self.scalar {
+            Kind::Float => self.digits.kind(),
+            Kind::Mixed => mixed.clone(),
+            other => other.clone(),
+        };
         match (&self.list, &self.object) {
             (Some(items), _) => {
                 let mut items = (**items).clone();
@@ -205,7 +215,7 @@ impl Observed {
                 Kind::List(Box::new(items.kind(name, is_structured)))
             }
             // Arrow and Parquet have no use for a struct without fields.
-            (None, Some(fields)) if fields.0.is_empty() => Kind::Mixed,
+            (None, Some(fields)) if fields.0.is_empty() => mixed,
             (None, Some(fields)) => {
                 let other = Box::new(scalar);
                 Kind::Object(Fields { other, ..fields.types(is_structured) })

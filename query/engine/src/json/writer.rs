@@ -1,5 +1,6 @@
 //! Encodes values as JSON. The numbers of a [mixed](crate::mixed) value are written without quotes, so that a reader infers
-//! a column that is ordered in the same way. So is an empty object, because a field that is always one is mixed.
+//! a column that is ordered in the same way. So is an empty object, because a field that is always one is mixed. A value does not
+//! show whether it was a string, so a column that had [numbers in strings](TextClass::Numerals) is written as strings.
 
 use std::sync::Arc;
 
@@ -46,7 +47,7 @@ impl EncoderFactory for MixedEncoders {
         array: &'a dyn Array,
         options: &'a EncoderOptions,
     ) -> Result<Option<NullableEncoder<'a>>, ArrowError> {
-        if !array.data_type().is_string() || Classes::of(field).own() != TextClass::Mixed {
+        if !array.data_type().is_string() || Classes::of(field).written() != TextClass::Mixed {
             return JsonEncoders.make_default_encoder(field, array, options);
         }
         let encoder = MixedEncoder(cast(array, &DataType::Utf8View)?);

@@ -15,7 +15,7 @@ use datafusion::logical_expr::{Expr, ExprSchemable as _, cast};
 
 use super::arithmetic::Step;
 use super::sliding::plain;
-use super::{call_parts, constant};
+use super::{call_parts, constant, is_distinct};
 use crate::limits::SEPARATOR_BYTES_MAX;
 
 /// The starts of the names of the aggregate functions that honor `DISTINCT`, or whose results do not depend on it.
@@ -110,8 +110,7 @@ pub(super) fn correct_arguments(expr: &mut Expr, schema: &DFSchema) -> Result<()
 
 /// Makes a statistic of distinct integers fail if it would round them to doubles, and thereby merge them.
 fn check_distinct_integers(call: &mut Expr, schema: &DFSchema) {
-    let is_distinct = matches!(call, Expr::AggregateFunction(it) if it.params.distinct)
-        || matches!(call, Expr::WindowFunction(it) if it.params.distinct);
+    let is_distinct = is_distinct(call);
     if let Some(("median" | "percentile_cont" | "var" | "var_pop", [value, ..], _)) =
         call_parts(call).filter(|_| is_distinct)
         && matches!(value.get_type(schema), Ok(DataType::Int64 | DataType::UInt64))

@@ -45,7 +45,7 @@ impl<'p> Scope<'p> {
             let passes = name.starts_with("array_") && name != "array_to_string"
                 || PASS_THROUGH.split(' ').any(|it| it == name);
             if passes && may_hold_text(&data_type()) {
-                return arguments.iter().map(|it| self.classes(it)).collect();
+                return self.common_classes(arguments.iter());
             }
             let field = expr.to_field(&self.schema).ok().filter(|_| !passes);
             field.map(|it| Classes::of(&it.1)).unwrap_or_default()
@@ -62,7 +62,7 @@ impl<'p> Scope<'p> {
             Expr::ScalarSubquery(it) => output_classes(&it.subquery, 0),
             Expr::Case(case) => {
                 let results = case.when_then_expr.iter().map(|it| &it.1).chain(&case.else_expr);
-                results.map(|it| self.classes(it)).collect()
+                self.common_classes(results.map(AsRef::as_ref))
             }
             Expr::ScalarFunction(it) => {
                 self.struct_classes(it).unwrap_or_else(|| of_call(it.name(), &it.args))
@@ -70,6 +70,20 @@ impl<'p> Scope<'p> {
             Expr::AggregateFunction(it) => of_call(it.func.name(), &it.params.args),
             Expr::WindowFunction(it) => of_call(it.fun.name(), &it.params.args),
             _ => Classes::default(),
+        }
+    }
+
+    /// Returns the classes of a value that is one of these.
+    fn common_classes<'e>(&self, values: impl Iterator<Item = &'e Expr>) -> Classes {
+        common(values.map(|it| (self.classes(it), self.is_variable_text(it))))
+    }
+
+    /// Returns whether a value is text, but neither a literal nor a converted number.
+    fn is_variable_text(&self, value: &Expr) -> bool {
+        match value {
+            Expr::Alias(it) => self.is_variable_text(&it.expr),
+            Expr::Literal(..) | Expr::Cast(_) => false,
+            other => other.get_type(&self.schema).is_ok_and(|it| it.is_string()),
         }
     }
 
@@ -118,7 +132,19 @@ impl<'p> Scope<'p> {
     }
 }
 
-fn may_hold_text(data_type: &DataType) -> bool {
+/// Combines the classes of values, each with the result of [`Scope::is_variable_text`]. Plain text may have digits.
+fn common(values: impl Iterator<Item = (Classes, bool)>) -> Classes {
+    let values: Vec<_> = values.collect();
+    let has_strings = values.iter().any(|it| it.1 && it.0.own() == TextClass::Plain);
+    let classes: Classes = values.into_iter().map(|it| it.0).collect();
+    if has_strings && classes.own() == TextClass::Mixed {
+        TextClass::Numerals.into()
+    } else {
+        classes
+    }
+}
+
+pub(super) fn may_hold_text(data_type: &DataType) -> bool {
     match data_type {
         DataType::List(items) => may_hold_text(items.data_type()),
         other => other.is_string() || other.is_nested(),
@@ -149,12 +175,20 @@ pub(super) fn output_classes(node: &LogicalPlan, index: usize) -> Classes {
         {
             return output_classes(&it.input, it.dependency_indices[index]);
         }
+        LogicalPlan::Union(union) => {
+            let is_text = |input: &LogicalPlan| match input {
+                LogicalPlan::Projection(it) => {
+                    Scope::new(vec![&it.input]).is_variable_text(&it.expr[index])
+                }
+                other => other.schema().field(index).data_type().is_string(),
+            };
+            return common(union.inputs.iter().map(|it| (output_classes(it, index), is_text(it))));
+        }
         LogicalPlan::Filter(_)
         | LogicalPlan::Sort(_)
         | LogicalPlan::Limit(_)
         | LogicalPlan::Window(_)
         | LogicalPlan::Distinct(_)
-        | LogicalPlan::Union(_)
         | LogicalPlan::RecursiveQuery(_)
         | LogicalPlan::SubqueryAlias(_) => {
             return node.inputs().into_iter().map(|input| output_classes(input, index)).collect();
@@ -243,6 +277,15 @@ pub(crate) fn result_classes(plan: &LogicalPlan) -> Vec<Classes> {
     (0..plan.schema().fields().len()).map(|index| output_classes(plan, index)).collect()
 }
 
+/// Returns a warning if writing the result of a query as JSON turns numbers into strings.
+pub(crate) fn numerals_warning(plan: &LogicalPlan) -> Option<String> {
+    let name =
+        plan.schema().field(result_classes(plan).iter().position(Classes::has_numerals)?).name();
+    Some(format!(
+        "`{name}` may have both numbers and strings of digits, so JSON gets all of them as strings; for numbers, cast them"
+    ))
+}
+
 /// Makes the field metadata of a query's result reliable, if the query creates a table or a file.
 pub(crate) fn mark_table_columns(mut plan: LogicalPlan) -> Result<LogicalPlan> {
     if let LogicalPlan::Ddl(DdlStatement::CreateMemoryTable(CreateMemoryTable { input, .. }))
@@ -267,8 +310,12 @@ fn mark_columns(input: LogicalPlan, classes: &[Classes]) -> Result<LogicalPlan> 
         if is_marked(field, classes) {
             return value;
         }
-        let key = KeyConversion::Reversible.of(classes, value);
-        KeyConversion::Value.of(classes, key).alias_qualified(table.cloned(), field.name())
+        with_classes(classes, value).alias_qualified(table.cloned(), field.name())
     });
     LogicalPlanBuilder::from(input).project(columns)?.build()
+}
+
+/// Returns an expression with the same value, whose field metadata states `classes`.
+pub(super) fn with_classes(classes: &Classes, value: Expr) -> Expr {
+    KeyConversion::Value.of(classes, KeyConversion::Reversible.of(classes, value))
 }

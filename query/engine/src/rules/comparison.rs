@@ -16,6 +16,7 @@ use datafusion::logical_expr::{
 
 use super::arithmetic::Step;
 use super::classes::{Scope, output_classes};
+use super::equal_times::distinct_instants;
 use super::{
     LOSSLESS, ResultConversion, call_parts, compared_operands, compared_values, convert_aggregates,
     convert_with_rows, frames, instants, lists, operands, overflow, rewrite_expressions, sets, sum,
@@ -40,10 +41,14 @@ pub(super) fn rewrite(mut node: LogicalPlan) -> Result<LogicalPlan> {
         LogicalPlan::Distinct(Distinct::On(distinct)) => {
             let sorts = distinct.sort_expr.as_deref_mut().unwrap_or_default();
             let (first, rest) = sorts.split_at_mut(distinct.on_expr.len().min(sorts.len()));
-            // The first sort expressions must equal the distinct ones. Reversible keys form the same groups as the text.
+            // The first sort expressions must equal the distinct ones. The text of a mixed value decides its group.
             for (on, sort) in distinct.on_expr.iter_mut().zip(first) {
                 if let Some(classes) = scope.ordered_classes(on)? {
-                    *on = KeyConversion::Reversible.of(&classes, on.clone().unalias());
+                    let conversion = match classes.times() {
+                        Some(times) if times == classes => KeyConversion::Comparable,
+                        _ => KeyConversion::Reversible,
+                    };
+                    *on = conversion.of(&classes, on.clone().unalias());
                     sort.expr = on.clone();
                 }
             }
@@ -118,7 +123,7 @@ impl Scope<'_> {
             let (value, result) = (value.clone(), result.clone());
             let separator = call.params.args.swap_remove(1);
             call.func = array_agg_udaf();
-            skip_nulls(call, value);
+            skip_nulls(&mut call.params.filter, value);
             return Ok(Some(Box::new(move |list| cast(array_to_string(list, separator), result))));
         }
         match call_parts(call) {
@@ -144,12 +149,15 @@ impl Scope<'_> {
         result: DataType,
     ) -> Result<Option<ResultConversion>> {
         let params = &mut call.params;
-        let ([value, rest @ ..], [sort]) = (&params.args.clone()[..], &params.order_by.clone()[..])
-        else {
-            return Ok(None);
-        };
+        let [value, rest @ ..] = &params.args.clone()[..] else { return Ok(None) };
         let (classes, data_type) =
             (self.ordered_classes(value)?.unwrap_or_default(), value.get_type(&self.schema)?);
+        let sort = match &params.order_by[..] {
+            [sort] => sort.clone(),
+            // Only a list can be searched for equal instants.
+            [] if classes.times().is_some() => value.clone().sort(true, false),
+            _ => return Ok(None),
+        };
         let is_sortable = classes.has_keys()
             || data_type.is_string()
             || data_type.is_primitive() && rest.is_empty();
@@ -160,10 +168,12 @@ impl Scope<'_> {
         (call.func, params.args, params.order_by) = (array_agg_udaf(), vec![key], Vec::new());
         let direction = lit(if sort.asc { "ASC" } else { "DESC" });
         let nulls = lit(if sort.nulls_first { "NULLS FIRST" } else { "NULLS LAST" });
-        let values =
-            move |keys| KeyConversion::Value.of(&classes, array_sort(keys, direction, nulls));
+        let values = move |keys| {
+            let sorted = KeyConversion::Value.of(&classes, array_sort(keys, direction, nulls));
+            distinct_instants(&classes, sorted)
+        };
         let Some(separator) = rest.first().cloned() else { return Ok(Some(Box::new(values))) };
-        skip_nulls(call, value.clone());
+        skip_nulls(&mut call.params.filter, value.clone());
         Ok(Some(Box::new(move |keys| cast(array_to_string(values(keys), separator), result))))
     }
 
@@ -382,7 +392,7 @@ impl Scope<'_> {
                 (KeyConversion::Timestamp, Times)
             }
             (Mixed | Times, Operand::Timestamp, true) => (KeyConversion::Comparable, Times),
-            // Two columns are equal only if their text is, as in `GROUP BY`, `USING` and set operations.
+            // Mixed columns are equal only if their text is, as in `GROUP BY`. The next rule equates the instants of others.
             (Mixed | Times, Operand::Text(other @ (Mixed | Times)), false) => {
                 (KeyConversion::Comparable, class.max(other))
             }
@@ -461,6 +471,9 @@ impl Scope<'_> {
         }
         match list.get_type(&self.schema) {
             Ok(DataType::List(item)) if item.data_type().is_numeric() => Operand::Number,
+            Ok(DataType::List(item)) if matches!(item.data_type(), DataType::Timestamp(..)) => {
+                Operand::Timestamp
+            }
             _ => Operand::Text(self.classes(list).own()),
         }
     }
@@ -499,10 +512,9 @@ fn is_distinct_list(call: &AggregateFunction) -> bool {
 }
 
 /// Makes the list that replaces a `string_agg` null if all its values are.
-fn skip_nulls(call: &mut AggregateFunction, value: Expr) {
-    let filter =
-        call.params.filter.take().into_iter().fold(value.is_not_null(), |all, it| all.and(*it));
-    call.params.filter = Some(Box::new(filter));
+pub(super) fn skip_nulls(filter: &mut Option<Box<Expr>>, value: Expr) {
+    let all = filter.take().into_iter().fold(value.is_not_null(), |all, it| all.and(*it));
+    *filter = Some(Box::new(all));
 }
 
 fn hidden_field<T>() -> Result<T> {

@@ -24,7 +24,7 @@ use datafusion::logical_expr::{
 use datafusion::sql::sqlparser::ast::BinaryOperator::{Eq, Gt, GtEq, Lt, LtEq, Minus, NotEq, Plus};
 
 use super::numbers::INTERVAL;
-use super::{ResultConversion, call_parts, text_operands};
+use super::{ResultConversion, call_parts, is_distinct, text_operands};
 use crate::function::{Function, conversion};
 use crate::interval::{DAY_NS, interval_length};
 use crate::time_text::ticks_per_second;
@@ -68,8 +68,7 @@ pub(super) fn convert_operands(
 
 /// Replaces `sum` of differences without `DISTINCT`, and `avg` of differences or intervals. Their results are intervals.
 pub(super) fn total(call: &mut Expr, schema: &DFSchema) -> Option<Expr> {
-    let is_distinct = matches!(call, Expr::AggregateFunction(it) if it.params.distinct)
-        || matches!(call, Expr::WindowFunction(it) if it.params.distinct);
+    let is_distinct = is_distinct(call);
     let Some((name @ ("sum" | "avg"), [value], _)) = call_parts(call) else { return None };
     let (is_average, value) = (name == "avg", value.clone());
     let unit = match value.get_type(schema).ok()? {

@@ -26,6 +26,7 @@ use datafusion::common::{
 use datafusion::functions::encoding::expr_fn::encode;
 use datafusion::functions_aggregate::expr_fn::min;
 use datafusion::logical_expr::expr::{InSubquery, ScalarFunction, SetComparison, Sort};
+use datafusion::logical_expr::utils::grouping_set_to_exprlist;
 use datafusion::logical_expr::{
     Aggregate, BinaryExpr, Distinct, Expr, ExprSchemable as _, GroupingSet, LogicalPlan, Operator,
     Projection, Signature, Volatility, lit, when,
@@ -186,16 +187,15 @@ pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
         LogicalPlan::Distinct(Distinct::All(input))
             if input.schema().fields().iter().any(|it| has_key(it.data_type())) =>
         {
-            let columns = input.schema().columns().into_iter().map(Expr::Column).collect();
-            let groups = Aggregate::try_new(Arc::clone(input), columns, Vec::new())?;
-            node = LogicalPlan::Aggregate(groups);
+            node = LogicalPlan::Aggregate(group_by_all(Arc::clone(input))?);
         }
         _ => {}
     }
     let convert =
         |node| convert_aggregates(node, |call, result, _| convert_call(call, result, &schema));
+    let key_of = |value: &Expr| Some(key(value.clone(), &keyed_type(value, &schema)?));
     if let LogicalPlan::Aggregate(groups) = &node
-        && let Some((groups, columns)) = group_by_keys(groups)?
+        && let Some((groups, columns)) = group_by_keys(groups, "__group", &key_of, &|_, it| it)?
     {
         return Ok(LogicalPlan::Projection(Projection::try_new(
             columns,
@@ -324,7 +324,8 @@ fn convert_call(
         }
         "array_agg" if is_distinct => {
             let result = result.clone();
-            Ok(Some(Box::new(|list| unary("distinct_keys", list, result, distinct_elements))))
+            let first = |lists: &ArrayRef| distinct_elements(lists, &keys(lists));
+            Ok(Some(Box::new(move |list| unary("distinct_keys", list, result, first))))
         }
         _ if is_distinct && (is_interval(&data_type) || is_padded(&data_type)) => {
             not_impl_err!("{name}(DISTINCT …) of intervals")
@@ -353,10 +354,39 @@ fn compared(expr: &mut Expr) -> Vec<&mut Expr> {
     }
 }
 
-/// Groups by keys, and selects one of the equal values of each group. Also returns the expressions for the original columns.
-/// Returns `None` if no grouping expression has keys.
-fn group_by_keys(node: &Aggregate) -> Result<Option<(LogicalPlan, Vec<Expr>)>> {
-    let (schema, mut groups) = (node.input.schema(), node.group_expr.clone());
+/// Returns the aggregate that is equivalent to `DISTINCT`.
+pub(super) fn group_by_all(input: Arc<LogicalPlan>) -> Result<Aggregate> {
+    let columns = input.schema().columns().into_iter().map(Expr::Column).collect();
+    Aggregate::try_new(input, columns, Vec::new())
+}
+
+/// Groups by keys, and selects the least of the equal values of each group in a column whose name starts with `prefix`. Also returns
+/// the expressions for the original columns, which `output` computes from a grouping expression and that value.
+/// Returns `None` if no grouping expression has a key.
+pub(super) fn group_by_keys(
+    node: &Aggregate,
+    prefix: &str,
+    key_of: &dyn Fn(&Expr) -> Option<Expr>,
+    output: &dyn Fn(&Expr, Expr) -> Expr,
+) -> Result<Option<(LogicalPlan, Vec<Expr>)>> {
+    // The node has one column for a repeated expression.
+    let values = grouping_set_to_exprlist(&node.group_expr)?;
+    let mut calls = node.aggr_expr.clone();
+    let mut columns: Vec<_> = node.schema.columns().into_iter().map(Expr::Column).collect();
+    for (index, value) in values.into_iter().enumerate() {
+        let Some(key) = key_of(value) else { continue };
+        let (name, (table, field)) =
+            (format!("{prefix}{index}"), node.schema.qualified_field(index));
+        calls.push(min(value.clone().unalias()).alias(&name));
+        // The key is null in the rows of a grouping set that omits it.
+        let key = Expr::Column(Column::from_name(key.schema_name().to_string()));
+        let least = when(key.is_not_null(), Column::from_name(name).into()).end()?;
+        columns[index] = output(value, least).alias_qualified(table.cloned(), field.name());
+    }
+    if calls.len() == node.aggr_expr.len() {
+        return Ok(None);
+    }
+    let mut groups = node.group_expr.clone();
     let operands = groups.iter_mut().flat_map(|group| match group {
         Expr::GroupingSet(GroupingSet::Rollup(all) | GroupingSet::Cube(all)) => {
             all.iter_mut().collect()
@@ -364,25 +394,10 @@ fn group_by_keys(node: &Aggregate) -> Result<Option<(LogicalPlan, Vec<Expr>)>> {
         Expr::GroupingSet(GroupingSet::GroupingSets(sets)) => sets.iter_mut().flatten().collect(),
         group => vec![group],
     });
-    if !use_keys(operands, schema) {
-        return Ok(None);
-    }
-    let values = match &node.group_expr[..] {
-        [Expr::GroupingSet(sets)] => sets.distinct_expr(),
-        values => values.iter().collect(),
-    };
-    let mut calls = node.aggr_expr.clone();
-    let mut columns: Vec<_> = node.schema.columns().into_iter().map(Expr::Column).collect();
-    for (index, value) in values.into_iter().enumerate() {
-        let Some(data_type) = keyed_type(value, schema) else { continue };
-        let (name, (table, field)) =
-            (format!("__group{index}"), node.schema.qualified_field(index));
-        calls.push(min(value.clone().unalias()).alias(&name));
-        // The key is null in the rows of a grouping set that omits it.
-        let key = Column::from_name(key(value.clone(), &data_type).schema_name().to_string());
-        let selected =
-            when(Expr::Column(key).is_not_null(), Column::from_name(name).into()).end()?;
-        columns[index] = selected.alias_qualified(table.cloned(), field.name());
+    for operand in operands {
+        if let Some(key) = key_of(operand) {
+            *operand = key;
+        }
     }
     let grouped = Aggregate::try_new(Arc::clone(&node.input), groups, calls)?;
     Ok(Some((LogicalPlan::Aggregate(grouped), columns)))
@@ -482,14 +497,16 @@ fn unpack(bytes: Expr, data_type: DataType) -> Expr {
     })
 }
 
-/// Removes the elements of lists whose keys equal those of earlier elements.
-fn distinct_elements(lists: &ArrayRef) -> Result<ArrayRef> {
+/// Removes the elements of lists whose keys equal those of earlier elements. `keys` has lists of the same lengths.
+pub(super) fn distinct_elements(lists: &ArrayRef, keys: &ArrayRef) -> Result<ArrayRef> {
     let (field, offsets, values, nulls) = lists.as_list::<i32>().clone().into_parts();
-    let (keys, mut kept) = (sortable(&[keys(&values)])?, Vec::new());
-    let offsets = OffsetBuffer::from_lengths(offsets.windows(2).map(|bounds| {
+    let (keys, mut kept) = (keys.as_list::<i32>(), Vec::new());
+    let (rows, starts) = (sortable(&[Arc::clone(keys.values())])?, keys.offsets().iter());
+    let offsets = OffsetBuffer::from_lengths(offsets.windows(2).zip(starts).map(|(own, start)| {
         let (mut seen, before) = (HashSet::new(), kept.len());
-        let all = bounds[0].cast_unsigned() as usize..bounds[1].cast_unsigned() as usize;
-        kept.extend(all.filter(|it| seen.insert(keys.row(*it))).map(|it| it as u64));
+        let all = (own[0]..own[1]).zip(start.cast_unsigned() as usize..);
+        let first = all.filter(|(_, key)| seen.insert(rows.row(*key)));
+        kept.extend(first.map(|(at, _)| u64::from(at.cast_unsigned())));
         kept.len() - before
     }));
     let values = take(&values, &UInt64Array::from(kept), None)?;

@@ -17,7 +17,7 @@ use datafusion::sql::sqlparser::ast::{self, BinaryOperator, Value, VisitorMut};
 
 use crate::origin::{self, comes_from, is_computed_from};
 use crate::padded;
-use crate::rules::is_integral_quotient;
+use crate::rules::{is_integral_quotient, numerals_warning};
 use crate::statement::visit;
 use crate::time_text::{to_rfc_3339, with_offset};
 use crate::walk::visit_expressions;
@@ -157,6 +157,12 @@ impl<'a> Pitfalls<'a> {
     /// Fails if rows are sorted by the equality of embeddings in ascending order. Only a search for the nearest rows has that form.
     pub(super) fn check(&self, plan: &LogicalPlan, warn: impl Fn(String)) -> Result<()> {
         self.warnings.iter().for_each(|it| warn((*it).to_owned()));
+        if let LogicalPlan::Copy(copy) = plan
+            && copy.file_type.get_ext() == "json"
+            && let Some(warning) = numerals_warning(&copy.input)
+        {
+            warn(warning);
+        }
         let check = |expr: &Expr, node: &LogicalPlan| {
             check_outer_name(expr, node)?;
             if let Some(warning) = self.warning(expr, node) {

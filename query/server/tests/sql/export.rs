@@ -105,15 +105,33 @@ fn csv_keeps_empty_text_with_other_options() {
 #[test]
 fn json_keeps_codes_empty_objects_and_numeric_keys() {
     let mut local = Local::new();
-    local.write("a.csv", "zip,n\n10001,1\n02134,2\n");
+    local.write("a.csv", "zip,n\n100011,1\n02134,N/A\n");
+    local.write("late.csv", &format!("zip\n{}10001\n02134\n", "1\n".repeat(2000)));
+    local.write("ids.jsonl", "{\"id\":\"x\"}\n{\"id\":\"12\"}\n{\"id\":9}\n");
     local.write("a.jsonl", "{\"labels\":{}}\n");
+    local.write("texts.jsonl", "{\"s\":\"12\",\"k\":7}\n{\"k\":\"x\"}\n");
+    local.csv("COPY (SELECT zip FROM '@/a.csv') TO '@/days/1.parquet'");
+    local.csv("COPY (SELECT n AS zip FROM '@/a.csv') TO '@/days/2.parquet'");
     for (rows, expected) in [
-        ("SELECT * FROM '@/a.csv' WHERE zip > 9999", "{\"zip\":\"10001\",\"n\":1}\n"),
+        ("SELECT * FROM '@/a.csv' WHERE zip > 9999", "{\"zip\":\"100011\",\"n\":1}\n"),
+        ("SELECT zip FROM '@/a.csv' LIMIT 1", "{\"zip\":\"100011\"}\n"),
+        ("SELECT max(zip) AS zip FROM '@/days/' WHERE zip > 0", "{\"zip\":\"100011\"}\n"),
+        ("SELECT coalesce(s, k) AS id FROM '@/texts.jsonl' LIMIT 1", "{\"id\":\"12\"}\n"),
+        ("SELECT json_get('[\"12\"]', 0) AS id", "{\"id\":\"12\"}\n"),
+        (
+            "SELECT s AS id FROM '@/texts.jsonl' WHERE k = 7 UNION SELECT k FROM '@/texts.jsonl' WHERE k = 0",
+            "{\"id\":\"12\"}\n",
+        ),
+        ("SELECT coalesce(k, '') AS k FROM '@/texts.jsonl' LIMIT 1", "{\"k\":7}\n"),
+        ("SELECT max(zip) AS zip FROM '@/late.csv'", "{\"zip\":\"10001\"}\n"),
+        ("SELECT id FROM '@/ids.jsonl' WHERE id > 10", "{\"id\":\"12\"}\n"),
         ("SELECT * FROM '@/a.jsonl'", "{\"labels\":{}}\n"),
         ("SELECT MAP {1: 'x'} AS m", "{\"m\":{\"1\":\"x\"}}\n"),
     ] {
         assert_eq!(local.csv(&format!("COPY ({rows}) TO '@/out.jsonl'")), "count\n1\n");
         assert_eq!(fs::read_to_string(local.path("out.jsonl")).unwrap(), expected);
+        let is_ambiguous = expected.contains("zip") || expected.contains("id");
+        assert_eq!(local.warnings().contains("all of them as strings"), is_ambiguous, "{rows}");
     }
 }
 
