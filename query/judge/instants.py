@@ -1,4 +1,4 @@
-"""Generates queries on the equality of timestamps in strings. The field `seen` has each instant with several offsets."""
+"""Generates queries on the equality of timestamps in strings. `seen` has each instant with several offsets."""
 
 from random import Random
 
