@@ -106,7 +106,7 @@ fn csv_keeps_empty_text_with_other_options() {
 fn json_keeps_codes_empty_objects_and_numeric_keys() {
     let mut local = Local::new();
     local.write("a.csv", "zip,n\n100011,1\n02134,N/A\n");
-    local.write("late.csv", &format!("zip\n{}10001\n02134\n", "1\n".repeat(2000)));
+    local.write("late.csv", format!("zip\n{}10001\n02134\n", "1\n".repeat(2000)));
     local.write("ids.jsonl", "{\"id\":\"x\"}\n{\"id\":\"12\"}\n{\"id\":9}\n");
     local.write("a.jsonl", "{\"labels\":{}}\n");
     local.write("texts.jsonl", "{\"s\":\"12\",\"k\":7}\n{\"k\":\"x\"}\n");
