@@ -160,10 +160,12 @@ class Questions:
         return f"SELECT id, CAST({quotient} AS TEXT) AS q, {time} > seen AS t FROM {TABLE}{self.where()}"
 
     def passed_quotient(self) -> str:
-        """Round a quotient or an average of decimals after a subquery or an aggregate has passed it on."""
+        """Use a quotient or an average of decimals after a subquery or an aggregate has passed it on."""
         digits = self.random.choice([10, 18, 30, 38])
         # The divisor is a prime, so that no result is a tie, which DuckDB would round as a double.
-        value = f"CAST(score AS DECIMAL({digits}, 2)) / {self.random.choice([7, 20011, 1000003])}"
+        divisor = self.random.choice([7, 20011, 1000003])
+        value = f"CAST(score AS DECIMAL({digits}, 2)) / {divisor}"
+        wide = f"CAST(score AS DECIMAL(18, 2)) / CAST({divisor} AS DECIMAL(38, 2))"
         source, places = f"{TABLE}{self.where()}", self.random.randint(4, 6)
         return self.random.choice(
             [
@@ -171,6 +173,8 @@ class Questions:
                 f"SELECT small, CAST(round(sum({value}), {places}) AS DOUBLE) AS r FROM {source} GROUP BY 1",
                 f"SELECT small, CAST(avg(CAST(small + id % 3 AS DECIMAL({digits}, 2))) AS DOUBLE) AS a "
                 f"FROM {source} GROUP BY 1",
+                f"SELECT id, CAST(1 / nullif(q, 0) AS DOUBLE) AS r FROM (SELECT id, {value} AS q FROM {source})",
+                f"SELECT count(*) AS n FROM (SELECT id, {value} FROM {source} INTERSECT SELECT id, {wide} FROM {TABLE})",
             ]
         )
 

@@ -143,6 +143,10 @@ pub const WHOLE_QUOTIENT_FRACTION_DIGITS: i8 = 16;
 /// before the point.
 pub const INTERMEDIATE_FRACTION_DIGITS: i8 = 38;
 
+/// The least number of places of a quotient of decimals that a statement computes with again. A quotient above 10^-13 keeps the digits
+/// of a double, and the widest decimal has room for a product with a literal.
+pub const CARRIED_FRACTION_DIGITS: i8 = 30;
+
 /// The places that a factor contributes to the type of a product. That leaves 20 of 76 digits before the point.
 pub const FACTOR_FRACTION_DIGITS: i8 = 28;
 

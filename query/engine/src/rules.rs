@@ -8,6 +8,7 @@ mod as_text;
 mod asof;
 mod bytes;
 mod calls;
+mod carried;
 mod casts;
 mod chains;
 mod classes;
@@ -88,6 +89,7 @@ mod with;
 mod zoned_tables;
 mod zones;
 
+use std::collections::hash_map::{Entry, HashMap};
 use std::sync::Arc;
 
 use datafusion::arrow::datatypes::DataType;
@@ -95,7 +97,7 @@ use datafusion::common::config::ConfigOptions;
 use datafusion::common::tree_node::{Transformed, TreeNode as _};
 use datafusion::common::{Column, DFSchemaRef, Result, ScalarValue};
 use datafusion::execution::SessionState;
-use datafusion::logical_expr::expr_rewriter::NamePreserver;
+use datafusion::logical_expr::expr_rewriter::{NamePreserver, replace_col};
 use datafusion::logical_expr::simplify::SimplifyContext;
 use datafusion::logical_expr::utils::merge_schema;
 use datafusion::logical_expr::{
@@ -116,6 +118,7 @@ pub(crate) use arithmetic::{ExactArithmetic, MarkExactCasts};
 pub(crate) use asof::ASOF_MARKER;
 pub use bytes::parse_bytea;
 pub(crate) use calls::separate_items;
+pub(crate) use carried::{CarriedQuotients, with_result_types};
 pub(crate) use casts::contains;
 pub(crate) use chains::BalanceChains;
 pub(crate) use classes::{is_work_table, mark_table_columns, numerals_warning, result_classes};
@@ -150,8 +153,9 @@ pub use rows::{ExpandRowComparisons, elements as row_elements};
 pub use series::series_rows;
 pub(crate) use set_operands::NameMatchedItems;
 pub(crate) use sets::correct_set_operations;
+pub(crate) use spelling::{SpelledLiterals, exact_texts};
 pub(crate) use statistics::statistics;
-pub(crate) use stored_values::{StoredValues, mark_inserted};
+pub(crate) use stored_values::{convert_stored, mark_inserted};
 pub(crate) use sum::sum_placeholders;
 pub(crate) use table_functions::NameTableFunctions;
 pub(crate) use text_casts::NormalizeIntervals;
@@ -426,11 +430,8 @@ struct Companions {
 impl Companions {
     /// Adds a call to the node, and returns the column of its result.
     fn add(&mut self, call: Expr) -> Expr {
-        // The optimizer fails on a window with two equal calls.
-        let known =
-            self.calls.iter().position(|it| matches!(it, Expr::Alias(it) if *it.expr == call));
-        let name = format!("__companion_{}", self.first + known.unwrap_or(self.calls.len()));
-        self.calls.extend(known.is_none().then(|| call.alias(&name)));
+        let name = format!("__companion_{}", self.first + self.calls.len());
+        self.calls.push(call.alias(&name));
         Column::from_name(name).into()
     }
 }
@@ -458,15 +459,35 @@ fn convert_aggregates(
             is_changed = true;
         }
     }
+    if !is_changed {
+        return Ok(node);
+    }
     calls.extend(companions.calls);
+    let (calls, outputs) = merge_equal_calls(calls, outputs)?;
     let node = match node {
-        LogicalPlan::Aggregate(it) if is_changed => {
+        LogicalPlan::Aggregate(it) => {
             LogicalPlan::Aggregate(Aggregate::try_new(it.input, it.group_expr, calls)?)
         }
-        LogicalPlan::Window(it) if is_changed => {
-            LogicalPlan::Window(Window::try_new(calls, it.input)?)
-        }
+        LogicalPlan::Window(it) => LogicalPlan::Window(Window::try_new(calls, it.input)?),
         node => return Ok(node),
     };
     Ok(LogicalPlan::Projection(Projection::try_new(outputs, Arc::new(node))?))
+}
+
+/// Removes each call that equals an earlier one, and makes the outputs use that. The optimizer fails on a window with two equal calls.
+fn merge_equal_calls(calls: Vec<Expr>, outputs: Vec<Expr>) -> Result<(Vec<Expr>, Vec<Expr>)> {
+    let (mut kept, mut columns, mut replaced) = (Vec::new(), HashMap::new(), HashMap::new());
+    for call in calls {
+        let column = Column::from_name(call.schema_name().to_string());
+        match columns.entry(call.clone().unalias_nested().data) {
+            Entry::Occupied(earlier) => drop(replaced.insert(column, Column::clone(earlier.get()))),
+            Entry::Vacant(entry) => {
+                entry.insert(column);
+                kept.push(call);
+            }
+        }
+    }
+    let (names, replaced) = (NamePreserver::new_for_projection(), replaced.iter().collect());
+    let replace = |it: Expr| Ok(names.save(&it).restore(replace_col(it, &replaced)?));
+    Ok((kept, outputs.into_iter().map(replace).collect::<Result<_>>()?))
 }

@@ -30,7 +30,6 @@ use super::differences::{as_interval, convert_operands};
 use super::numbers::{TRUE_DIVIDE, keep_fraction, scaled_interval};
 use super::quotients::{decimal_scale, dividend, wide_decimal, with_scale};
 use super::rounding::check_fits_double;
-use super::spelling::{is_text, spell_literals};
 use super::unsigned::{UNSIGNED_DIGITS, convert_unsigned, signed};
 use crate::limits::{FACTOR_FRACTION_DIGITS, QUOTIENT_FRACTION_DIGITS};
 use crate::mixed::{fraction_digits, without_exponent};
@@ -73,7 +72,6 @@ impl VisitorMut for MarkExactCasts {
         use ast::DataType::{
             BigInt, Decimal, Int, Int2, Int4, Int8, Integer, Numeric, SmallInt, TinyInt,
         };
-        spell_literals(expr);
         mark_times(expr);
         if let ast::Expr::Function(call) = expr
             && call.name.to_string().eq_ignore_ascii_case(TRUE_DIVIDE)
@@ -143,6 +141,19 @@ fn mark_times(expr: &mut ast::Expr) {
     if !matches!(value, ast::Expr::Value(_)) && fraction_literal(value).is_none() {
         mark(value, marker);
     }
+}
+
+pub(super) fn is_text(data_type: &ast::DataType) -> bool {
+    use ast::DataType::{Char, CharVarying, Character, CharacterVarying, String, Text, Varchar};
+    matches!(
+        data_type,
+        Text | Varchar(_)
+            | Char(_)
+            | Character(_)
+            | CharVarying(_)
+            | CharacterVarying(_)
+            | String(_)
+    )
 }
 
 /// Returns a literal with the places that a quotient needs, so that it can be rounded to these.

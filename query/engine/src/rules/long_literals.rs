@@ -13,7 +13,7 @@ use datafusion::sql::sqlparser::ast::{
     self, BinaryOperator, Select, SelectItem, UnaryOperator, Value, Visit, VisitorMut,
 };
 
-use super::arithmetic::mark;
+use super::arithmetic::{is_text, mark};
 use super::final_types::implicit;
 use super::literals::{Exact, ExactValues, Size, with_element};
 use super::selects::each_values;
@@ -63,7 +63,6 @@ impl VisitorMut for LongLiterals {
     type Break = ();
 
     fn post_visit_expr(&mut self, expr: &mut ast::Expr) -> ControlFlow<()> {
-        use ast::DataType::{String, Text, Varchar};
         match expr {
             ast::Expr::UnaryOp { op: UnaryOperator::Minus, expr: value }
                 if let Some(exact) =
@@ -71,7 +70,7 @@ impl VisitorMut for LongLiterals {
             {
                 *expr = exact;
             }
-            ast::Expr::Cast { expr: value, data_type: String(_) | Text | Varchar(_), .. } => {
+            ast::Expr::Cast { expr: value, data_type, .. } if is_text(data_type) => {
                 self.mark_output(value);
             }
             // The call has no enclosing operator that would request its exact operands.

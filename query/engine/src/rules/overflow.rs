@@ -25,7 +25,7 @@ use datafusion::physical_expr_common::datum::apply;
 use super::arithmetic::Step;
 use super::differences::convert_sum;
 use super::digits::{check_arithmetic, check_sum};
-use super::mean::average_integers;
+use super::mean::{average_decimals, average_integers};
 use super::numbers::INTERVAL;
 use super::{call_parts, convert_aggregates, input_schema, rewrite_expressions};
 use crate::bridge::check_time_limit;
@@ -73,7 +73,8 @@ pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
                 return Ok(Some(convert_sum(argument, result.clone())));
             }
             _ => {
-                return Ok(check_sum(call, companions, &schema)
+                return Ok(average_decimals(call, result, companions, &schema)
+                    .or_else(|| check_sum(call, companions, &schema))
                     .or_else(|| average_integers(call, companions, &schema)));
             }
         };

@@ -16,6 +16,7 @@ use datafusion::functions::math::expr_fn::{round, trunc};
 use datafusion::logical_expr::{AggregateUDF, Expr, Operator, ScalarUDF, cast, lit};
 
 use super::arithmetic::Step;
+use super::rational::Formula;
 use super::{
     casts, counted, digits, floats, hidden_values, instants, mean, nans, overflow, rounding,
     simplifier, statistics, sum, text_casts,
@@ -105,6 +106,9 @@ fn typed_calls(name: &str, argument: Option<&DataType>, result: &DataType) -> Ve
                 casts::convert_number(&Expr::default(), [Float64, result.clone()], options)
             };
             [false, true].into_iter().filter_map(convert).collect()
+        }
+        ("round_quotient", _) => {
+            vec![Formula::quotient(Expr::default(), Expr::default()).rounded(result.clone())]
         }
         ("nearest_double", _) if let Some(decimal) = argument => {
             let types = [decimal.clone(), Float64];

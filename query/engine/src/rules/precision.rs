@@ -7,8 +7,7 @@ use datafusion::arrow::array::{ArrayRef, AsArray as _, Float64Array};
 use datafusion::arrow::compute;
 use datafusion::arrow::compute::kernels::cast_utils::IntervalUnit as Unit;
 use datafusion::arrow::datatypes::{
-    DECIMAL128_MAX_PRECISION, DataType, Float64Type, Int64Type, IntervalMonthDayNano,
-    IntervalMonthDayNanoType, TimeUnit,
+    DataType, Float64Type, Int64Type, IntervalMonthDayNano, IntervalMonthDayNanoType, TimeUnit,
 };
 use datafusion::common::{
     DFSchema, Result, ScalarValue, exec_datafusion_err, exec_err, internal_err, plan_err,
@@ -23,14 +22,12 @@ use datafusion::logical_expr::{
 };
 
 use super::numbers::INTERVAL;
-use super::quotients::uncoerced;
 use super::rounding::{round_double, with_fixed_type};
 use super::{
     Companions, ResultConversion, call_parts, constant, convert_aggregates, input_schema,
     rewrite_expressions, with_function,
 };
 use crate::function::{conversion, scalar_function};
-use crate::limits::SUMMAND_PRECISION;
 use crate::time_text::ticks_per_second;
 
 pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
@@ -48,9 +45,7 @@ pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
         Ok(replacements.iter().find_map(|it| it(&expr, &schema)).unwrap_or(expr))
     })?;
     convert_aggregates(node, |call, result, companions| {
-        Ok(percentile(call, result)
-            .or_else(|| average(call, result, &schema))
-            .or_else(|| check_median(call, result, companions)))
+        Ok(percentile(call, result).or_else(|| check_median(call, result, companions)))
     })
 }
 
@@ -125,26 +120,6 @@ fn interval_epoch(expr: &Expr, schema: &DFSchema) -> Option<Expr> {
         })))
     });
     Some(epoch.call(vec![value.clone()]))
-}
-
-/// Rounds the average of decimals, which would be truncated, by computing one more place.
-fn average(call: &mut Expr, result: &DataType, schema: &DFSchema) -> Option<ResultConversion> {
-    let ("avg", [value], _) = call_parts(call)? else { return None };
-    let (DataType::Decimal128(precision, scale)
-    | DataType::Decimal256(precision @ ..SUMMAND_PRECISION, scale)) =
-        value.get_type(schema).ok()?
-    else {
-        return None;
-    };
-    // The average has four more digits than its argument.
-    let wider = if precision + 5 <= DECIMAL128_MAX_PRECISION {
-        DataType::Decimal128
-    } else {
-        DataType::Decimal256
-    };
-    *value = cast(uncoerced(value, schema).clone(), wider(precision + 1, scale + 1));
-    let result = result.clone();
-    Some(Box::new(move |average| cast(average, result)))
 }
 
 /// Replaces a cast from a difference of timestamps to an interval, which would have its days as hours.

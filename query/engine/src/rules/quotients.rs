@@ -20,11 +20,12 @@ use super::rational::Formula;
 use super::unsigned::{UNSIGNED_DIGITS, integral_cast, is_integral};
 use super::{call_parts, compared_operands, input_schema, rewrite_expressions};
 use crate::limits::{
-    INTERMEDIATE_FRACTION_DIGITS, QUOTIENT_FRACTION_DIGITS, WHOLE_QUOTIENT_FRACTION_DIGITS,
+    INTERMEDIATE_FRACTION_DIGITS, QUOTIENT_FRACTION_DIGITS, SUMMAND_PRECISION,
+    WHOLE_QUOTIENT_FRACTION_DIGITS,
 };
 
 /// The places that Arrow adds to those of a dividend.
-const ADDED_PLACES: i8 = 4;
+pub(super) const ADDED_PLACES: i8 = 4;
 
 /// The places that a dividend needs for a quotient with [`QUOTIENT_FRACTION_DIGITS`].
 pub(super) const LEAST_DIVIDEND_PLACES: i8 = QUOTIENT_FRACTION_DIGITS - ADDED_PLACES;
@@ -215,7 +216,10 @@ pub(super) fn dividend(left: Expr, right: &Expr, schema: &DFSchema) -> Expr {
 pub(super) fn plan_average(call: &mut Expr, schema: &DFSchema) {
     let Some(("avg", [value], _)) = call_parts(call) else { return };
     match value.get_type(schema) {
-        Ok(DataType::Decimal128(_, ..DECIMAL_DEFAULT_SCALE)) => {
+        Ok(
+            DataType::Decimal128(_, ..DECIMAL_DEFAULT_SCALE)
+            | DataType::Decimal256(..=SUMMAND_PRECISION, ..DECIMAL_DEFAULT_SCALE),
+        ) => {
             *value = dividend(std::mem::take(value), &lit(1_i64), schema);
         }
         Ok(own @ (DataType::Decimal128(..) | DataType::Decimal256(_, DECIMAL_DEFAULT_SCALE..)))

@@ -57,6 +57,10 @@ impl Formula {
         Self { term: Term::Operand, operands: vec![value] }
     }
 
+    pub(super) fn quotient(dividend: Expr, divisor: Expr) -> Self {
+        Self::operand(dividend).binary(Operator::Divide, Self::operand(divisor))
+    }
+
     /// Returns the formula of an expression that [`Self::rounded`] has returned.
     pub(super) fn of(expr: &Expr) -> Option<Self> {
         let Expr::ScalarFunction(call) = expr else { return None };
@@ -157,28 +161,50 @@ impl Evaluate {
         let options = CastOptions { safe: false, ..CastOptions::default() };
         let columns = arguments.iter().map(|it| {
             let places = places(it.data_type());
-            Ok((cast_with_options(it, &widest(places), &options)?, power_of_ten(places)))
+            let values = cast_with_options(it, &widest(places), &options)?;
+            Ok((values.as_primitive::<Decimal256Type>().clone(), power_of_ten(places)))
         });
         let columns = columns.collect::<Result<Vec<_>>>()?;
-        let values = (0..arguments[0].len()).map(|row| {
+        let rows = 0..arguments[0].len();
+        let value = |row| {
             let mut operands = columns.iter().map(|(values, denominator)| {
-                let bytes = values.as_primitive::<Decimal256Type>().value(row).to_le_bytes();
-                let numerator = BigInt::from_signed_bytes_le(&bytes);
+                let numerator = BigInt::from_signed_bytes_le(&values.value(row).to_le_bytes());
                 Fraction { numerator, denominator: denominator.clone() }
             });
             let is_valid = columns.iter().all(|it| it.0.is_valid(row));
             is_valid.then(|| self.term.evaluate(&mut operands)).transpose()
-        });
+        };
         if !self.result.is_decimal() {
-            let doubles = values.map(|it| Ok(it?.map(|it| it.to_double())));
+            let doubles = rows.map(|row| Ok(value(row)?.map(|it| it.to_double())));
             return Ok(Arc::new(doubles.collect::<Result<Float64Array>>()?));
         }
         let places = places(&self.result);
-        let factor = power_of_ten(places);
-        let unscaled = values
-            .map(|it| it?.map(|it| narrow(&it.scaled(&factor, self.is_intermediate))).transpose());
+        let (factor, shift) = (power_of_ten(places), self.shift(arguments));
+        let unscaled = rows.map(|row| {
+            if let (Some(shift), [(dividend, _), (divisor, _)]) = (shift, &columns[..])
+                && dividend.is_valid(row)
+                && divisor.is_valid(row)
+                && let Some(quotient) = divide(dividend.value(row), divisor.value(row), shift)
+            {
+                return Ok(Some(quotient));
+            }
+            value(row)?.map(|it| narrow(&it.scaled(&factor, self.is_intermediate))).transpose()
+        });
         let decimals = unscaled.collect::<Result<Decimal256Array>>()?;
         Ok(cast_with_options(&decimals.with_data_type(widest(places)), &self.result, &options)?)
+    }
+
+    /// Returns the factor of the dividend, if the formula is one quotient. Most are, and [`divide`] needs no allocations.
+    fn shift(&self, arguments: &[ArrayRef]) -> Option<i256> {
+        let (Term::Binary(Operator::Divide, terms), [dividend, divisor]) = (&self.term, arguments)
+        else {
+            return None;
+        };
+        let [result, dividend, divisor] = [&self.result, dividend.data_type(), divisor.data_type()]
+            .map(|it| i16::from(places(it)));
+        let is_plain = **terms == [Term::Operand, Term::Operand] && !self.is_intermediate;
+        let exponent = u32::try_from(result + divisor - dividend).ok().filter(|_| is_plain)?;
+        i256::from(10).checked_pow(exponent)
     }
 }
 
@@ -202,6 +228,19 @@ impl ScalarUDFImpl for Evaluate {
         }
         Ok(ColumnarValue::Array(result))
     }
+}
+
+/// Returns the nearest integer to `dividend * shift / divisor`, unless the divisor is zero or a decimal cannot hold the product.
+fn divide(dividend: i256, divisor: i256, shift: i256) -> Option<i256> {
+    let dividend = dividend.checked_mul(shift).filter(fits)?;
+    let truncated = dividend.checked_div(divisor)?;
+    let rest = (dividend - truncated * divisor).wrapping_abs();
+    let goes_up = rest >= divisor.wrapping_abs() - rest;
+    Some(if goes_up { truncated + dividend.signum() * divisor.signum() } else { truncated })
+}
+
+fn fits(number: &i256) -> bool {
+    Decimal256Type::is_valid_decimal_precision(*number, Decimal256Type::MAX_PRECISION)
 }
 
 fn places(number: &DataType) -> i8 {
@@ -228,8 +267,6 @@ fn narrow(number: &BigInt) -> Result<i256> {
         (number.to_signed_bytes_le(), [if number.is_negative() { 0xff } else { 0 }; 32]);
     let value = bytes.get_mut(..digits.len()).map(|it| it.copy_from_slice(&digits));
     let value = value.map(|()| i256::from_le_bytes(bytes));
-    let fits =
-        |it: &i256| Decimal256Type::is_valid_decimal_precision(*it, Decimal256Type::MAX_PRECISION);
     let error = || ArrowError::ArithmeticOverflow("an expression of decimals".to_owned());
     Ok(value.filter(fits).ok_or_else(error)?)
 }

@@ -1,59 +1,127 @@
-//! Keeps the trailing zeros of a literal that becomes text. Such a literal is otherwise a double, so `1.10` would become `1.1`.
+//! Keeps the trailing zeros of a literal that becomes text. A literal is a double, so `1.10` would become `1.1`.
+//!
+//! A statement with such a literal is planned again if it converts an [exact value](super::literals) to text. In that plan, the
+//! exact value of a literal has the places that were written, and the text is that of the exact value.
 
-use datafusion::sql::sqlparser::ast::{self, BinaryOperator, UnaryOperator, Value};
+use std::ops::ControlFlow;
 
-use crate::statement::arguments_mut;
+use datafusion::arrow::datatypes::DataType;
+use datafusion::common::tree_node::Transformed;
+use datafusion::common::{DFSchema, Result};
+use datafusion::logical_expr::planner::{ExprPlanner, PlannerResult, RawBinaryExpr};
+use datafusion::logical_expr::{
+    Cast, Expr, ExprSchemable as _, LogicalPlan, Operator, TryCast, cast,
+};
+use datafusion::sql::parser::Statement;
+use datafusion::sql::sqlparser::ast::{self, BinaryOperator, Value, VisitorMut};
 
-/// Replaces the literals that an expression converts to text with that text.
-pub(super) fn spell_literals(expr: &mut ast::Expr) {
-    for operand in text_operands(expr) {
-        if let Some(text) = spelling(operand) {
-            *operand = ast::Expr::value(Value::SingleQuotedString(text));
+use super::arithmetic::mark;
+use super::final_types::implicit;
+use super::literals::{Exact, ExactValues, Size};
+use super::{call_parts, input_schema, rewrite_expressions};
+use crate::statement::visit;
+
+/// The operator that marks the text of a literal with trailing zeros. Its right operand is unused.
+const SPELLED: &str = "$spelled";
+
+/// Marks and plans the literals whose fraction ends with a zero.
+#[derive(Debug)]
+pub(crate) struct SpelledLiterals {
+    is_found: bool,
+}
+
+impl SpelledLiterals {
+    /// Marks a statement whose first plan may lose such zeros. Returns the planner for the second, which needs [`exact_texts`].
+    pub(crate) fn mark(statement: &mut Statement, plan: &LogicalPlan) -> Result<Option<Self>> {
+        let mut planner = Self { is_found: false };
+        if exact_texts(plan.clone())?.transformed {
+            visit(statement, &mut planner);
         }
+        Ok(planner.is_found.then_some(planner))
     }
 }
 
-/// Returns the text that a literal has as a decimal, if its fraction ends with a zero.
-pub(super) fn spelling(expr: &ast::Expr) -> Option<String> {
-    match expr {
-        ast::Expr::Nested(inner) => spelling(inner),
-        ast::Expr::UnaryOp { op: UnaryOperator::Minus, expr } => {
-            let text = spelling(expr).filter(|it| !it.starts_with('-'))?;
-            Some(if text.trim_matches(['0', '.']).is_empty() { text } else { format!("-{text}") })
+impl VisitorMut for SpelledLiterals {
+    type Break = ();
+
+    fn post_visit_expr(&mut self, expr: &mut ast::Expr) -> ControlFlow<()> {
+        if let ast::Expr::Value(literal) = expr
+            && let Value::Number(digits, _) = &literal.value
+            && let Some(text) = spelling(digits)
+        {
+            *expr = ast::Expr::value(Value::SingleQuotedString(text));
+            mark(expr, SPELLED);
+            self.is_found = true;
         }
-        ast::Expr::Value(literal) if let Value::Number(digits, _) = &literal.value => {
-            let (whole, fraction) = digits.split_once('.')?;
-            let is_plain = digits.bytes().all(|it| it == b'.' || it.is_ascii_digit());
-            (is_plain && fraction.ends_with('0'))
-                .then(|| format!("{:0>1}.{fraction}", whole.trim_start_matches('0')))
-        }
-        _ => None,
+        ControlFlow::Continue(())
     }
+}
+
+impl ExprPlanner for SpelledLiterals {
+    fn plan_binary_op(
+        &self,
+        expr: RawBinaryExpr,
+        _: &DFSchema,
+    ) -> Result<PlannerResult<RawBinaryExpr>> {
+        if matches!(&expr.op, BinaryOperator::Custom(name) if name == SPELLED)
+            && let Some(text) = expr.left.as_literal().and_then(|it| it.try_as_str()?)
+            && let Some(exact) = Exact::literal(text.to_owned())
+        {
+            return Ok(PlannerResult::Planned(implicit(exact.value, DataType::Float64)));
+        }
+        Ok(PlannerResult::Original(expr))
+    }
+}
+
+/// Returns the text that a literal has as a decimal, if that ends with a zero that its double lacks.
+fn spelling(digits: &str) -> Option<String> {
+    let (whole, fraction) = digits.split_once('.')?;
+    let text = format!("{:0>1}.{fraction}", whole.trim_start_matches('0'));
+    let is_plain = digits.bytes().all(|it| it == b'.' || it.is_ascii_digit());
+    let is_changed = text.parse::<f64>().is_ok_and(|it| format!("{it:?}") != text);
+    (is_plain && is_changed && text.ends_with('0') && Size::of_text(&text).decimal().is_some())
+        .then_some(text)
+}
+
+/// Converts exact values to text in place of their doubles. The plan must have passed [`super::compute_exactly`].
+pub(crate) fn exact_texts(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
+    plan.transform_up_with_subqueries(|node| {
+        let (schema, scope, mut is_changed) = (input_schema(&node), node.clone(), false);
+        let values = ExactValues { schema: &schema, inputs: &scope.inputs() };
+        let node = rewrite_expressions(node, |mut expr| {
+            for operand in text_operands(&mut expr) {
+                if let Some(exact) = values.of(operand)
+                    && exact.value.get_type(&schema)?.is_numeric()
+                {
+                    (*operand, is_changed) = (cast(exact.value, DataType::Utf8), true);
+                }
+            }
+            Ok(expr)
+        })?;
+        Ok(Transformed::new_transformed(node, is_changed))
+    })
 }
 
 /// Returns the operands that an expression converts to text.
-fn text_operands(expr: &mut ast::Expr) -> Vec<&mut ast::Expr> {
+fn text_operands(expr: &mut Expr) -> Vec<&mut Expr> {
     match expr {
-        ast::Expr::Cast { expr, data_type, .. } if is_text(data_type) => vec![expr],
-        ast::Expr::BinaryOp { left, op: BinaryOperator::StringConcat, right } => vec![left, right],
-        ast::Expr::Function(call)
-            if matches!(&*call.name.to_string().to_lowercase(), "concat" | "concat_ws") =>
-        {
-            arguments_mut(call).collect()
+        Expr::Cast(Cast { expr, field }) | Expr::TryCast(TryCast { expr, field }) => {
+            if field.data_type().is_string() { vec![expr] } else { Vec::new() }
         }
-        _ => Vec::new(),
+        Expr::BinaryExpr(it) => {
+            if it.op == Operator::StringConcat {
+                vec![&mut it.left, &mut it.right]
+            } else {
+                Vec::new()
+            }
+        }
+        Expr::ScalarFunction(call) => {
+            let is_concatenation = matches!(call.name(), "concat" | "concat_ws");
+            call.args.iter_mut().filter(|_| is_concatenation).collect()
+        }
+        other => match call_parts(other) {
+            Some(("string_agg", [value, ..], _)) => vec![value],
+            _ => Vec::new(),
+        },
     }
-}
-
-pub(super) fn is_text(data_type: &ast::DataType) -> bool {
-    use ast::DataType::{Char, CharVarying, Character, CharacterVarying, String, Text, Varchar};
-    matches!(
-        data_type,
-        Text | Varchar(_)
-            | Char(_)
-            | Character(_)
-            | CharVarying(_)
-            | CharacterVarying(_)
-            | String(_)
-    )
 }

@@ -2,16 +2,14 @@
 //!
 //! The planner adds its casts to the types of the table after the corrections of explicit casts have run.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use datafusion::common::DFSchema;
-use datafusion::logical_expr::{Expr, LogicalPlan, WriteOp, cast, lit};
+use datafusion::logical_expr::{Expr, LogicalPlan, WriteOp, cast};
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{self, SelectItem, SetExpr};
 
 use super::arithmetic::{STORED, mark};
-use super::spelling::spelling;
 use super::{as_text, in_zone};
 
 /// Marks the outputs of the query of an `INSERT`, so that only the cast to its column rounds a quotient.
@@ -42,66 +40,30 @@ fn mark_item(item: &mut SelectItem) {
     }
 }
 
-/// The [`spelling`] of each value in the `VALUES` of an `INSERT`, by row, and in the assignments of an `UPDATE`, by column.
-#[derive(Default)]
-pub(crate) struct StoredValues {
-    rows: Vec<Vec<Option<String>>>,
-    assignments: BTreeMap<String, String>,
-}
-
-impl StoredValues {
-    pub(crate) fn of(statement: &Statement) -> Self {
-        let mut values = Self::default();
-        let Statement::Statement(statement) = statement else { return values };
-        match &**statement {
-            ast::Statement::Insert(ast::Insert { source: Some(query), .. })
-                if let SetExpr::Values(all) = &*query.body =>
-            {
-                let rows = all.rows.iter().map(|it| it.content.iter().map(spelling).collect());
-                values.rows = rows.collect();
-            }
-            ast::Statement::Update(update) => {
-                let spelled = update.assignments.iter().filter_map(|it| {
-                    let ast::AssignmentTarget::ColumnName(name) = &it.target else { return None };
-                    Some((name.0.last()?.as_ident()?.value.to_lowercase(), spelling(&it.value)?))
-                });
-                values.assignments = spelled.collect();
-            }
-            _ => {}
-        }
-        values
+/// Makes an `INSERT` or `UPDATE` read local times in `zone`, and write times as text like `PostgreSQL`. Other plans are not changed.
+pub(crate) fn convert_stored(plan: &mut LogicalPlan, zone: &str) {
+    let LogicalPlan::Dml(change) = plan else { return };
+    let (WriteOp::Insert(_) | WriteOp::Update, LogicalPlan::Projection(columns)) =
+        (&change.op, Arc::make_mut(&mut change.input))
+    else {
+        return;
+    };
+    // The planner casts to the types of the table in both of these nodes.
+    for value in &mut columns.expr {
+        convert(value, columns.input.schema(), zone);
     }
-
-    /// Makes an `INSERT` or `UPDATE` read local times in `zone`, and write times and literals as text like `PostgreSQL`. Other plans
-    /// are not changed.
-    pub(crate) fn convert(&self, plan: &mut LogicalPlan, zone: &str) {
-        let LogicalPlan::Dml(change) = plan else { return };
-        let (WriteOp::Insert(_) | WriteOp::Update, LogicalPlan::Projection(columns)) =
-            (&change.op, Arc::make_mut(&mut change.input))
-        else {
-            return;
-        };
-        // The planner casts to the types of the table in both of these nodes.
-        for (value, column) in columns.expr.iter_mut().zip(columns.schema.fields()) {
-            let text = self.assignments.get(&column.name().to_lowercase());
-            convert(value, text, columns.input.schema(), zone);
-        }
-        if let LogicalPlan::Values(all) = Arc::make_mut(&mut columns.input) {
-            let (schema, mut texts) = (DFSchema::empty(), self.rows.iter().flatten());
-            for value in all.values.iter_mut().flatten() {
-                convert(value, texts.next().and_then(Option::as_ref), &schema, zone);
-            }
-        }
+    if let LogicalPlan::Values(all) = Arc::make_mut(&mut columns.input) {
+        let schema = DFSchema::empty();
+        all.values.iter_mut().flatten().for_each(|it| convert(it, &schema, zone));
     }
 }
 
-fn convert(value: &mut Expr, text: Option<&String>, schema: &DFSchema, zone: &str) {
+fn convert(value: &mut Expr, schema: &DFSchema, zone: &str) {
     match value {
-        Expr::Alias(alias) => convert(&mut alias.expr, text, schema, zone),
-        Expr::Cast(outer) if outer.field.data_type().is_string() => match text {
-            Some(text) if !outer.expr.any_column_refs() => *outer.expr = lit(text),
-            _ => as_text::convert(&mut outer.expr, schema),
-        },
+        Expr::Alias(alias) => convert(&mut alias.expr, schema, zone),
+        Expr::Cast(outer) if outer.field.data_type().is_string() => {
+            as_text::convert(&mut outer.expr, schema);
+        }
         Expr::Cast(outer) => {
             let zoned = in_zone(outer.field.data_type(), zone);
             if zoned != *outer.field.data_type() {

@@ -36,7 +36,7 @@ impl Session {
         let is_on_tables = matches!(rewrite, Some(StatementRewrite(Some(_))));
         let zone = Some(self.time_zone()).filter(|_| !is_on_tables);
         let pitfalls = Pitfalls::of(&mut statement, &self.parameters, zone);
-        let (defaults, stored) = (Defaults::of(&statement), rules::StoredValues::of(&statement));
+        let defaults = Defaults::of(&statement);
         let plan = Box::pin(self.plan_in(state, statement, rewrite)).await;
         // The limit may have failed a step whose errors are ignored or reworded.
         check_time_limit()?;
@@ -46,7 +46,7 @@ impl Session {
         }
         defaults.record(&mut plan);
         self.plan_defaults(&mut plan, rewrite).await?;
-        stored.convert(&mut plan, &self.time_zone());
+        rules::convert_stored(&mut plan, &self.time_zone());
         pitfalls.check(&plan, |it| self.warn(it))?;
         Box::pin(check_files(&plan, &self.context, |it| self.warn(it))).await?;
         push_down_slices(plan)
@@ -189,8 +189,35 @@ impl Session {
         {
             plan = exact;
         }
-        rules::compute_exactly(plan, state.config_options())
+        let plan = rules::compute_exactly(plan, state.config_options())?;
+        Ok(Box::pin(with_all_digits(state, statement, &planner, &plan)).await.unwrap_or(plan))
     }
+}
+
+/// Plans a statement again if its first plan loses the places of a quotient or of a literal, and the second can be planned.
+async fn with_all_digits(
+    mut state: SessionState,
+    mut statement: Statement,
+    planner: &rules::FinalTypes,
+    first: &LogicalPlan,
+) -> Option<LogicalPlan> {
+    let literals = rules::SpelledLiterals::mark(&mut statement, first).ok()?;
+    let quotients = rules::CarriedQuotients::mark(&mut statement, first);
+    let is_spelled = literals.is_some();
+    if let Some(literals) = literals {
+        state.register_expr_planner(Arc::new(literals)).ok()?;
+    }
+    match quotients {
+        Some(quotients) => state.register_expr_planner(Arc::new(quotients)).ok()?,
+        None if is_spelled => {}
+        None => return None,
+    }
+    let plan = Box::pin(with_final_types(&state, &statement, planner)).await.ok()?;
+    let mut plan = rules::compute_exactly(plan, state.config_options()).ok()?;
+    if is_spelled {
+        plan = rules::exact_texts(plan).ok()?.data;
+    }
+    rules::with_result_types(&plan, first).ok()
 }
 
 async fn with_final_types(
