@@ -143,9 +143,8 @@ pub const WHOLE_QUOTIENT_FRACTION_DIGITS: i8 = 16;
 /// before the point.
 pub const INTERMEDIATE_FRACTION_DIGITS: i8 = 38;
 
-/// The least number of places of a quotient of decimals that a statement computes with again. A quotient above 10^-13 keeps the digits
-/// of a double, and the widest decimal has room for a product with a literal.
-pub const CARRIED_FRACTION_DIGITS: i8 = 30;
+/// The operands of an expression with a quotient whose exact value a subquery passes on. Each subquery that squares it doubles them.
+pub const CARRIED_OPERANDS_MAX: usize = 32;
 
 /// The places that a factor contributes to the type of a product. That leaves 20 of 76 digits before the point.
 pub const FACTOR_FRACTION_DIGITS: i8 = 28;

@@ -118,7 +118,6 @@ pub(crate) use arithmetic::{ExactArithmetic, MarkExactCasts};
 pub(crate) use asof::ASOF_MARKER;
 pub use bytes::parse_bytea;
 pub(crate) use calls::separate_items;
-pub(crate) use carried::{CarriedQuotients, with_result_types};
 pub(crate) use casts::contains;
 pub(crate) use chains::BalanceChains;
 pub(crate) use classes::{is_work_table, mark_table_columns, numerals_warning, result_classes};

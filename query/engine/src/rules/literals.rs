@@ -15,8 +15,8 @@ use datafusion::common::{Column, DFSchema, Result, ScalarValue};
 use datafusion::logical_expr::expr::ScalarFunction;
 use datafusion::logical_expr::utils::{grouping_set_to_exprlist, merge_schema};
 use datafusion::logical_expr::{
-    BinaryExpr, Cast, Distinct, Expr, ExprSchemable as _, LogicalPlan, Operator, TryCast,
-    binary_expr, cast, lit, when,
+    Aggregate, BinaryExpr, Cast, Distinct, Expr, ExprSchemable as _, LogicalPlan, Operator,
+    TryCast, Window, binary_expr, cast, lit, when,
 };
 use datafusion::optimizer::AnalyzerRule as _;
 use datafusion::optimizer::analyzer::resolve_grouping_function::ResolveGroupingFunction;
@@ -27,9 +27,14 @@ use super::operands::is_long_literal;
 use super::rewrite_expressions;
 use super::simplifier::OPAQUE;
 use crate::json::{Digits, shortest_text};
+use crate::origin;
 
 /// The functions other than [`CHOICES`] that return one of their arguments or its magnitude.
 const SELECTIONS: [&str; 3] = ["abs", "array_max", "array_min"];
+
+/// The aggregate and window functions that return their first argument in one of the rows.
+const ROW_SELECTIONS: [&str; 8] =
+    ["any_value", "first_value", "lag", "last_value", "lead", "max", "min", "nth_value"];
 
 /// Upper bounds on the digits of an exact number.
 #[derive(Clone, Copy, Debug, Default)]
@@ -306,6 +311,17 @@ impl Stage {
                 .iter()
                 .map(|it| self.output_size(it, index))
                 .try_fold(Size::default(), largest),
+            LogicalPlan::Aggregate(Aggregate { aggr_expr: calls, .. })
+            | LogicalPlan::Window(Window { window_expr: calls, .. })
+                if let Some(call) =
+                    calls.iter().nth_back(plan.schema().fields().len() - index - 1) =>
+            {
+                let call = call.clone().unalias_nested().data;
+                let (name, arguments) = origin::call(&call);
+                let value = arguments.first().filter(|_| ROW_SELECTIONS.contains(&name))?;
+                // The third argument is the default of `lag` and `lead`.
+                arguments.iter().skip(2).map(of_value).try_fold(of_value(value)?, largest)
+            }
             LogicalPlan::Aggregate(it) => {
                 of_value(grouping_set_to_exprlist(&it.group_expr).ok()?.get(index)?)
             }

@@ -18,14 +18,14 @@ use super::arithmetic::{Step, has_quotient};
 use super::literals::Size;
 use super::rational::Formula;
 use super::unsigned::{UNSIGNED_DIGITS, integral_cast, is_integral};
-use super::{call_parts, compared_operands, input_schema, rewrite_expressions};
+use super::{call_parts, carried, compared_operands, input_schema, rewrite_expressions};
 use crate::limits::{
     INTERMEDIATE_FRACTION_DIGITS, QUOTIENT_FRACTION_DIGITS, SUMMAND_PRECISION,
     WHOLE_QUOTIENT_FRACTION_DIGITS,
 };
 
 /// The places that Arrow adds to those of a dividend.
-pub(super) const ADDED_PLACES: i8 = 4;
+const ADDED_PLACES: i8 = 4;
 
 /// The places that a dividend needs for a quotient with [`QUOTIENT_FRACTION_DIGITS`].
 pub(super) const LEAST_DIVIDEND_PLACES: i8 = QUOTIENT_FRACTION_DIGITS - ADDED_PLACES;
@@ -37,8 +37,10 @@ const NARROW_DIVIDEND_PLACES_MIN: u16 = 6;
 const NARROW_DIVIDEND_PLACES_MAX: i8 = 18;
 
 pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
-    let schema = input_schema(&node);
-    rewrite_expressions(node, |expr| Quotients(&schema).rewrite(expr))
+    carried::rewrite(node, |node| {
+        let schema = input_schema(&node);
+        rewrite_expressions(node, |expr| Quotients(&schema).rewrite(expr))
+    })
 }
 
 struct Quotients<'a>(&'a DFSchema);
@@ -195,6 +197,10 @@ pub(super) fn dividend(left: Expr, right: &Expr, schema: &DFSchema) -> Expr {
     let size = |it: &Expr| Size::of_type(&it.get_type(schema).ok().filter(DataType::is_numeric)?);
     let (Some(own), Some(divisor)) = (size(&left), size(right)) else { return left };
     let places = i8::try_from(own.places).unwrap_or(i8::MAX);
+    // `sum(price) / count(*)::NUMERIC` must equal `avg(price)`.
+    let is_count =
+        own.places > 0 && uncoerced(right, schema).get_type(schema).is_ok_and(|it| it.is_integer());
+    let divisor = if is_count { Size { places: 0, ..divisor } } else { divisor };
     let is_wide = divisor.places > 0 && divisor.digits() >= DECIMAL128_MAX_PRECISION.into();
     if (is_wide || has_parameter) && places < LEAST_DIVIDEND_PLACES {
         return with_scale(left, LEAST_DIVIDEND_PLACES, schema);

@@ -69,6 +69,14 @@ impl Formula {
             .then(|| Self { term: function.term.clone(), operands: call.args.clone() })
     }
 
+    pub(super) fn operands(&self) -> &[Expr] {
+        &self.operands
+    }
+
+    pub(super) fn with_operands(self, operands: Vec<Expr>) -> Self {
+        Self { operands, ..self }
+    }
+
     pub(super) fn negative(self) -> Self {
         Self { term: Term::Negative(Box::new(self.term)), ..self }
     }

@@ -13,7 +13,10 @@ use datafusion::logical_expr::{
     Cast, Expr, ExprSchemable as _, LogicalPlan, Operator, TryCast, cast,
 };
 use datafusion::sql::parser::Statement;
-use datafusion::sql::sqlparser::ast::{self, BinaryOperator, Value, VisitorMut};
+use datafusion::sql::sqlparser::ast::{
+    self, BinaryOperator, NamedWindowExpr, Value, VisitorMut, WindowFrameBound, WindowSpec,
+    WindowType,
+};
 
 use super::arithmetic::mark;
 use super::final_types::implicit;
@@ -27,6 +30,7 @@ const SPELLED: &str = "$spelled";
 /// Marks and plans the literals whose fraction ends with a zero.
 #[derive(Debug)]
 pub(crate) struct SpelledLiterals {
+    /// Whether the text of any literal differs from that of its double. That of `1.0` does not.
     is_found: bool,
 }
 
@@ -35,7 +39,11 @@ impl SpelledLiterals {
     pub(crate) fn mark(statement: &mut Statement, plan: &LogicalPlan) -> Result<Option<Self>> {
         let mut planner = Self { is_found: false };
         if exact_texts(plan.clone())?.transformed {
-            visit(statement, &mut planner);
+            let mut marked = statement.clone();
+            visit(&mut marked, &mut planner);
+            if planner.is_found {
+                *statement = marked;
+            }
         }
         Ok(planner.is_found.then_some(planner))
     }
@@ -45,15 +53,48 @@ impl VisitorMut for SpelledLiterals {
     type Break = ();
 
     fn post_visit_expr(&mut self, expr: &mut ast::Expr) -> ControlFlow<()> {
-        if let ast::Expr::Value(literal) = expr
-            && let Value::Number(digits, _) = &literal.value
-            && let Some(text) = spelling(digits)
-        {
-            *expr = ast::Expr::value(Value::SingleQuotedString(text));
-            mark(expr, SPELLED);
-            self.is_found = true;
+        match expr {
+            ast::Expr::Value(literal)
+                if let Value::Number(digits, _) = &literal.value
+                    && let Some(text) = spelling(digits) =>
+            {
+                self.is_found |= text.parse::<f64>().is_ok_and(|it| format!("{it:?}") != text);
+                *expr = ast::Expr::value(Value::SingleQuotedString(text));
+                mark(expr, SPELLED);
+            }
+            ast::Expr::Function(ast::Function {
+                over: Some(WindowType::WindowSpec(window)),
+                ..
+            }) => {
+                unmark_frame(window);
+            }
+            _ => {}
         }
         ControlFlow::Continue(())
+    }
+
+    fn post_visit_select(&mut self, select: &mut ast::Select) -> ControlFlow<()> {
+        for definition in &mut select.named_window {
+            if let NamedWindowExpr::WindowSpec(window) = &mut definition.1 {
+                unmark_frame(window);
+            }
+        }
+        ControlFlow::Continue(())
+    }
+}
+
+/// Restores the offsets of a frame, which must be literals.
+fn unmark_frame(window: &mut WindowSpec) {
+    use WindowFrameBound::{Following, Preceding};
+    let Some(frame) = &mut window.window_frame else { return };
+    for bound in frame.end_bound.iter_mut().chain([&mut frame.start_bound]) {
+        if let Preceding(Some(offset)) | Following(Some(offset)) = bound
+            && let ast::Expr::BinaryOp { left, op: BinaryOperator::Custom(name), .. } = &**offset
+            && let (SPELLED, ast::Expr::Value(literal)) = (&**name, &**left)
+            && let Value::SingleQuotedString(text) = &literal.value
+        {
+            **offset = ast::Expr::value(Value::Number(text.clone(), false));
+        }
     }
 }
 
@@ -73,14 +114,12 @@ impl ExprPlanner for SpelledLiterals {
     }
 }
 
-/// Returns the text that a literal has as a decimal, if that ends with a zero that its double lacks.
+/// Returns the text that a literal has as a decimal, if its fraction ends with a zero.
 fn spelling(digits: &str) -> Option<String> {
     let (whole, fraction) = digits.split_once('.')?;
     let text = format!("{:0>1}.{fraction}", whole.trim_start_matches('0'));
     let is_plain = digits.bytes().all(|it| it == b'.' || it.is_ascii_digit());
-    let is_changed = text.parse::<f64>().is_ok_and(|it| format!("{it:?}") != text);
-    (is_plain && is_changed && text.ends_with('0') && Size::of_text(&text).decimal().is_some())
-        .then_some(text)
+    (is_plain && text.ends_with('0') && Size::of_text(&text).decimal().is_some()).then_some(text)
 }
 
 /// Converts exact values to text in place of their doubles. The plan must have passed [`super::compute_exactly`].
@@ -90,10 +129,10 @@ pub(crate) fn exact_texts(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>>
         let values = ExactValues { schema: &schema, inputs: &scope.inputs() };
         let node = rewrite_expressions(node, |mut expr| {
             for operand in text_operands(&mut expr) {
-                if let Some(exact) = values.of(operand)
-                    && exact.value.get_type(&schema)?.is_numeric()
-                {
-                    (*operand, is_changed) = (cast(exact.value, DataType::Utf8), true);
+                if let Some(Exact { value, .. }) = values.of(operand) {
+                    let is_list = value.get_type(&schema)?.is_nested();
+                    *operand = if is_list { value } else { cast(value, DataType::Utf8) };
+                    is_changed = true;
                 }
             }
             Ok(expr)
@@ -104,21 +143,21 @@ pub(crate) fn exact_texts(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>>
 
 /// Returns the operands that an expression converts to text.
 fn text_operands(expr: &mut Expr) -> Vec<&mut Expr> {
-    match expr {
-        Expr::Cast(Cast { expr, field }) | Expr::TryCast(TryCast { expr, field }) => {
-            if field.data_type().is_string() { vec![expr] } else { Vec::new() }
+    let is_converted = match &*expr {
+        Expr::Cast(Cast { field, .. }) | Expr::TryCast(TryCast { field, .. }) => {
+            field.data_type().is_string()
         }
-        Expr::BinaryExpr(it) => {
-            if it.op == Operator::StringConcat {
-                vec![&mut it.left, &mut it.right]
-            } else {
-                Vec::new()
-            }
-        }
+        Expr::BinaryExpr(it) => it.op == Operator::StringConcat,
         Expr::ScalarFunction(call) => {
-            let is_concatenation = matches!(call.name(), "concat" | "concat_ws");
-            call.args.iter_mut().filter(|_| is_concatenation).collect()
+            matches!(call.name(), "array_to_string" | "as_text" | "concat" | "concat_ws")
         }
+        _ => true,
+    };
+    match expr {
+        _ if !is_converted => Vec::new(),
+        Expr::Cast(Cast { expr, .. }) | Expr::TryCast(TryCast { expr, .. }) => vec![expr],
+        Expr::BinaryExpr(it) => vec![&mut it.left, &mut it.right],
+        Expr::ScalarFunction(call) => call.args.iter_mut().collect(),
         other => match call_parts(other) {
             Some(("string_agg", [value, ..], _)) => vec![value],
             _ => Vec::new(),

@@ -190,34 +190,16 @@ impl Session {
             plan = exact;
         }
         let plan = rules::compute_exactly(plan, state.config_options())?;
-        Ok(Box::pin(with_all_digits(state, statement, &planner, &plan)).await.unwrap_or(plan))
+        if let Some(literals) = rules::SpelledLiterals::mark(&mut statement, &plan)? {
+            state.register_expr_planner(Arc::new(literals))?;
+            // Some functions accept only a plain literal.
+            if let Ok(spelled) = Box::pin(with_final_types(&state, &statement, &planner)).await {
+                let spelled = rules::compute_exactly(spelled, state.config_options())?;
+                return Ok(rules::exact_texts(spelled)?.data);
+            }
+        }
+        Ok(plan)
     }
-}
-
-/// Plans a statement again if its first plan loses the places of a quotient or of a literal, and the second can be planned.
-async fn with_all_digits(
-    mut state: SessionState,
-    mut statement: Statement,
-    planner: &rules::FinalTypes,
-    first: &LogicalPlan,
-) -> Option<LogicalPlan> {
-    let literals = rules::SpelledLiterals::mark(&mut statement, first).ok()?;
-    let quotients = rules::CarriedQuotients::mark(&mut statement, first);
-    let is_spelled = literals.is_some();
-    if let Some(literals) = literals {
-        state.register_expr_planner(Arc::new(literals)).ok()?;
-    }
-    match quotients {
-        Some(quotients) => state.register_expr_planner(Arc::new(quotients)).ok()?,
-        None if is_spelled => {}
-        None => return None,
-    }
-    let plan = Box::pin(with_final_types(&state, &statement, planner)).await.ok()?;
-    let mut plan = rules::compute_exactly(plan, state.config_options()).ok()?;
-    if is_spelled {
-        plan = rules::exact_texts(plan).ok()?.data;
-    }
-    rules::with_result_types(&plan, first).ok()
 }
 
 async fn with_final_types(

@@ -203,15 +203,27 @@ fn unify_matches(join: LogicalPlan) -> Result<LogicalPlan> {
         }
     });
     let targets: Vec<_> = targets.collect();
-    // A `REAL` equals a literal only after that has been rounded too. Other values are compared exactly.
+    // A `REAL` equals a literal only after that has been rounded too, and a quotient equals another only with the same places.
+    // Other values are compared exactly.
     let join = join.map_children(|input| {
-        let reals = input.schema().fields().iter().zip(&targets).map(|(own, (_, to))| {
-            (Conversion::None, if *to == DataType::Float32 { to } else { own.data_type() }.clone())
+        let types = input.schema().fields().iter().zip(&targets).map(|(own, (_, to))| {
+            let own = own.data_type();
+            let is_rounded = *to == DataType::Float32
+                || own.is_decimal() && matches!(to, DataType::Decimal256(..));
+            (Conversion::None, if is_rounded { to } else { own }.clone())
         });
-        let reals: Vec<_> = reals.collect();
-        cast_columns(input, &reals).map(Transformed::yes)
+        let types: Vec<_> = types.collect();
+        cast_select_list(input, &types).map(Transformed::yes)
     });
     cast_columns(join?.data.recompute_schema()?, &targets)
+}
+
+/// Casts the columns of an operand of a set operation before its duplicates are removed.
+fn cast_select_list(plan: LogicalPlan, to: &[(Conversion, DataType)]) -> Result<LogicalPlan> {
+    let (LogicalPlan::Distinct(Distinct::All(_)) | LogicalPlan::SubqueryAlias(_)) = plan else {
+        return cast_columns(plan, to);
+    };
+    plan.map_children(|it| cast_select_list(it, to).map(Transformed::yes))?.data.recompute_schema()
 }
 
 /// The values of one column in all branches of a union.
