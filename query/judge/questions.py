@@ -174,7 +174,8 @@ class Questions:
                 f"SELECT small, CAST(avg(CAST(small + id % 3 AS DECIMAL({digits}, 2))) AS DOUBLE) AS a "
                 f"FROM {source} GROUP BY 1",
                 f"SELECT id, CAST(1 / nullif(q, 0) AS DOUBLE) AS r FROM (SELECT id, {value} AS q FROM {source})",
-                f"SELECT count(*) AS n FROM (SELECT id, {value} FROM {source} INTERSECT SELECT id, {wide} FROM {TABLE})",
+                f"SELECT count(*) AS n FROM (SELECT id, {value} FROM {source} "
+                f"INTERSECT SELECT id, {wide} FROM {TABLE})",
             ]
         )
 
