@@ -9,10 +9,11 @@ use datafusion::common::tree_node::{Transformed, TreeNode as _, TreeNodeRecursio
 use datafusion::common::{Column, DFSchema, Result};
 use datafusion::logical_expr::{Cast, Expr, ExprSchemable as _, LogicalPlan, Operator, Projection};
 
-use super::quotients::decimal_scale;
+use super::operands::SHARED_SIZE_MIN;
+use super::quotients::{chosen, decimal_scale};
 use super::rational::Formula;
 use super::{input_schema, rewrite_expressions};
-use crate::limits::{CARRIED_OPERANDS_MAX, QUOTIENT_FRACTION_DIGITS};
+use crate::limits::CARRIED_OPERANDS_MAX;
 use crate::repeated::ONCE;
 
 /// Replaces such columns with formulas, and lets `combine` merge these into the expressions of the node.
@@ -56,9 +57,10 @@ fn magnified_columns<'e>(expr: &'e mut Expr, schema: &DFSchema) -> Vec<&'e mut E
     let places = |it: &Expr| decimal_scale(it, schema);
     let is_magnifying = match &*expr {
         Expr::BinaryExpr(it) => matches!(it.op, Multiply | Divide),
-        // The common type with a literal has fewer places. That literal may be a copy of the rounded value.
+        // The common type with a literal does not count, because the literal may be a copy of the rounded value.
         Expr::Cast(it) if matches!(*it.expr, Expr::Column(_)) => {
-            places(expr) >= Some(QUOTIENT_FRACTION_DIGITS) && places(expr) > places(&it.expr)
+            places(expr) > places(&it.expr)
+                && places(expr) != SHARED_SIZE_MIN.places.try_into().ok()
         }
         _ => false,
     };
@@ -73,13 +75,14 @@ fn magnified_columns<'e>(expr: &'e mut Expr, schema: &DFSchema) -> Vec<&'e mut E
             Expr::Column(_) => places(operand).is_some(),
             Expr::Cast(it) => places(operand).is_some() && places(operand) >= places(&it.expr),
             Expr::BinaryExpr(it) => matches!(it.op, Plus | Minus),
-            other => matches!(other, Expr::Negative(_)),
+            _ => true,
         };
         match operand {
             _ if !is_exact => {}
             Expr::Cast(Cast { expr, .. }) | Expr::Negative(expr) => operands.push(expr),
             Expr::BinaryExpr(it) => operands.extend([&mut *it.left, &mut it.right]),
-            column => columns.push(column),
+            column @ Expr::Column(_) => columns.push(column),
+            other => operands.extend(chosen(other)),
         }
     }
     columns

@@ -29,7 +29,7 @@ const DOUBLE_DIGITS_MAX: u16 = 17;
 const REAL_EXPONENT_MAX: u16 = 37;
 
 /// The least size of a literal that shares a result with a decimal. Earlier releases printed such results with these places.
-const SHARED_SIZE_MIN: Size = Size { whole: 15, places: 15 };
+pub(super) const SHARED_SIZE_MIN: Size = Size { whole: 15, places: 15 };
 
 /// The role of a value, or of the elements of a list, among other operands.
 #[derive(Clone)]

@@ -223,10 +223,19 @@ pub(super) fn plan_average(call: &mut Expr, schema: &DFSchema) {
     let Some(("avg", [value], _)) = call_parts(call) else { return };
     match value.get_type(schema) {
         Ok(
-            DataType::Decimal128(_, ..DECIMAL_DEFAULT_SCALE)
-            | DataType::Decimal256(..=SUMMAND_PRECISION, ..DECIMAL_DEFAULT_SCALE),
+            DataType::Decimal128(digits, places @ ..DECIMAL_DEFAULT_SCALE)
+            | DataType::Decimal256(digits @ ..=SUMMAND_PRECISION, places @ ..DECIMAL_DEFAULT_SCALE),
         ) => {
-            *value = dividend(std::mem::take(value), &lit(1_i64), schema);
+            let own = std::mem::take(value);
+            // Unlike a dividend, the argument is rarely a sum, whose type has ten spare digits.
+            let is_narrow = places == 0
+                || digits.saturating_add_signed(DECIMAL_DEFAULT_SCALE + ADDED_PLACES - places)
+                    <= DECIMAL128_MAX_PRECISION;
+            *value = if is_narrow {
+                dividend(own, &lit(1_i64), schema)
+            } else {
+                with_scale(own, DECIMAL_DEFAULT_SCALE, schema)
+            };
         }
         Ok(own @ (DataType::Decimal128(..) | DataType::Decimal256(_, DECIMAL_DEFAULT_SCALE..)))
             if has_quotient(value) =>
@@ -270,7 +279,7 @@ fn is_variable(expr: &Expr) -> bool {
 }
 
 /// Returns the operands of which an expression returns one.
-fn chosen(expr: &mut Expr) -> Vec<&mut Expr> {
+pub(super) fn chosen(expr: &mut Expr) -> Vec<&mut Expr> {
     match expr {
         Expr::Case(it) => {
             let results = it.when_then_expr.iter_mut().map(|it| &mut *it.1);

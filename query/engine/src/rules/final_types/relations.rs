@@ -208,8 +208,7 @@ fn unify_matches(join: LogicalPlan) -> Result<LogicalPlan> {
     let join = join.map_children(|input| {
         let types = input.schema().fields().iter().zip(&targets).map(|(own, (_, to))| {
             let own = own.data_type();
-            let is_rounded = *to == DataType::Float32
-                || own.is_decimal() && matches!(to, DataType::Decimal256(..));
+            let is_rounded = *to == DataType::Float32 || own.is_decimal() && to.is_decimal();
             (Conversion::None, if is_rounded { to } else { own }.clone())
         });
         let types: Vec<_> = types.collect();
