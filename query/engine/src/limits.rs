@@ -264,6 +264,10 @@ pub const OPEN_INDEX_BYTES_MAX: usize = 1 << 30;
 /// The number of records between two candidates above which a scan seeks. Reading this many takes about as long as the request.
 pub const POINT_GAP_RECORDS: u64 = 256;
 
+/// The size of one read from a segment file, unless a batch is larger. Reads above the kernel's readahead window, which has 128 KiB by
+/// default, do not start readahead, so the disk would be idle while the records are processed.
+pub const SEGMENT_READ_BYTES: u32 = 64 << 10;
+
 /// The size of one read of a scan that only wants some records, unless a batch is larger.
 pub const POINT_READ_BYTES: u32 = 32 << 10;
 

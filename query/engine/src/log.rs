@@ -19,8 +19,8 @@ use crate::derived::{DerivedRoot, DerivedSource, SegmentVersion};
 use crate::error::external;
 use crate::failure::{Failure, explain};
 use crate::limits::{
-    CHUNK_RECORDS, POINT_GAP_RECORDS, POINT_READ_BYTES, REQUESTS_MAX, SPAN_RECORDS,
-    STREAM_RECORDS_MIN,
+    CHUNK_RECORDS, POINT_GAP_RECORDS, POINT_READ_BYTES, REQUESTS_MAX, SEGMENT_READ_BYTES,
+    SPAN_RECORDS, STREAM_RECORDS_MIN,
 };
 use crate::moment::{self, Moment};
 use crate::records::{Batch, Part, ScanTask};
@@ -418,10 +418,10 @@ impl RangeReader {
                 None => {
                     let file = self.client.open_file(&self.log, partition, start).await?;
                     self.source = Some(match file {
-                        Some(file) if let Some(bytes) = read_bytes => {
+                        Some(file) => {
+                            let bytes = read_bytes.unwrap_or(SEGMENT_READ_BYTES);
                             Source::File(file.with_read_bytes(bytes as usize))
                         }
-                        Some(file) => Source::File(file),
                         None => {
                             Source::Server(read(&self.client, &self.log, piece, read_bytes).await?)
                         }
