@@ -339,11 +339,17 @@ fn write_number(text: &str, out: &mut String) -> Option<()> {
 /// Returns whether the content of a string is also a JSON number.
 #[inline]
 pub(crate) fn is_numeral(text: &[u8]) -> bool {
-    // Ids often begin or end with a digit, so one branch for both ends is easier to predict than two.
-    let may_be_number =
-        |first: &u8, last: &u8| (b'-'..=b'9').contains(first) & last.is_ascii_digit();
-    text.first().zip(text.last()).is_some_and(|(first, last)| may_be_number(first, last))
-        && is_number(text)
+    // Hexadecimal ids often end with a digit, so a branch on that alone is unpredictable. They also have several letters, whereas a
+    // number has at most one. No other character of a number has the bit 0x40.
+    let has_few_letters =
+        |bytes: &[u8; 8]| (u64::from_ne_bytes(*bytes) & 0x4040_4040_4040_4040).count_ones() <= 1;
+    let may_be_number = match text.first_chunk().zip(text.last_chunk()) {
+        Some((start, end)) => {
+            has_few_letters(start) & has_few_letters(end) & end[7].is_ascii_digit()
+        }
+        None => text.last().is_some_and(u8::is_ascii_digit),
+    };
+    may_be_number && is_number(text)
 }
 
 #[inline(never)]
@@ -486,6 +492,16 @@ mod tests {
     use quickcheck::quickcheck;
 
     use super::*;
+
+    #[test]
+    fn numerals_of_any_length_are_recognized() {
+        for text in ["7", "-1E+5", "1234567", "12345678", "1234e5678", "-1.2345678901234567E-10"] {
+            assert!(is_numeral(text.as_bytes()), "{text}");
+        }
+        for text in ["", "-", "a1", "1e2e3456", "01234567", "2026-01-01", "12345678ab12345678"] {
+            assert!(!is_numeral(text.as_bytes()), "{text}");
+        }
+    }
 
     fn convert(conversion: KeyConversion, text: &str) -> String {
         let mut out = String::new();
