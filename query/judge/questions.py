@@ -176,6 +176,8 @@ class Questions:
                 f"SELECT id, CAST(1 / nullif(q, 0) AS DOUBLE) AS r FROM (SELECT id, {value} AS q FROM {source})",
                 f"SELECT count(*) AS n FROM (SELECT id, {value} FROM {source} "
                 f"INTERSECT SELECT id, {wide} FROM {TABLE})",
+                f"SELECT count(*) AS n FROM (SELECT DISTINCT id, {value} FROM {source} "
+                f"UNION SELECT id, {wide} FROM {TABLE})",
             ]
         )
 

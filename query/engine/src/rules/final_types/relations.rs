@@ -203,26 +203,35 @@ fn unify_matches(join: LogicalPlan) -> Result<LogicalPlan> {
         }
     });
     let targets: Vec<_> = targets.collect();
-    // A `REAL` equals a literal only after that has been rounded too, and a quotient equals another only with the same places.
-    // Other values are compared exactly.
-    let join = join.map_children(|input| {
-        let types = input.schema().fields().iter().zip(&targets).map(|(own, (_, to))| {
-            let own = own.data_type();
-            let is_rounded = *to == DataType::Float32 || own.is_decimal() && to.is_decimal();
-            (Conversion::None, if is_rounded { to } else { own }.clone())
-        });
-        let types: Vec<_> = types.collect();
-        cast_select_list(input, &types).map(Transformed::yes)
-    });
+    // A `REAL` equals a literal only after that has been rounded too. Other values are compared exactly.
+    let is_rounded =
+        |own: &DataType, to: &DataType| are_decimals(own, to) || *to == DataType::Float32;
+    let join =
+        join.map_children(|it| cast_select_list(it, &targets, is_rounded).map(Transformed::yes));
     cast_columns(join?.data.recompute_schema()?, &targets)
 }
 
-/// Casts the columns of an operand of a set operation before its duplicates are removed.
-fn cast_select_list(plan: LogicalPlan, to: &[(Conversion, DataType)]) -> Result<LogicalPlan> {
-    let (LogicalPlan::Distinct(Distinct::All(_)) | LogicalPlan::SubqueryAlias(_)) = plan else {
-        return cast_columns(plan, to);
-    };
-    plan.map_children(|it| cast_select_list(it, to).map(Transformed::yes))?.data.recompute_schema()
+/// Casts some columns of an operand of a set operation before its duplicates are removed, because a quotient equals another only
+/// if it is computed with the same places. `is_early` selects them by their own type and their target.
+fn cast_select_list(
+    plan: LogicalPlan,
+    to: &[(Conversion, DataType)],
+    is_early: fn(&DataType, &DataType) -> bool,
+) -> Result<LogicalPlan> {
+    if let LogicalPlan::Distinct(Distinct::All(_)) | LogicalPlan::SubqueryAlias(_) = plan {
+        let cast = |input| cast_select_list(input, to, is_early).map(Transformed::yes);
+        return plan.map_children(cast)?.data.recompute_schema();
+    }
+    let types = plan.schema().fields().iter().zip(to).map(|(own, (_, to))| {
+        let own = own.data_type();
+        (Conversion::None, if is_early(own, to) { to } else { own }.clone())
+    });
+    let types: Vec<_> = types.collect();
+    cast_columns(plan, &types)
+}
+
+fn are_decimals(own: &DataType, to: &DataType) -> bool {
+    own.is_decimal() && to.is_decimal()
 }
 
 /// The values of one column in all branches of a union.
@@ -312,7 +321,7 @@ fn merge_projections(plan: LogicalPlan) -> Result<LogicalPlan> {
 /// Casts each branch of a chain of unions directly to the types of the result.
 fn cast_branches(plan: LogicalPlan, types: &[(Conversion, DataType)]) -> Result<LogicalPlan> {
     if !is_union(&plan) {
-        return cast_columns(plan, types);
+        return cast_columns(cast_select_list(plan, types, are_decimals)?, types);
     }
     let mut plan = plan.map_children(|it| cast_branches(it, types).map(Transformed::yes))?.data;
     if let LogicalPlan::Union(Union { schema, .. }) = &mut plan {
