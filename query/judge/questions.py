@@ -178,8 +178,17 @@ class Questions:
                 f"INTERSECT SELECT id, {wide} FROM {TABLE})",
                 f"SELECT count(*) AS n FROM (SELECT DISTINCT id, {value} FROM {source} "
                 f"UNION SELECT id, {wide} FROM {TABLE})",
+                f"WITH r AS (SELECT id, {value} AS q FROM {source}) "
+                "SELECT count(*) AS n FROM r WHERE q * 100 >= (SELECT max(q) * 100 FROM r)",
             ]
         )
+
+    def excluded_rows(self) -> str:
+        """Compute a value that would fail on the rows that a filter or a limit excludes."""
+        source = self.random.choice(
+            [f"{TABLE} WHERE small <> 0", f"(SELECT * FROM {TABLE} ORDER BY small DESC NULLS LAST, id LIMIT 3)"]
+        )
+        return f"SELECT small, (id + {self.random.choice(['late', 'length(name)'])}) % small AS r FROM {source}"
 
     def groups(self) -> str:
         """Group by one or two keys."""
@@ -305,6 +314,6 @@ class Questions:
             self.messy, self.messy, self.mixed_order, self.mixed_order, self.mixed_numbers,
             self.hidden_column, self.arithmetic, lambda: subquery(self.random), lambda: subquery(self.random),
             Layers(self.random).query, Layers(self.random).query, self.computed_key, self.passed_quotient,
-            lambda: equal_instants(self.random),
+            lambda: equal_instants(self.random), self.excluded_rows,
         ]  # fmt: skip
         return self.random.choice(kinds)()

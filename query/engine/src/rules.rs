@@ -55,6 +55,7 @@ mod planned_relations;
 mod planning_cost;
 mod portable;
 mod precision;
+mod projections;
 mod qualifiers;
 mod quotients;
 mod rational;
@@ -226,7 +227,7 @@ pub(crate) fn all() -> Vec<Arc<dyn AnalyzerRule + Send + Sync>> {
         Arc::new(Rule("prepare_coercion", coercion::prepare)),
         Arc::new(casts::CheckedCoercion),
         Arc::new(Rule("keep_integers", rounding::keep_integers)),
-        Arc::new(Rule("round_quotients", quotients::rewrite)),
+        Arc::new(quotients::RoundQuotients),
         Arc::new(Rule("compare_equal_values", equal_values::rewrite)),
         Arc::new(casts::CorrectCasts),
         Arc::new(Rule("resolve_local_times", local_times::rewrite)),

@@ -24,8 +24,8 @@ use datafusion::optimizer::analyzer::resolve_grouping_function::ResolveGroupingF
 use super::arithmetic::has_quotient;
 use super::final_types::{CHOICES, IMPLICIT, implicit};
 use super::operands::is_long_literal;
-use super::rewrite_expressions;
 use super::simplifier::OPAQUE;
+use super::{ResultConversion, call_parts, convert_aggregates, rewrite_expressions};
 use crate::json::{Digits, shortest_text};
 use crate::origin;
 
@@ -35,6 +35,9 @@ const SELECTIONS: [&str; 3] = ["abs", "array_max", "array_min"];
 /// The aggregate and window functions that return their first argument in one of the rows.
 const ROW_SELECTIONS: [&str; 8] =
     ["any_value", "first_value", "lag", "last_value", "lead", "max", "min", "nth_value"];
+
+/// The digits that a sum has in addition to those of its argument, as in `DataFusion`.
+const SUM_DIGITS: u16 = 10;
 
 /// Upper bounds on the digits of an exact number.
 #[derive(Clone, Copy, Debug, Default)]
@@ -269,6 +272,14 @@ impl ExactValues<'_> {
         }
         Some(call.func.call(arguments))
     }
+
+    /// Makes a call of `sum` add exact values, in a decimal that cannot overflow.
+    fn sum(self, call: &mut Expr) -> Option<ResultConversion> {
+        let ("sum", [argument], _) = call_parts(call)? else { return None };
+        let Exact { value, size } = self.of(argument)?;
+        *argument = self.sized(value, Size { whole: size.whole + SUM_DIGITS, ..size })?;
+        Some(Box::new(|total| implicit(total, DataType::Float64)))
+    }
 }
 
 /// The state of a plan in which the origin of a column is traced.
@@ -356,7 +367,11 @@ fn compute_plan(plan: LogicalPlan) -> Result<LogicalPlan> {
         let inputs: Vec<LogicalPlan> = node.inputs().into_iter().cloned().collect();
         let inputs: Vec<&LogicalPlan> = inputs.iter().collect();
         let values = ExactValues { schema: &merge_schema(&inputs), inputs: &inputs };
-        rewrite_expressions(node, |it| Ok(values.compute(it))).map(Transformed::yes)
+        let node = rewrite_expressions(node, |it| Ok(values.compute(it)))?;
+        let node = convert_aggregates(node, |call, result, _| {
+            Ok(if *result == DataType::Float64 { values.sum(call) } else { None })
+        });
+        node.map(Transformed::yes)
     });
     Ok(rewritten?.data)
 }

@@ -24,6 +24,7 @@ use datafusion::physical_plan::{
 };
 
 use super::facts::{OpaqueExec, hide_false_facts};
+use super::projections::PushDownProjections;
 use super::time_limit::TimeLimited;
 
 type Plan = Arc<dyn ExecutionPlan>;
@@ -37,6 +38,9 @@ pub(crate) fn physical_rules() -> Vec<Arc<dyn PhysicalOptimizerRule + Send + Syn
     rules.insert(selection.expect("joins are selected") + 1, Arc::new(hide));
     let pushdown = rules.iter().position(|rule| rule.name() == "FilterPushdown");
     rules[pushdown.expect("filters are pushed down")] = Arc::new(FilterScans);
+    for rule in rules.iter_mut().filter(|rule| rule.name() == "ProjectionPushdown") {
+        *rule = Arc::new(PushDownProjections);
+    }
     let check = rules.iter().position(|rule| rule.name() == "SanityCheckPlan");
     rules.insert(check.expect("plans are checked"), Arc::new(Rule("restore_sorts", restore_sorts)));
     rules.insert(0, Arc::new(Rule("filter_volatile_values", filter_volatile_values)));

@@ -7,12 +7,16 @@ use datafusion::arrow::datatypes::{
     DECIMAL_DEFAULT_SCALE, DECIMAL128_MAX_PRECISION, DECIMAL256_MAX_PRECISION,
     DECIMAL256_MAX_SCALE, DataType,
 };
-use datafusion::common::tree_node::TreeNode as _;
+use datafusion::common::config::ConfigOptions;
+use datafusion::common::tree_node::{Transformed, TreeNode as _, TreeNodeRecursion};
 use datafusion::common::{DFSchema, Result};
 use datafusion::logical_expr::binary::decimal_coercion;
+use datafusion::logical_expr::expr_rewriter::unnormalize_col;
 use datafusion::logical_expr::{
-    BinaryExpr, Cast, Expr, ExprSchemable as _, LogicalPlan, Operator, TryCast, cast, lit,
+    Aggregate, BinaryExpr, Cast, Expr, ExprSchemable as _, LogicalPlan, Operator, TryCast, Window,
+    cast, lit,
 };
+use datafusion::optimizer::AnalyzerRule;
 
 use super::arithmetic::{Step, has_quotient};
 use super::literals::Size;
@@ -36,14 +40,69 @@ const NARROW_DIVIDEND_PLACES_MIN: u16 = 6;
 /// The most places of a dividend whose quotient has 128 bits. That leaves 16 digits before the point.
 const NARROW_DIVIDEND_PLACES_MAX: i8 = 18;
 
-pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
-    carried::rewrite(node, |node| {
-        let schema = input_schema(&node);
-        rewrite_expressions(node, |expr| Quotients(&schema).rewrite(expr))
-    })
+/// The analyzer rule.
+///
+/// An aggregate or window function gets rounded quotients. The rest of the statement must then compute with the same values, or
+/// `q * 100` would exceed `max(q) * 100`.
+#[derive(Debug)]
+pub(super) struct RoundQuotients;
+
+impl AnalyzerRule for RoundQuotients {
+    fn analyze(&self, plan: LogicalPlan, _: &ConfigOptions) -> Result<LogicalPlan> {
+        let aggregated = &aggregated_values(&plan)?;
+        let combine = |node: LogicalPlan| {
+            let schema = &input_schema(&node);
+            rewrite_expressions(node, |expr| Quotients { schema, aggregated }.rewrite(expr))
+        };
+        let rewrite = |node| {
+            if aggregated.is_empty() { carried::rewrite(node, combine) } else { combine(node) }
+        };
+        Ok(plan.transform_up_with_subqueries(|it| rewrite(it).map(Transformed::yes))?.data)
+    }
+
+    fn name(&self) -> &'static str {
+        "round_quotients"
+    }
 }
 
-struct Quotients<'a>(&'a DFSchema);
+/// An argument of an aggregate or window function that has the places of a quotient.
+struct AggregatedValue {
+    /// Its formula, if it has one, without the qualifiers of columns.
+    formula: Option<Formula>,
+    data_type: DataType,
+}
+
+fn aggregated_values(plan: &LogicalPlan) -> Result<Vec<AggregatedValue>> {
+    let mut found = Vec::new();
+    plan.apply_with_subqueries(|node| {
+        let (LogicalPlan::Aggregate(Aggregate { aggr_expr: calls, .. })
+        | LogicalPlan::Window(Window { window_expr: calls, .. })) = node
+        else {
+            return Ok(TreeNodeRecursion::Continue);
+        };
+        let schema = &input_schema(node);
+        let rewrite = |it| Quotients { schema, aggregated: &[] }.rewrite(it).map(Transformed::yes);
+        for call in calls {
+            if let Some((_, [value, ..], _)) = call_parts(&mut call.clone().unalias_nested().data)
+                && decimal_scale(uncoerced(value, schema), schema) >= Some(DECIMAL_DEFAULT_SCALE)
+            {
+                let (data_type, value) = (value.get_type(schema)?, value.clone());
+                let value = unnormalize_col(value.transform_up(rewrite)?.data);
+                // A product of a column has the same value wherever it occurs.
+                if !matches!(&value, Expr::BinaryExpr(it) if it.op == Operator::Multiply) {
+                    found.push(AggregatedValue { formula: Formula::of(&value), data_type });
+                }
+            }
+        }
+        Ok(TreeNodeRecursion::Continue)
+    })?;
+    Ok(found)
+}
+
+struct Quotients<'a> {
+    schema: &'a DFSchema,
+    aggregated: &'a [AggregatedValue],
+}
 
 impl Quotients<'_> {
     fn rewrite(&self, mut expr: Expr) -> Result<Expr> {
@@ -56,7 +115,7 @@ impl Quotients<'_> {
             };
         }
         if let Some(value) = Step::Unrounded.argument(&expr) {
-            return Ok(self.formula(value).rounded(value.get_type(self.0)?));
+            return Ok(self.formula(value).rounded(value.get_type(self.schema)?));
         }
         match &mut expr {
             Expr::BinaryExpr(it)
@@ -66,7 +125,7 @@ impl Quotients<'_> {
                 return self.combine(&Expr::BinaryExpr(it.clone()), it);
             }
             Expr::Negative(value) if let Some(formula) = Formula::of(value) => {
-                return Ok(formula.negative().rounded(value.get_type(self.0)?));
+                return Ok(formula.negative().rounded(value.get_type(self.schema)?));
             }
             Expr::Cast(Cast { expr: value, field })
                 if let Some(formula) = Formula::of(value)
@@ -86,7 +145,7 @@ impl Quotients<'_> {
                 if call.name() == "abs"
                     && let Some(formula) = Formula::of(&call.args[0]) =>
             {
-                return Ok(formula.absolute().rounded(call.args[0].get_type(self.0)?));
+                return Ok(formula.absolute().rounded(call.args[0].get_type(self.schema)?));
             }
             Expr::ScalarFunction(call)
                 if matches!(call.name(), "round" | "trunc" | "floor" | "ceil")
@@ -98,11 +157,11 @@ impl Quotients<'_> {
                     let places = self.scale(&call.args[0]).unwrap_or(0);
                     value = call.func.call(vec![value, lit(i64::from(places))]);
                 }
-                return Ok(cast(value, expr.get_type(self.0)?));
+                return Ok(cast(value, expr.get_type(self.schema)?));
             }
             other => {
                 if chosen(other).iter().any(|it| Formula::of(it).is_some()) {
-                    let result = other.get_type(self.0)?;
+                    let result = other.get_type(self.schema)?;
                     self.widen(chosen(other));
                     return Ok(Formula::operand(expr).rounded(result));
                 }
@@ -117,26 +176,46 @@ impl Quotients<'_> {
         if self.scale(expr).is_none() {
             return Ok(expr.clone());
         }
-        let [left, right] = [&operation.left, &operation.right].map(|it| self.formula(it));
-        Ok(left.binary(operation.op, right).rounded(expr.get_type(self.0)?))
+        let operands = [&*operation.left, &*operation.right];
+        // The difference between a quotient and its copy must be zero.
+        let is_rounded = operation.op == Operator::Minus && self.has_copy(&operands);
+        let [left, right] = operands
+            .map(|it| if is_rounded { Formula::operand(it.clone()) } else { self.formula(it) });
+        Ok(left.binary(operation.op, right).rounded(expr.get_type(self.schema)?))
     }
 
     fn formula(&self, value: &Expr) -> Formula {
-        Formula::of(value).unwrap_or_else(|| Formula::operand(uncoerced(value, self.0).clone()))
+        let Some(formula) = Formula::of(value) else {
+            return Formula::operand(uncoerced(value, self.schema).clone());
+        };
+        let is_same = |it: &&AggregatedValue| {
+            it.formula.is_some() && it.formula == Formula::of(&unnormalize_col(value.clone()))
+        };
+        match self.aggregated.iter().find(is_same) {
+            Some(it) => Formula::operand(formula.rounded(it.data_type.clone())),
+            None => formula,
+        }
     }
 
-    /// Makes a comparison use the unrounded values of its operands, unless a column or subquery may be a rounded copy of one.
+    /// Makes a comparison use the unrounded values of its operands, unless one may be a copy.
     fn compare(&self, operands: Vec<&mut Expr>) {
-        let Some(quotient) = operands.iter().find(|it| Formula::of(it).is_some()) else { return };
-        let scale = self.scale(quotient);
-        let may_be_copy = |it: &Expr| {
-            Formula::of(it).is_none()
-                && self.scale(uncoerced(it, self.0)) == scale
-                && it.exists(|it| Ok(is_variable(it))).unwrap_or(false)
-        };
-        if !operands.iter().any(|it| may_be_copy(it)) {
+        let values: Vec<&Expr> = operands.iter().map(|it| &**it).collect();
+        if values.iter().any(|it| Formula::of(it).is_some()) && !self.has_copy(&values) {
             self.widen(operands);
         }
+    }
+
+    /// Returns whether a column or subquery among the operands may be a rounded copy of another operand.
+    fn has_copy(&self, operands: &[&Expr]) -> bool {
+        let Some(quotient) = operands.iter().find(|it| Formula::of(it).is_some()) else {
+            return false;
+        };
+        let scale = self.scale(quotient);
+        operands.iter().any(|it| {
+            Formula::of(it).is_none()
+                && self.scale(uncoerced(it, self.schema)) == scale
+                && it.exists(|it| Ok(is_variable(it))).unwrap_or(false)
+        })
     }
 
     /// Gives decimals of one type the places of an intermediate result.
@@ -160,7 +239,7 @@ impl Quotients<'_> {
     }
 
     fn scale(&self, expr: &Expr) -> Option<i8> {
-        decimal_scale(expr, self.0)
+        decimal_scale(expr, self.schema)
     }
 }
 

@@ -29,7 +29,7 @@ enum Term {
 }
 
 /// Arithmetic on integers and decimals.
-#[derive(Clone)]
+#[derive(Clone, PartialEq)]
 pub(super) struct Formula {
     term: Term,
     operands: Vec<Expr>,
