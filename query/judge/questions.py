@@ -180,6 +180,9 @@ class Questions:
                 f"UNION SELECT id, {wide} FROM {TABLE})",
                 f"WITH r AS (SELECT id, {value} AS q FROM {source}) "
                 "SELECT count(*) AS n FROM r WHERE q * 100 >= (SELECT max(q) * 100 FROM r)",
+                f"SELECT small, avg(CAST(score AS DECIMAL(18, 2)) * 0.05) AS a FROM {source} GROUP BY 1",
+                f"SELECT small, max({value}) >= 1.0 * max(CAST(score AS DECIMAL({digits}, 2))) / {divisor} AS r "
+                f"FROM {source} GROUP BY 1",
             ]
         )
 

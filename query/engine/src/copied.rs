@@ -160,7 +160,7 @@ pub(crate) fn locate(source: &Source, copied: &[TableColumn]) -> Option<CopySour
                 kind = match kind {
                     Kind::Object(fields) => fields.get(name).unwrap_or(&Kind::Null),
                     // These may contain objects.
-                    Kind::List(_) | Kind::Mixed | Kind::Numerals => return None,
+                    Kind::List(_) | Kind::Mixed | Kind::Ambiguous => return None,
                     _ => return Some(CopySource::Nulls),
                 };
             }

@@ -13,6 +13,7 @@ use crate::materialized::View;
 use crate::materialized::ViewResult;
 use crate::schema::RecordSchema;
 use crate::table::RecordTable;
+use crate::usage::{Usage, Varying};
 
 /// A table that a statement refers to and that was not created in the session.
 pub(crate) enum ResolvedTable {
@@ -28,7 +29,7 @@ pub(crate) enum ResolvedTable {
 
 impl ResolvedTable {
     /// Returns whether the table has a field that is only sometimes an object or a list.
-    pub(crate) fn has_ambiguous_field(&self) -> bool {
+    pub(crate) fn has_varying_field(&self) -> bool {
         let (Self::Log(_, schema) | Self::Files(_, schema)) = self else { return false };
         schema.fields.types(&|_| true) != schema.fields.types(&|_| false)
     }
@@ -37,13 +38,19 @@ impl ResolvedTable {
     /// A log also gets the `declared` fields that none of its records has.
     pub(crate) fn provider(
         &self,
-        is_structured: &dyn Fn(&str) -> bool,
+        (usage, varying): (&Usage, Varying),
         declared: &[String],
         time_zone: &str,
     ) -> Option<Arc<dyn TableProvider>> {
+        let is_structured = &|name: &str| usage.is_structured(name, varying);
+        let for_statement = |schema: &RecordSchema| {
+            let mut schema = schema.clone();
+            schema.fields.keep_documents(&|name| usage.is_document(name));
+            schema
+        };
         Some(match self {
             Self::Log(log, schema) => {
-                let mut schema = schema.clone();
+                let mut schema = for_statement(schema);
                 for field in declared {
                     if !schema.fields.names().any(|name| name.eq_ignore_ascii_case(field)) {
                         schema.fields.add_null_field(field);
@@ -54,7 +61,7 @@ impl ResolvedTable {
             }
             Self::Files(files, schema) => Arc::new(RecordTable::new(
                 Arc::new(files.clone()),
-                schema.file_columns(is_structured),
+                for_statement(schema).file_columns(is_structured),
             )),
             Self::Binary(table) => Arc::clone(table),
             Self::View(_) => return None,

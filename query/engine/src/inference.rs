@@ -28,7 +28,7 @@ pub(crate) struct LogSchema {
     ///
     /// The stored name has the version of the rules of inference, like [`SCHEMA_KEY`](crate::copies::SCHEMA_KEY). Raise both if a
     /// record can get a wider type than before. The stored types are then kept, and all records are observed again.
-    #[serde(default, rename = "covered.3")]
+    #[serde(default, rename = "covered.4")]
     pub(crate) covered: Vec<Range<u64>>,
 }
 
@@ -179,7 +179,7 @@ mod tests {
         current.cover(0, 0..9);
         let json = serde_json::to_string(&current).unwrap();
         assert_eq!(serde_json::from_str::<LogSchema>(&json).unwrap(), current);
-        let older: LogSchema = serde_json::from_str(&json.replace("covered.3", "covered")).unwrap();
+        let older: LogSchema = serde_json::from_str(&json.replace("covered.4", "covered")).unwrap();
         assert_eq!(older, LogSchema { covered: Vec::new(), ..current });
     }
 

@@ -29,11 +29,12 @@ use futures_util::TryStreamExt as _;
 use pyralog_client::{Client, Permission, Producer, ProducerConfig, Record, Timestamp};
 
 use crate::error::external;
+use crate::export::json_warnings;
 use crate::failure::{Failure, explain};
 use crate::json;
 use crate::mixed::Classes;
 use crate::padded::{self, Form};
-use crate::rules::{numerals_warning, result_classes};
+use crate::rules::result_classes;
 use crate::schema::{SYSTEM, headers_type};
 use crate::session::{Session, Sink};
 use crate::statement::dotted;
@@ -175,15 +176,16 @@ impl Session {
         };
         let mut rows = Spool::new(self.disk());
         let mut tables = self.find_tables(&insert.query).await?;
-        let (mut classes, mut warning) = (Vec::new(), None);
+        let mut query = LogicalPlan::default();
         let mut inspect = |plan: &LogicalPlan| {
-            (classes, warning) = (result_classes(plan), numerals_warning(plan));
+            query = plan.clone();
             Ok(true)
         };
         self.run_on(&insert.query, &mut tables, &mut inspect, &mut rows).await?;
-        if let Some(warning) = warning {
+        for warning in json_warnings(&query, &tables) {
             self.warn(warning);
         }
+        let classes = result_classes(&query);
         rows.send(&log.client, (&log.name, &insert.columns), (classes, self.time_zone()), sink)
             .await
     }

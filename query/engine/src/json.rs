@@ -13,6 +13,7 @@ mod digits;
 pub(crate) mod functions;
 mod kind;
 mod layouts;
+mod literal;
 mod observed;
 mod reader;
 #[cfg(test)]
@@ -24,7 +25,8 @@ pub use digits::is_double;
 pub(crate) use digits::{Digits, shortest_text};
 pub(crate) use kind::{Kind, OTHER, free_name};
 pub(crate) use layouts::Layouts;
+pub(crate) use literal::as_json;
 pub(crate) use observed::{ObservedFields, is_readable};
 pub(crate) use reader::Reader;
-pub use writer::JsonEncoders;
 pub(crate) use writer::encode;
+pub use writer::{JsonEncoders, extracted_json};

@@ -36,6 +36,7 @@ use crate::follow::CollectedRows;
 use crate::found::{ResolvedTable, Tables};
 use crate::log::Log;
 use crate::moment;
+use crate::rules::{mark_table, result_classes};
 use crate::session::{Session, Stopped, parse};
 use crate::statement::dotted;
 use definitions::Definition;
@@ -163,7 +164,7 @@ impl Session {
         if definition.fields.is_some() {
             return Ok(Arc::new(ViewTable::new(query, None)));
         }
-        let changing = volatile_part(&query)?;
+        let (changing, classes) = (volatile_part(&query)?, result_classes(&query));
         // With a single stream, each aggregate has one phase, directly above its input.
         let (plan, context) = Box::pin(self.physical(query, true)).await?;
         if *goal == Goal::Define {
@@ -192,7 +193,7 @@ impl Session {
         if may_write {
             materialized.make(&context, *goal == Goal::Refresh).await?;
         }
-        Ok(Arc::new(ViewResult(materialized.plan()?)))
+        Ok(mark_table(Arc::new(ViewResult(materialized.plan()?)), &classes)?)
     }
 
     /// Plans a view without returning rows, to validate its definition or to compute its states.

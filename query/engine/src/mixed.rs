@@ -29,7 +29,6 @@ use datafusion::logical_expr::{
     Volatility,
 };
 
-use crate::file::is_json_number;
 use crate::limits::{SUMMAND_FRACTION_DIGITS, SUMMAND_PRECISION};
 use crate::time_text::{instant, is_late, starts_with_date, to_rfc_3339, with_offset};
 
@@ -44,22 +43,25 @@ const CLASS: &str = "pyralog.text";
 pub(crate) enum TextClass {
     #[default]
     Plain,
+    /// JSON text. It is plain text, except that JSON gets the value that it stands for.
+    Json,
     /// The raw column `value` of a log that also has a field of that name.
     HidesField,
     /// Text and timestamps.
     Times,
     /// Text, timestamps and numbers.
     Mixed,
-    /// Mixed values, some of whose numbers may have been [strings](is_numeral). Only their JSON differs: all of them are strings in it.
-    Numerals,
+    /// Mixed values with strings that may have [the text of other values](crate::json::as_json). In JSON, all of them are strings.
+    Ambiguous,
 }
 
 impl TextClass {
-    const NAMES: [(Self, &str); 4] = [
+    const NAMES: [(Self, &str); 5] = [
+        (Self::Json, "json"),
         (Self::HidesField, "raw"),
         (Self::Times, "times"),
         (Self::Mixed, "mixed"),
-        (Self::Numerals, "numerals"),
+        (Self::Ambiguous, "ambiguous"),
     ];
 
     pub(crate) fn mark(self, field: Field) -> Field {
@@ -95,17 +97,40 @@ impl Classes {
 
     /// Returns the class by which the value itself, or its elements, are compared.
     pub(crate) fn own(&self) -> TextClass {
-        self.written().min(TextClass::Mixed)
+        match self.written() {
+            TextClass::Json => TextClass::Plain,
+            other => other.min(TextClass::Mixed),
+        }
     }
 
-    /// Works like [`Self::own`], but distinguishes [`TextClass::Numerals`].
+    /// Works like [`Self::own`], but distinguishes the classes that differ only in how JSON is written.
     pub(crate) fn written(&self) -> TextClass {
         self.0.get(&Vec::new()).copied().unwrap_or_default()
     }
 
-    /// Returns whether any part of the value has the class [`TextClass::Numerals`].
-    pub(crate) fn has_numerals(&self) -> bool {
-        self.0.values().any(|class| *class == TextClass::Numerals)
+    /// Returns whether any part of the value has the class [`TextClass::Ambiguous`].
+    pub(crate) fn is_ambiguous(&self) -> bool {
+        self.0.values().any(|class| *class == TextClass::Ambiguous)
+    }
+
+    /// Returns the classes that remain true if the column also gets values with `other` classes, which had the type `source`.
+    /// Text of another class may look like any JSON value.
+    pub(crate) fn beside(self, other: &Self, source: &DataType) -> Self {
+        let weaken = |(path, class): (Vec<String>, TextClass)| match class {
+            _ if other.0.get(&path) == Some(&class) || !is_text_at(source, &path) => {
+                Some((path, class))
+            }
+            TextClass::Json => None,
+            TextClass::Mixed => Some((path, TextClass::Ambiguous)),
+            _ => Some((path, class)),
+        };
+        Self(self.0.into_iter().filter_map(weaken).collect())
+    }
+
+    /// Returns the classes of a column that has all these values, each given as for [`Self::beside`].
+    pub(crate) fn common(values: &[(Self, DataType)]) -> Self {
+        let widest: Self = values.iter().map(|it| it.0.clone()).collect();
+        values.iter().fold(widest, |classes, (other, source)| classes.beside(other, source))
     }
 
     /// Returns the parts that have timestamps but no numbers, if there are any.
@@ -146,6 +171,16 @@ impl Classes {
             _ => return Arc::new(map(self.written(), field.clone())),
         };
         Arc::new(field.clone().with_data_type(data_type))
+    }
+}
+
+fn is_text_at(data_type: &DataType, path: &[String]) -> bool {
+    match (data_type, path) {
+        (DataType::List(items), _) => is_text_at(items.data_type(), path),
+        (DataType::Struct(fields), [name, rest @ ..]) => {
+            fields.find(name).is_some_and(|it| is_text_at(it.1.data_type(), rest))
+        }
+        _ => path.is_empty() && data_type.is_string(),
     }
 }
 
@@ -336,27 +371,6 @@ fn write_number(text: &str, out: &mut String) -> Option<()> {
     Some(())
 }
 
-/// Returns whether the content of a string is also a JSON number.
-#[inline]
-pub(crate) fn is_numeral(text: &[u8]) -> bool {
-    // Hexadecimal ids often end with a digit, so a branch on that alone is unpredictable. They also have several letters, whereas a
-    // number has at most one. No other character of a number has the bit 0x40.
-    let has_few_letters =
-        |bytes: &[u8; 8]| (u64::from_ne_bytes(*bytes) & 0x4040_4040_4040_4040).count_ones() <= 1;
-    let may_be_number = match text.first_chunk().zip(text.last_chunk()) {
-        Some((start, end)) => {
-            has_few_letters(start) & has_few_letters(end) & end[7].is_ascii_digit()
-        }
-        None => text.last().is_some_and(u8::is_ascii_digit),
-    };
-    may_be_number && is_number(text)
-}
-
-#[inline(never)]
-fn is_number(text: &[u8]) -> bool {
-    str::from_utf8(text).is_ok_and(is_json_number)
-}
-
 /// Returns whether a string is a date or a timestamp in the form of ISO 8601, whose date may also have slashes. The seconds and the
 /// offset are optional.
 #[inline]
@@ -492,16 +506,6 @@ mod tests {
     use quickcheck::quickcheck;
 
     use super::*;
-
-    #[test]
-    fn numerals_of_any_length_are_recognized() {
-        for text in ["7", "-1E+5", "1234567", "12345678", "1234e5678", "-1.2345678901234567E-10"] {
-            assert!(is_numeral(text.as_bytes()), "{text}");
-        }
-        for text in ["", "-", "a1", "1e2e3456", "01234567", "2026-01-01", "12345678ab12345678"] {
-            assert!(!is_numeral(text.as_bytes()), "{text}");
-        }
-    }
 
     fn convert(conversion: KeyConversion, text: &str) -> String {
         let mut out = String::new();

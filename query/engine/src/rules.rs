@@ -21,6 +21,7 @@ mod differences;
 mod digits;
 mod distances;
 mod distinct_rows;
+mod equal_quotients;
 mod equal_times;
 mod equal_values;
 mod equivalence;
@@ -121,11 +122,14 @@ pub use bytes::parse_bytea;
 pub(crate) use calls::separate_items;
 pub(crate) use casts::contains;
 pub(crate) use chains::BalanceChains;
-pub(crate) use classes::{is_work_table, mark_table_columns, numerals_warning, result_classes};
+pub(crate) use classes::{
+    is_work_table, mark_table, mark_table_columns, misread_columns, result_classes,
+};
 pub(crate) use clauses::{bind_aliases, order_by_aggregates};
 pub(crate) use counted::count_copies;
 pub(crate) use differences::output_durations;
 pub(crate) use distances::DISTANCE_PREFIX;
+pub(crate) use equal_quotients::{looks_up_quotients, searches_quotients};
 pub(crate) use facts::{OpaqueExec, join_type};
 pub(crate) use field_names::needs_field_names;
 pub(crate) use final_types::{FinalTypes, UnifyUnions};
@@ -212,6 +216,7 @@ pub(crate) fn all() -> Vec<Arc<dyn AnalyzerRule + Send + Sync>> {
         Arc::new(Rule("lateral_unnest", unnest::rewrite)),
         Arc::new(ResolveGroupingFunction::new()),
         Arc::new(classes::MarkOuterReferences),
+        Arc::new(Rule("equate_quotients", equal_quotients::rewrite)),
         // The next rule recomputes the schemas of all nodes.
         Arc::new(Rule("nullable_subquery", simplifier::hide_subqueries)),
         Arc::new(Rule("concatenate_as_text", as_text::rewrite)),

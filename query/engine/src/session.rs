@@ -35,7 +35,7 @@ use crate::computed::physical_plan;
 use crate::distributed::{Coordinator, Distribution};
 use crate::error::{StateUnavailable, cause, external};
 use crate::execution::execute;
-use crate::export::ExportFormat;
+use crate::export::{ExportFormat, json_warnings};
 use crate::failure::{Failure, explain};
 pub use crate::file::Warnings;
 use crate::follow::CollectedRows;
@@ -49,7 +49,7 @@ use crate::search::settings::SearchSettings;
 use crate::settings::Settings;
 use crate::statement::{analyzed, exclude_value_column};
 pub use crate::syntax::{parse, parse_statement, parse_with};
-use crate::usage::{Ambiguous, Extent, Usage};
+use crate::usage::{Extent, Usage, Varying};
 pub use crate::views::{Definition, Definitions, Views};
 pub use embedding::{Rewrites, SchemaProbe, StatementRewrite};
 use missing::{hint_from_logs, is_missing_field};
@@ -318,9 +318,9 @@ impl Session {
         sink: &mut impl Sink,
     ) -> Result<usize, Failure> {
         let mut is_complete = Box::pin(self.infer_schemas(statement, tables, None)).await?;
-        let mut ambiguous = Ambiguous::Structured;
+        let mut varying = Varying::Structured;
         for _ in 0..RUNS_MAX {
-            let attempt = self.attempt(statement.clone(), (tables, ambiguous), inspect, sink);
+            let attempt = self.attempt(statement.clone(), (tables, varying), inspect, sink);
             let attempt = Box::pin(attempt).await;
             for reference in tables.keys() {
                 self.context
@@ -337,10 +337,10 @@ impl Session {
                     is_complete = Box::pin(inferred).await?;
                 }
                 Err(Stopped::Plan(_))
-                    if ambiguous == Ambiguous::Structured
-                        && tables.values().any(ResolvedTable::has_ambiguous_field) =>
+                    if varying == Varying::Structured
+                        && tables.values().any(ResolvedTable::has_varying_field) =>
                 {
-                    ambiguous = Ambiguous::Text;
+                    varying = Varying::Text;
                 }
                 Err(Stopped::Plan(error) | Stopped::Execution(error)) => {
                     Box::pin(self.forget_coverage(tables, &error)).await;
@@ -376,7 +376,7 @@ impl Session {
     async fn attempt(
         &self,
         mut statement: Statement,
-        (tables, ambiguous): (&Tables, Ambiguous),
+        (tables, varying): (&Tables, Varying),
         inspect: &mut Inspect<'_>,
         sink: &mut impl Sink,
     ) -> Result<usize, Stopped> {
@@ -385,14 +385,14 @@ impl Session {
         for (reference, found) in tables {
             if let ResolvedTable::View(view) = found {
                 let declared = view.definition.fields.as_deref().unwrap_or_default();
-                self.register(tables, &view.definition.query, declared, ambiguous)?;
+                self.register(tables, &view.definition.query, declared, varying)?;
                 views.push((
                     reference,
                     Box::pin(self.view_table(view, &mut statement, may_write)).await?,
                 ));
             }
         }
-        self.register(tables, &statement, &[], ambiguous)?;
+        self.register(tables, &statement, &[], varying)?;
         for (reference, view) in views {
             self.context.register_table(reference.clone(), view)?;
         }
@@ -416,6 +416,12 @@ impl Session {
             return Ok(0);
         }
         sink.planned(&plan);
+        let losses = match &plan {
+            LogicalPlan::Copy(it) if it.file_type.get_ext() == "json" => {
+                json_warnings(&it.input, tables)
+            }
+            _ => Vec::new(),
+        };
         let mut plan = rules::mark_table_columns(plan.with_param_values(self.parameters.clone())?)?;
         let export = format.map(|format| format.stage(&mut plan, &self.context.state()));
         let export = export.transpose()?.flatten();
@@ -425,6 +431,10 @@ impl Session {
         };
         if let Some(export) = export {
             Box::pin(export.finish(read.is_ok())).await.map_err(Stopped::Execution)?;
+        }
+        // After a failure, the statement may run again with other types.
+        for warning in losses.into_iter().filter(|_| read.is_ok()) {
+            self.warn(warning);
         }
         read
     }
@@ -499,14 +509,12 @@ impl Session {
         tables: &Tables,
         statement: &Statement,
         declared: &[String],
-        ambiguous: Ambiguous,
+        varying: Varying,
     ) -> Result<()> {
         let (usage, time_zone) = (Usage::of(statement), self.time_zone());
         for (reference, found) in tables {
             self.ensure_schema(reference);
-            if let Some(table) =
-                found.provider(&|name| usage.is_structured(name, ambiguous), declared, &time_zone)
-            {
+            if let Some(table) = found.provider((&usage, varying), declared, &time_zone) {
                 self.context.deregister_table(reference.clone())?;
                 self.context.register_table(reference.clone(), table)?;
             }

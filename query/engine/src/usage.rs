@@ -29,7 +29,7 @@ pub(crate) enum Extent {
 
 /// The type of a field that is only sometimes an object or a list, unless the statement's syntax decides it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Ambiguous {
+pub(crate) enum Varying {
     /// A struct or a list. A statement is first planned this way, because these types keep the structure.
     Structured,
     /// Mixed text, for a statement that cannot be planned otherwise.
@@ -42,6 +42,8 @@ pub(crate) struct Usage {
     structured: BTreeSet<String>,
     /// The names, in lower case, that the statement casts to a scalar type or reads as JSON text.
     textual: BTreeSet<String>,
+    /// The names, in lower case, that the statement passes to a JSON function.
+    documents: BTreeSet<String>,
     /// Whether the statement may read a column whose type is inferred.
     reads_inferred_column: bool,
     /// The number of references to each table.
@@ -58,10 +60,15 @@ impl Usage {
     }
 
     /// Returns whether a field that is only sometimes an object or a list is a struct or a list for this statement.
-    pub(crate) fn is_structured(&self, name: &str, default: Ambiguous) -> bool {
+    pub(crate) fn is_structured(&self, name: &str, default: Varying) -> bool {
         let name = name.to_lowercase();
         self.structured.contains(&name)
-            || default == Ambiguous::Structured && !self.textual.contains(&name)
+            || default == Varying::Structured && !self.textual.contains(&name)
+    }
+
+    /// Returns whether a JSON function reads a field.
+    pub(crate) fn is_document(&self, name: &str) -> bool {
+        self.documents.contains(&name.to_lowercase())
     }
 
     pub(crate) fn extent(&self, table: &str) -> Extent {
@@ -73,6 +80,11 @@ impl Usage {
 
     fn mark_textual(&mut self, expr: &Expr) {
         self.textual.extend(path(expr).last().map(|name| name.to_lowercase()));
+    }
+
+    fn mark_document(&mut self, expr: &Expr) {
+        self.mark_textual(expr);
+        self.documents.extend(path(expr).last().map(|name| name.to_lowercase()));
     }
 
     fn mark_structured(&mut self, expr: &Expr) {
@@ -195,13 +207,11 @@ impl VisitorMut for Usage {
             } => {
                 self.mark_structured(list);
             }
-            Expr::Cast { expr: text, .. }
-            | Expr::BinaryOp {
-                left: text,
-                op: BinaryOperator::Arrow | BinaryOperator::LongArrow,
-                ..
+            Expr::Cast { expr: text, .. } => self.mark_textual(text),
+            Expr::BinaryOp {
+                left, op: BinaryOperator::Arrow | BinaryOperator::LongArrow, ..
             } => {
-                self.mark_textual(text);
+                self.mark_document(left);
             }
             Expr::Function(call) => {
                 // Without such a function, the planner takes `current_user`, `session_user` and `current_catalog` for columns.
@@ -212,7 +222,7 @@ impl VisitorMut for Usage {
                 {
                     match dotted(&call.name).to_lowercase() {
                         name if takes_structure(&name) => self.mark_structured(first),
-                        name if name.starts_with("json_") => self.mark_textual(first),
+                        name if name.starts_with("json_") => self.mark_document(first),
                         _ => {}
                     }
                 }

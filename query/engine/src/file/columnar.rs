@@ -93,7 +93,9 @@ impl Listing {
 
     /// Returns the columns of all files.
     async fn schema(&self, reader: &dyn FileFormat, state: &SessionState) -> Result<Schema> {
-        if let Ok(schema) = reader.infer_schema(state, &self.store, &self.objects).await {
+        if let Ok(schema) = reader.infer_schema(state, &self.store, &self.objects).await
+            && (self.objects.len() == 1 || !schema.fields().iter().any(depends_on_each_file))
+        {
             return Ok(Arc::unwrap_or_clone(schema));
         }
         // The programs that wrote the files may have chosen different encodings of a type.
@@ -107,16 +109,23 @@ impl Listing {
     }
 }
 
-/// Merges schemas. A column has the widest of its classes of text, whose metadata would otherwise conflict.
+/// Returns whether a merged column would have other classes if a file had plain text in it.
+fn depends_on_each_file(field: &FieldRef) -> bool {
+    Classes::of(field) != Classes::of(field).beside(&Classes::default(), field.data_type())
+}
+
+/// Merges schemas. A column has the common one of its classes of text, whose metadata would otherwise conflict.
 fn merge(schemas: &[Schema]) -> Result<Schema> {
-    let mut classes = HashMap::<&String, Classes>::new();
+    let mut columns = HashMap::<&String, Vec<_>>::new();
     for field in schemas.iter().flat_map(Schema::fields) {
-        let known = classes.entry(field.name()).or_default();
-        *known = [std::mem::take(known), Classes::of(field)].into_iter().collect();
+        let value = (Classes::of(field), field.data_type().clone());
+        columns.entry(field.name()).or_default().push(value);
     }
-    let mark = |field: &FieldRef| match &classes[field.name()] {
-        widest if widest.has_keys() => widest.mark(field),
-        _ => Arc::clone(field),
+    columns.retain(|_, values| values.iter().any(|it| it.0 != Classes::default()));
+    let classes: HashMap<_, _> =
+        columns.iter().map(|(name, it)| (*name, Classes::common(it))).collect();
+    let mark = |field: &FieldRef| {
+        classes.get(field.name()).map_or_else(|| Arc::clone(field), |it| it.mark(field))
     };
     let marked = schemas.iter().map(|schema| {
         let fields: Fields = schema.fields().iter().map(mark).collect();
@@ -126,7 +135,7 @@ fn merge(schemas: &[Schema]) -> Result<Schema> {
 }
 
 /// Returns a field without dictionaries, and with one type each for all texts and all lists of variable length.
-fn with_plain_encoding(field: &FieldRef) -> FieldRef {
+pub(super) fn with_plain_encoding(field: &FieldRef) -> FieldRef {
     fn plain(data_type: &DataType) -> DataType {
         match data_type {
             DataType::Utf8 | DataType::LargeUtf8 => DataType::Utf8View,

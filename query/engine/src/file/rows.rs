@@ -8,7 +8,7 @@ use super::dialect::{Dialect, has_number};
 use super::notation::{ColumnFormat, Notation};
 use super::options::{Needs, ReadOptions};
 use super::text::{SyntaxError, Window, write_string};
-use crate::json::{Digits, Kind, free_name};
+use crate::json::{Digits, Kind, as_json, free_name};
 use crate::limits::READ_BYTES;
 use crate::mixed::is_timestamp;
 use crate::records::Lines;
@@ -269,7 +269,11 @@ impl Column {
                 }
                 kind
             }
-            None if is_code(cell) => Kind::Numerals,
+            None if !self.kinds.contains(&Kind::Ambiguous)
+                && (is_code(cell) || as_json(cell).is_some()) =>
+            {
+                Kind::Ambiguous
+            }
             // The strings of a column need to include only one timestamp.
             None if self.kinds.contains(&Kind::Time) => return false,
             None if is_timestamp(cell.as_bytes()) => Kind::Time,

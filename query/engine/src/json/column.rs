@@ -79,7 +79,7 @@ impl Column {
             }
             Kind::Float => Self::Float(Float64Builder::new()),
             Kind::Text | Kind::Time => Self::Text(StringViewBuilder::new()),
-            Kind::Mixed | Kind::Numerals => Self::Mixed(StringViewBuilder::new()),
+            Kind::Mixed | Kind::Ambiguous => Self::Mixed(StringViewBuilder::new()),
             Kind::Object(fields) => {
                 let parts = fields.parts();
                 Self::Object(Box::new(ObjectColumn {

@@ -20,9 +20,9 @@ use datafusion::logical_expr::{
 use datafusion::sql::sqlparser::ast::BinaryOperator;
 use serde::de::IgnoredAny;
 
-use super::JsonEncoders;
 use super::cursor::{Cursor, Text, text_of};
 use super::kind::Kind;
+use super::writer::mixed_options;
 use crate::computed::counted;
 use crate::mixed::{TextClass, is_mixed};
 
@@ -255,7 +255,7 @@ fn as_text(field: &FieldRef, column: &ArrayRef) -> Result<StringViewArray> {
     if !column.data_type().is_nested() {
         return Ok(cast(column, &DataType::Utf8View)?.as_string_view().clone());
     }
-    let options = JsonEncoders::options();
+    let options = mixed_options();
     let mut encoder = make_encoder(field, column, &options)?;
     let encode = |row| {
         let mut json = Vec::new();
@@ -282,8 +282,11 @@ impl ScalarUDFImpl for JsonFunction {
         if call.arg_fields.is_empty() {
             return plan_err!("{} needs a JSON document", self.name);
         }
-        let class =
-            if self.output == Output::Field { TextClass::Numerals } else { TextClass::Plain };
+        let class = match self.output {
+            Output::Field => TextClass::Ambiguous,
+            Output::Json => TextClass::Json,
+            _ => TextClass::Plain,
+        };
         Ok(Arc::new(class.mark(Field::new(self.name, self.output.data_type(), true))))
     }
 

@@ -35,8 +35,8 @@ pub(crate) enum Kind {
     Time,
     /// Values of any type, as text: the content of a string, and the JSON text of any other value.
     Mixed,
-    /// Mixed values with a string whose content is a number.
-    Numerals,
+    /// Mixed values with a string whose content is the text of another JSON value.
+    Ambiguous,
     Object(Fields),
     /// Lists. Any other value is read as a list with one element.
     List(Box<Kind>),
@@ -110,8 +110,8 @@ impl Kind {
     pub(crate) fn casts_to(&self, wider: &Self) -> bool {
         match (self, wider) {
             (Self::Small, Self::Int | Self::Float)
-            | (Self::Text | Self::Time, Self::Time | Self::Mixed | Self::Numerals)
-            | (Self::Mixed, Self::Numerals) => true,
+            | (Self::Text | Self::Time, Self::Time | Self::Mixed | Self::Ambiguous)
+            | (Self::Mixed, Self::Ambiguous) => true,
             (Self::Object(own), Self::Object(wider)) if own.other == wider.other => {
                 let casts = |(name, kind): &(String, Self)| {
                     wider.get(name).is_some_and(|it| *kind == Self::Null || kind.casts_to(it))
@@ -130,7 +130,7 @@ impl Kind {
             Self::Whole => DataType::Decimal128(38, 0),
             Self::Decimal(places) => DataType::Decimal128(38, places.cast_signed()),
             Self::Float => DataType::Float64,
-            Self::Null | Self::Text | Self::Time | Self::Mixed | Self::Numerals => {
+            Self::Null | Self::Text | Self::Time | Self::Mixed | Self::Ambiguous => {
                 DataType::Utf8View
             }
             Self::Object(fields) => {
@@ -145,7 +145,7 @@ impl Kind {
         let class = match self {
             Self::Time => TextClass::Times,
             Self::Mixed => TextClass::Mixed,
-            Self::Numerals => TextClass::Numerals,
+            Self::Ambiguous => TextClass::Ambiguous,
             _ => TextClass::Plain,
         };
         Arc::new(class.mark(Field::new(name, self.data_type(), true)))

@@ -8,8 +8,9 @@ use serde::{Deserialize, Serialize};
 use super::cursor::{Cursor, Malformed};
 use super::digits::Digits;
 use super::kind::{Fields, Kind};
+use super::literal::resembles_json;
 use crate::limits::{COLUMNS_MAX, DEPTH_MAX, FIELDS_MAX, SCHEMA_FIELDS_MAX};
-use crate::mixed::{is_numeral, is_timestamp};
+use crate::mixed::is_timestamp;
 
 /// The fields of objects, in the order of their first appearance.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -28,9 +29,9 @@ struct Observed {
     /// Whether the structure is no longer tracked, because it was too wide, too deep or malformed.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_opaque: bool,
-    /// Whether the content of a string has been a number.
+    /// Whether the content of a string has been the text of another JSON value.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    has_numerals: bool,
+    is_ambiguous: bool,
 }
 
 impl ObservedFields {
@@ -51,6 +52,22 @@ impl ObservedFields {
             && let Some((_, largest)) = self.0.iter_mut().max_by_key(|(_, it)| it.size())
         {
             largest.make_opaque();
+        }
+    }
+
+    /// Makes each document mixed text if it has parts of several types, whose JSON a struct or a list would change.
+    pub(crate) fn keep_documents(&mut self, is_document: &dyn Fn(&str) -> bool) {
+        for (name, observed) in &mut self.0 {
+            if is_document(name) && observed.has_irregular_part() {
+                observed.make_opaque();
+            }
+            let mut part = Some(observed);
+            while let Some(Observed { object, list, .. }) = part {
+                if let Some(fields) = object {
+                    fields.keep_documents(is_document);
+                }
+                part = list.as_deref_mut();
+            }
         }
     }
 
@@ -129,15 +146,15 @@ impl ObservedFields {
 
 impl Observed {
     fn make_opaque(&mut self) {
-        let has_numerals = self.has_numerals;
-        *self = Self { scalar: Kind::Mixed, is_opaque: true, has_numerals, ..Self::default() };
+        let is_ambiguous = self.is_ambiguous;
+        *self = Self { scalar: Kind::Mixed, is_opaque: true, is_ambiguous, ..Self::default() };
     }
 
     fn observe(&mut self, cursor: &mut Cursor<'_>, depth: usize) -> Result<(), Malformed> {
         match cursor.peek() {
             b'"' => {
                 let text = cursor.text()?.raw;
-                self.has_numerals = self.has_numerals || is_numeral(text);
+                self.is_ambiguous = self.is_ambiguous || resembles_json(text);
                 match self.scalar {
                     Kind::Time | Kind::Mixed => {}
                     _ if is_timestamp(text) => self.scalar.widen(Kind::Time),
@@ -180,7 +197,7 @@ impl Observed {
 
     fn widen(&mut self, other: Self) {
         self.scalar.widen(other.scalar);
-        self.has_numerals |= other.has_numerals;
+        self.is_ambiguous |= other.is_ambiguous;
         self.digits = self.digits.widened(other.digits);
         if let Some(items) = other.list {
             self.list.get_or_insert_default().widen(*items);
@@ -192,13 +209,21 @@ impl Observed {
         }
     }
 
+    fn has_irregular_part(&self) -> bool {
+        let fields = self.object.iter().flat_map(|it| &it.0).map(|it| &it.1);
+        fields.chain(self.list.as_deref()).any(|part| {
+            matches!(part.kind("", &|_| false), Kind::Mixed | Kind::Ambiguous)
+                || part.has_irregular_part()
+        })
+    }
+
     fn size(&self) -> usize {
         self.object.as_ref().map_or(0, ObservedFields::size)
             + self.list.as_ref().map_or(0, |items| items.size())
     }
 
     fn kind(&self, name: &str, is_structured: &dyn Fn(&str) -> bool) -> Kind {
-        let mixed = if self.has_numerals { Kind::Numerals } else { Kind::Mixed };
+        let mixed = if self.is_ambiguous { Kind::Ambiguous } else { Kind::Mixed };
         let forms = [self.scalar != Kind::Null, self.object.is_some(), self.list.is_some()];
         if forms.into_iter().filter(|it| *it).count() > 1 && !is_structured(name) {
             return mixed;

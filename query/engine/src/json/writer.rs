@@ -1,7 +1,7 @@
-//! Encodes values as JSON. The numbers of a [mixed](crate::mixed) value are written without quotes, so that a reader infers
-//! a column that is ordered in the same way. So is an empty object, because a field that is always one is mixed. A value does not
-//! show whether it was a string, so a column that had [numbers in strings](TextClass::Numerals) is written as strings.
+//! Encodes values as JSON. A [mixed](crate::mixed) value gets the type that its text has in JSON. In an
+//! [ambiguous](TextClass::Ambiguous) column that could change a string, so all its values are written as strings.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 
 use datafusion::arrow::array::{Array, ArrayRef, AsArray as _, StringArray, StringBuilder};
@@ -13,6 +13,7 @@ use datafusion::arrow::json::writer::{
 };
 use datafusion::arrow::util::display::FormatOptions;
 
+use super::literal::{as_json, standard_json};
 use crate::file::is_json_number;
 use crate::mixed::{Classes, TextClass};
 use crate::time_text::format_late_times;
@@ -22,7 +23,7 @@ use crate::{padded, tensors};
 pub(crate) fn encode(values: &ArrayRef, classes: &Classes) -> Result<StringArray, ArrowError> {
     let field = classes.mark(&Field::new("", values.data_type().clone(), true));
     let values = cast(values, field.data_type())?;
-    let options = EncoderOptions::default().with_encoder_factory(Arc::new(MixedEncoders));
+    let options = mixed_options();
     let mut encoder = make_encoder(&field, &values, &options)?;
     let (mut texts, mut json) = (StringBuilder::new(), Vec::new());
     for row in 0..values.len() {
@@ -37,6 +38,17 @@ pub(crate) fn encode(values: &ArrayRef, classes: &Classes) -> Result<StringArray
     Ok(texts.finish())
 }
 
+/// Returns the options that encode text by the classes in the metadata of its field.
+pub(super) fn mixed_options() -> EncoderOptions {
+    EncoderOptions::default().with_encoder_factory(Arc::new(MixedEncoders))
+}
+
+/// Returns the JSON that a text stands for, if its field has the result of `->` or `json_extract`.
+#[must_use]
+pub fn extracted_json<'t>(field: &Field, text: &'t str) -> Option<Cow<'t, str>> {
+    (Classes::of(field).written() == TextClass::Json).then(|| standard_json(text))?
+}
+
 #[derive(Debug)]
 struct MixedEncoders;
 
@@ -47,10 +59,12 @@ impl EncoderFactory for MixedEncoders {
         array: &'a dyn Array,
         options: &'a EncoderOptions,
     ) -> Result<Option<NullableEncoder<'a>>, ArrowError> {
-        if !array.data_type().is_string() || Classes::of(field).written() != TextClass::Mixed {
-            return JsonEncoders.make_default_encoder(field, array, options);
-        }
-        let encoder = MixedEncoder(cast(array, &DataType::Utf8View)?);
+        let convert = match (array.data_type().is_string(), Classes::of(field).written()) {
+            (true, TextClass::Mixed) => as_json,
+            (true, TextClass::Json) => standard_json,
+            _ => return JsonEncoders.make_default_encoder(field, array, options),
+        };
+        let encoder = MixedEncoder { texts: cast(array, &DataType::Utf8View)?, convert };
         Ok(Some(NullableEncoder::new(Box::new(encoder), array.nulls().cloned())))
     }
 }
@@ -124,21 +138,27 @@ struct TextEncoder {
 
 impl Encoder for TextEncoder {
     fn encode(&mut self, row: usize, out: &mut Vec<u8>) {
-        push(self.texts.value(row), |it| self.is_json || self.is_number && is_json_number(it), out);
+        let text = self.texts.value(row);
+        push(text, (self.is_json || self.is_number && is_json_number(text)).then_some(text), out);
     }
 }
 
-struct MixedEncoder(ArrayRef);
+struct MixedEncoder {
+    texts: ArrayRef,
+    convert: fn(&str) -> Option<Cow<'_, str>>,
+}
 
 impl Encoder for MixedEncoder {
     fn encode(&mut self, row: usize, out: &mut Vec<u8>) {
-        push(self.0.as_string_view().value(row), |it| it == "{}" || is_json_number(it), out);
+        let text = self.texts.as_string_view().value(row);
+        push(text, (self.convert)(text).as_deref(), out);
     }
 }
 
-fn push(text: &str, is_json: impl Fn(&str) -> bool, out: &mut Vec<u8>) {
-    if is_json(text) {
-        out.extend_from_slice(text.as_bytes());
+/// Writes `json`, or else `text` as a string.
+fn push(text: &str, json: Option<&str>, out: &mut Vec<u8>) {
+    if let Some(json) = json {
+        out.extend_from_slice(json.as_bytes());
     } else {
         serde_json::to_writer(out, text).expect("a string can be written to memory");
     }

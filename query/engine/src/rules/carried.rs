@@ -12,7 +12,7 @@ use datafusion::logical_expr::{Cast, Expr, ExprSchemable as _, LogicalPlan, Oper
 use super::operands::SHARED_SIZE_MIN;
 use super::quotients::{chosen, decimal_scale};
 use super::rational::Formula;
-use super::{compared_operands, input_schema, rewrite_expressions};
+use super::{input_schema, rewrite_expressions};
 use crate::limits::CARRIED_OPERANDS_MAX;
 use crate::repeated::ONCE;
 
@@ -55,15 +55,6 @@ pub(super) fn rewrite(
 fn magnified_columns<'e>(expr: &'e mut Expr, schema: &DFSchema) -> Vec<&'e mut Expr> {
     use Operator::{Divide, Minus, Multiply, Plus};
     let places = |it: &Expr| decimal_scale(it, schema);
-    // A quotient of doubles, such as `1.0 / 3`, is not a copy of the rounded value.
-    let is_quotient = |it: &&mut Expr| matches!(&**it, Expr::BinaryExpr(it) if it.op == Divide);
-    if compared_operands(expr).iter().any(is_quotient) {
-        let converted = compared_operands(expr).into_iter().filter_map(|it| match it {
-            Expr::Cast(it) if places(&it.expr).is_some() => Some(&mut *it.expr),
-            _ => None,
-        });
-        return converted.collect();
-    }
     let is_magnifying = match &*expr {
         Expr::BinaryExpr(it) => matches!(it.op, Multiply | Divide),
         // The common type with a literal does not count, because the literal may be a copy of the rounded value.

@@ -6,17 +6,18 @@
 use std::sync::Arc;
 
 use datafusion::arrow::datatypes::{DataType, FieldRef, Schema};
+use datafusion::catalog::TableProvider;
 use datafusion::catalog::cte_worktable::CteWorkTable;
 use datafusion::common::config::ConfigOptions;
 use datafusion::common::tree_node::Transformed;
 use datafusion::common::{Column, DFSchema, Result};
-use datafusion::datasource::{provider_as_source, source_as_provider};
+use datafusion::datasource::{ViewTable, provider_as_source, source_as_provider};
 use datafusion::logical_expr::dml::CopyTo;
-use datafusion::logical_expr::expr::ScalarFunction;
+use datafusion::logical_expr::expr::{Alias, ScalarFunction};
 use datafusion::logical_expr::utils::{grouping_set_to_exprlist, merge_schema};
 use datafusion::logical_expr::{
-    CreateMemoryTable, DdlStatement, Distinct, Expr, ExprSchemable as _, LogicalPlan,
-    LogicalPlanBuilder, TableScan,
+    Cast, CreateMemoryTable, DdlStatement, Distinct, DmlStatement, Expr, ExprSchemable as _,
+    LogicalPlan, LogicalPlanBuilder, TableScan,
 };
 use datafusion::optimizer::AnalyzerRule;
 
@@ -75,15 +76,18 @@ impl<'p> Scope<'p> {
 
     /// Returns the classes of a value that is one of these.
     fn common_classes<'e>(&self, values: impl Iterator<Item = &'e Expr>) -> Classes {
-        common(values.map(|it| (self.classes(it), self.is_variable_text(it))))
+        let values: Vec<_> = values.map(|it| (self.classes(it), self.source_type(it))).collect();
+        Classes::common(&values)
     }
 
-    /// Returns whether a value is text, but neither a literal nor a converted number.
-    fn is_variable_text(&self, value: &Expr) -> bool {
+    /// Returns the type of a value before it was cast. A literal has none, because its text stands for a value of the other operands.
+    fn source_type(&self, value: &Expr) -> DataType {
         match value {
-            Expr::Alias(it) => self.is_variable_text(&it.expr),
-            Expr::Literal(..) | Expr::Cast(_) => false,
-            other => other.get_type(&self.schema).is_ok_and(|it| it.is_string()),
+            Expr::Alias(Alias { expr, .. }) | Expr::Cast(Cast { expr, .. }) => {
+                self.source_type(expr)
+            }
+            Expr::Literal(..) => DataType::Null,
+            other => other.get_type(&self.schema).unwrap_or(DataType::Null),
         }
     }
 
@@ -132,16 +136,13 @@ impl<'p> Scope<'p> {
     }
 }
 
-/// Combines the classes of values, each with the result of [`Scope::is_variable_text`]. Plain text may have digits.
-fn common(values: impl Iterator<Item = (Classes, bool)>) -> Classes {
-    let values: Vec<_> = values.collect();
-    let has_strings = values.iter().any(|it| it.1 && it.0.own() == TextClass::Plain);
-    let classes: Classes = values.into_iter().map(|it| it.0).collect();
-    if has_strings && classes.own() == TextClass::Mixed {
-        TextClass::Numerals.into()
-    } else {
-        classes
-    }
+/// Returns the classes and the [source type](Scope::source_type) of a column of a node.
+fn output_value(node: &LogicalPlan, index: usize) -> (Classes, DataType) {
+    let source = match node {
+        LogicalPlan::Projection(it) => Scope::new(vec![&it.input]).source_type(&it.expr[index]),
+        other => other.schema().field(index).data_type().clone(),
+    };
+    (output_classes(node, index), source)
 }
 
 pub(super) fn may_hold_text(data_type: &DataType) -> bool {
@@ -175,21 +176,15 @@ pub(super) fn output_classes(node: &LogicalPlan, index: usize) -> Classes {
         {
             return output_classes(&it.input, it.dependency_indices[index]);
         }
-        LogicalPlan::Union(union) => {
-            let is_text = |input: &LogicalPlan| match input {
-                LogicalPlan::Projection(it) => {
-                    Scope::new(vec![&it.input]).is_variable_text(&it.expr[index])
-                }
-                other => other.schema().field(index).data_type().is_string(),
-            };
-            return common(union.inputs.iter().map(|it| (output_classes(it, index), is_text(it))));
+        LogicalPlan::Union(_) | LogicalPlan::RecursiveQuery(_) => {
+            let values: Vec<_> = node.inputs().iter().map(|it| output_value(it, index)).collect();
+            return Classes::common(&values);
         }
         LogicalPlan::Filter(_)
         | LogicalPlan::Sort(_)
         | LogicalPlan::Limit(_)
         | LogicalPlan::Window(_)
         | LogicalPlan::Distinct(_)
-        | LogicalPlan::RecursiveQuery(_)
         | LogicalPlan::SubqueryAlias(_) => {
             return node.inputs().into_iter().map(|input| output_classes(input, index)).collect();
         }
@@ -277,13 +272,15 @@ pub(crate) fn result_classes(plan: &LogicalPlan) -> Vec<Classes> {
     (0..plan.schema().fields().len()).map(|index| output_classes(plan, index)).collect()
 }
 
-/// Returns a warning if writing the result of a query as JSON turns numbers into strings.
-pub(crate) fn numerals_warning(plan: &LogicalPlan) -> Option<String> {
-    let name =
-        plan.schema().field(result_classes(plan).iter().position(Classes::has_numerals)?).name();
-    Some(format!(
-        "`{name}` may have both numbers and strings of digits, so JSON gets all of them as strings; for numbers, cast them"
-    ))
+/// Returns the columns of a temporary table whose classes no longer hold after an `INSERT` or an `UPDATE`.
+pub(crate) fn misread_columns(change: &DmlStatement) -> Vec<String> {
+    let schema = change.target.schema();
+    let columns = schema.fields().iter().zip(0..change.input.schema().fields().len());
+    let is_misread = |&(field, index): &(&FieldRef, usize)| {
+        let ((added, source), own) = (output_value(&change.input, index), Classes::of(field));
+        own != own.clone().beside(&added, &source)
+    };
+    columns.filter(is_misread).map(|it| it.0.name().clone()).collect()
 }
 
 /// Makes the field metadata of a query's result reliable, if the query creates a table or a file.
@@ -294,6 +291,18 @@ pub(crate) fn mark_table_columns(mut plan: LogicalPlan) -> Result<LogicalPlan> {
         *input = Arc::new(mark_columns((**input).clone(), &result_classes(input))?);
     }
     Ok(plan)
+}
+
+/// Returns a table with the same rows, whose field metadata states `classes`.
+pub(crate) fn mark_table(
+    table: Arc<dyn TableProvider>,
+    classes: &[Classes],
+) -> Result<Arc<dyn TableProvider>> {
+    let scan = LogicalPlanBuilder::scan("rows", provider_as_source(Arc::clone(&table)), None)?;
+    Ok(match mark_columns(scan.build()?, classes)? {
+        LogicalPlan::TableScan(_) => table,
+        marked => Arc::new(ViewTable::new(marked, None)),
+    })
 }
 
 /// Adds a projection whose field metadata states `classes`, one per column, unless that of `input` already does.

@@ -23,9 +23,11 @@ use datafusion::optimizer::analyzer::resolve_grouping_function::ResolveGroupingF
 
 use super::arithmetic::has_quotient;
 use super::final_types::{CHOICES, IMPLICIT, implicit};
+use super::mean::into_sum;
 use super::operands::is_long_literal;
+use super::rational::Formula;
 use super::simplifier::OPAQUE;
-use super::{ResultConversion, call_parts, convert_aggregates, rewrite_expressions};
+use super::{Companions, ResultConversion, call_parts, convert_aggregates, rewrite_expressions};
 use crate::json::{Digits, shortest_text};
 use crate::origin;
 
@@ -273,12 +275,16 @@ impl ExactValues<'_> {
         Some(call.func.call(arguments))
     }
 
-    /// Makes a call of `sum` add exact values, in a decimal that cannot overflow.
-    fn sum(self, call: &mut Expr) -> Option<ResultConversion> {
-        let ("sum", [argument], _) = call_parts(call)? else { return None };
+    /// Makes a call of `sum` or `avg` add exact values, in a decimal that cannot overflow.
+    fn sum(self, call: &mut Expr, companions: &mut Companions) -> Option<ResultConversion> {
+        let (name @ ("sum" | "avg"), [argument], _) = call_parts(call)? else { return None };
         let Exact { value, size } = self.of(argument)?;
         *argument = self.sized(value, Size { whole: size.whole + SUM_DIGITS, ..size })?;
-        Some(Box::new(|total| implicit(total, DataType::Float64)))
+        if name == "sum" {
+            return Some(Box::new(|total| implicit(total, DataType::Float64)));
+        }
+        let count = into_sum(call, companions);
+        Some(Box::new(|total| Formula::quotient(total, count).rounded(DataType::Float64)))
     }
 }
 
@@ -368,8 +374,8 @@ fn compute_plan(plan: LogicalPlan) -> Result<LogicalPlan> {
         let inputs: Vec<&LogicalPlan> = inputs.iter().collect();
         let values = ExactValues { schema: &merge_schema(&inputs), inputs: &inputs };
         let node = rewrite_expressions(node, |it| Ok(values.compute(it)))?;
-        let node = convert_aggregates(node, |call, result, _| {
-            Ok(if *result == DataType::Float64 { values.sum(call) } else { None })
+        let node = convert_aggregates(node, |call, result, companions| {
+            Ok(if *result == DataType::Float64 { values.sum(call, companions) } else { None })
         });
         node.map(Transformed::yes)
     });

@@ -63,7 +63,7 @@ pub(super) fn average_decimals(
 }
 
 /// Turns a call of `avg` into one of `sum`, and returns the number of its values.
-fn into_sum(call: &mut Expr, companions: &mut Companions) -> Expr {
+pub(super) fn into_sum(call: &mut Expr, companions: &mut Companions) -> Expr {
     let count = companions.add(with_function(call, count_udaf()));
     *call = with_function(call, sum_udaf());
     count

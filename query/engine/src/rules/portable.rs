@@ -62,6 +62,7 @@ pub(crate) fn portable_aggregates(name: &str) -> Vec<Arc<AggregateUDF>> {
 /// Returns a call of each function that the analyzer rules insert into common plans.
 fn internal_calls() -> Vec<Expr> {
     use KeyConversion::{Comparable, Instant, Number, Reversible, Timestamp, Value};
+    use TextClass::{Ambiguous, Json, Mixed, Plain, Times};
     let double = || cast(Expr::default(), Float64);
     let unary = [
         digits::magnitude,
@@ -85,7 +86,7 @@ fn internal_calls() -> Vec<Expr> {
     for rounded in [round, trunc].map(|call| call(vec![double(), lit(0)])) {
         calls.extend(rounding::round_double(&rounded, &DFSchema::empty()));
     }
-    for class in [TextClass::Plain, TextClass::Times, TextClass::Mixed, TextClass::Numerals] {
+    for class in [Plain, Json, Times, Mixed, Ambiguous] {
         let conversions = [Comparable, Instant, Number, Timestamp, Reversible, Value];
         calls.extend(conversions.map(|it| it.of(&class.into(), double())));
     }

@@ -5,7 +5,7 @@
 
 use datafusion::arrow::datatypes::{
     DECIMAL_DEFAULT_SCALE, DECIMAL128_MAX_PRECISION, DECIMAL256_MAX_PRECISION,
-    DECIMAL256_MAX_SCALE, DataType,
+    DECIMAL256_MAX_SCALE, DataType, Field,
 };
 use datafusion::common::config::ConfigOptions;
 use datafusion::common::tree_node::{Transformed, TreeNode as _, TreeNodeRecursion};
@@ -39,6 +39,9 @@ const NARROW_DIVIDEND_PLACES_MIN: u16 = 6;
 
 /// The most places of a dividend whose quotient has 128 bits. That leaves 16 digits before the point.
 const NARROW_DIVIDEND_PLACES_MAX: i8 = 18;
+
+/// The name of the field of the cast that gives an average of quotients their places.
+pub(super) const AVERAGE: &str = "average";
 
 /// The analyzer rule.
 ///
@@ -319,7 +322,8 @@ pub(super) fn plan_average(call: &mut Expr, schema: &DFSchema) {
         Ok(own @ (DataType::Decimal128(..) | DataType::Decimal256(_, DECIMAL_DEFAULT_SCALE..)))
             if has_quotient(value) =>
         {
-            *call = cast(std::mem::take(call), own);
+            let field = Field::new(AVERAGE, own, true).into();
+            *call = Expr::Cast(Cast::new_from_field(Box::new(std::mem::take(call)), field));
         }
         _ => {}
     }

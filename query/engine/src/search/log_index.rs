@@ -92,7 +92,7 @@ impl IndexDefinition {
             (
                 Source::Field(
                     path,
-                    Kind::Null | Kind::Text | Kind::Time | Kind::Mixed | Kind::Numerals,
+                    Kind::Null | Kind::Text | Kind::Time | Kind::Mixed | Kind::Ambiguous,
                 ),
                 _,
             )

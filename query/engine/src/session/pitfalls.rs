@@ -17,7 +17,7 @@ use datafusion::sql::sqlparser::ast::{self, BinaryOperator, Value, VisitorMut};
 
 use crate::origin::{self, comes_from, is_computed_from};
 use crate::padded;
-use crate::rules::{is_integral_quotient, numerals_warning};
+use crate::rules::{is_integral_quotient, looks_up_quotients, misread_columns, searches_quotients};
 use crate::statement::visit;
 use crate::time_text::{to_rfc_3339, with_offset};
 use crate::walk::visit_expressions;
@@ -25,6 +25,7 @@ use crate::walk::visit_expressions;
 const CARET: &str = "`^` is the exclusive or in a query on logs and files: write power(a, b) for a power, or a XOR b";
 const DIVISION: &str = "`/` drops the remainder, because this sum, extract, round or sign is an integer: cast it to DOUBLE for a fraction, or to BIGINT";
 const TWO_DIVISIONS: &str = "one `/` of this sum drops its remainder, and the other keeps it because a rank or a length is unsigned: cast the dividends to DOUBLE or to BIGINT";
+const QUOTIENTS: &str = "a quotient or an average of decimals is rounded differently from one of doubles, so equal values may not match: round both, or compute them in the same way";
 const FIRST_MATCH: &str = "array_remove and array_replace change only the first match: append _all to the name, or _n and give a count";
 const OFFSET: &str = "a TIMESTAMP or DATE literal with an offset is converted to the session's time zone: write TIMESTAMPTZ, or omit the offset";
 const SPACESHIP: &str = "`<=>` without a vector is IS NOT DISTINCT FROM";
@@ -157,11 +158,12 @@ impl<'a> Pitfalls<'a> {
     /// Fails if rows are sorted by the equality of embeddings in ascending order. Only a search for the nearest rows has that form.
     pub(super) fn check(&self, plan: &LogicalPlan, warn: impl Fn(String)) -> Result<()> {
         self.warnings.iter().for_each(|it| warn((*it).to_owned()));
-        if let LogicalPlan::Copy(copy) = plan
-            && copy.file_type.get_ext() == "json"
-            && let Some(warning) = numerals_warning(&copy.input)
-        {
-            warn(warning);
+        if let LogicalPlan::Dml(change) = plan {
+            for name in misread_columns(change) {
+                warn(format!(
+                    "`{name}` holds values of any type, so text such as '12' counts as a number in it, also in JSON files"
+                ));
+            }
         }
         let check = |expr: &Expr, node: &LogicalPlan| {
             check_outer_name(expr, node)?;
@@ -183,6 +185,9 @@ impl<'a> Pitfalls<'a> {
         let checked = plan.apply_with_subqueries(|node| {
             if let LogicalPlan::TableScan(scan) = node {
                 self.check_case(scan.projected_schema.fields(), &warn);
+            }
+            if looks_up_quotients(node) {
+                warn(QUOTIENTS.to_owned());
             }
             let keys = match node {
                 LogicalPlan::Sort(it) => &it.expr[..],
@@ -214,7 +219,7 @@ impl<'a> Pitfalls<'a> {
             Expr::ScalarFunction(it) => {
                 matches!(it.name(), "array_remove" | "array_replace").then_some(FIRST_MATCH)
             }
-            _ => None,
+            _ => searches_quotients(expr, node).then_some(QUOTIENTS),
         }
     }
 

@@ -131,8 +131,106 @@ fn json_keeps_codes_empty_objects_and_numeric_keys() {
         assert_eq!(local.csv(&format!("COPY ({rows}) TO '@/out.jsonl'")), "count\n1\n");
         assert_eq!(fs::read_to_string(local.path("out.jsonl")).unwrap(), expected);
         let is_ambiguous = expected.contains("zip") || expected.contains("id");
-        assert_eq!(local.warnings().contains("all of them as strings"), is_ambiguous, "{rows}");
+        assert_eq!(local.warnings().contains("all values as strings"), is_ambiguous, "{rows}");
     }
+}
+
+#[test]
+fn mixed_values_keep_their_json_types_or_cause_a_warning() {
+    let mut local = Local::new();
+    let lines = "{\"v\":true}\n{\"v\":7}\n{\"v\":\"[none]\"}\n{\"v\":\"null\"}\n{\"v\":{\"a\":[1]}}\n{\"v\":[2]}\n";
+    local.write("a.jsonl", lines);
+    local.csv("COPY (SELECT v FROM '@/a.jsonl' WHERE v <> 'x') TO '@/out.jsonl'");
+    assert_eq!(fs::read_to_string(local.path("out.jsonl")).unwrap(), lines);
+    assert_eq!(local.warnings(), "");
+
+    local.write(
+        "b.jsonl",
+        "{\"a\":\"x\",\"b\":1}\n{\"a\":1,\"b\":\"y\"}\n{\"a\":\"true\",\"b\":\"{\\\"c\\\":1}\"}\n",
+    );
+    local.write("b.csv", "a,b\nx,1\n1,y\n[],\"{\"\"c\"\":1}\"\n");
+    for (file, first) in [("b.jsonl", "true"), ("b.csv", "[]")] {
+        local.csv(&format!("COPY (SELECT * FROM '@/{file}' OFFSET 2) TO '@/out.jsonl'"));
+        let expected = format!(r#"{{"a":"{first}","b":"{{\"c\":1}}"}}"#);
+        assert_eq!(fs::read_to_string(local.path("out.jsonl")).unwrap().trim(), expected);
+        assert!(local.warnings().contains("`a`, `b` may have strings"), "{file}");
+    }
+}
+
+#[test]
+fn text_that_is_combined_with_mixed_values_stays_text() {
+    let mut local = Local::new();
+    local.write(
+        "a.jsonl",
+        "{\"v\":1,\"o\":{\"v\":1},\"l\":[1]}\n{\"v\":\"x\",\"o\":{\"v\":\"x\"},\"l\":[\"x\"]}\n",
+    );
+    local.write("b.jsonl", "{\"v\":\"12\",\"o\":{\"v\":\"12\"},\"l\":[\"12\"]}\n");
+    for name in ["a", "b"] {
+        local.csv(&format!("COPY (SELECT * FROM '@/{name}.jsonl') TO '@/days/{name}.parquet'"));
+    }
+    for rows in [
+        "SELECT v FROM '@/days/'",
+        "SELECT o FROM '@/days/'",
+        "SELECT o FROM '@/a.jsonl' UNION ALL SELECT o FROM '@/b.jsonl'",
+        "SELECT l FROM '@/b.jsonl' UNION ALL SELECT l FROM '@/a.jsonl'",
+        "SELECT a.l || b.l AS l FROM '@/b.jsonl' b, '@/a.jsonl' a",
+        "WITH RECURSIVE r AS (SELECT v, 1 AS n FROM '@/a.jsonl' UNION ALL SELECT b.v, 2 FROM r, '@/b.jsonl' b WHERE n = 1) SELECT v FROM r",
+    ] {
+        local.csv(&format!("COPY ({rows}) TO '@/out.jsonl'"));
+        assert!(fs::read_to_string(local.path("out.jsonl")).unwrap().contains("\"12\""), "{rows}");
+        assert!(local.warnings().contains("all values as strings"), "{rows}");
+    }
+    local.csv("CREATE TABLE t AS SELECT v FROM '@/a.jsonl'");
+    local.csv("INSERT INTO t SELECT v FROM '@/a.jsonl'");
+    assert_eq!(local.warnings(), "");
+    local.csv("INSERT INTO t SELECT v FROM '@/b.jsonl'");
+    assert!(local.warnings().contains("counts as a number"));
+}
+
+#[test]
+fn extracted_json_is_written_as_json() {
+    let mut local = Local::new();
+    let rows = r#"SELECT d -> 'a' AS a, d -> 'b' AS b, d -> 'c' AS c, d ->> 'b' AS t, coalesce(d -> 'x', d ->> 'a') AS u
+                  FROM (VALUES ('{"a":"12","b":7,"c":{"n":NaN}}')) t(d)"#;
+    local.csv(&format!("COPY ({rows}) TO '@/out.jsonl'"));
+    let expected = r#"{"a":"12","b":7,"c":{"n":"NaN"},"t":"7","u":"12"}"#;
+    assert_eq!(fs::read_to_string(local.path("out.jsonl")).unwrap().trim(), expected);
+}
+
+#[test]
+fn json_functions_see_the_original_values_of_a_struct() {
+    let mut local = Local::new();
+    local.write(
+        "a.jsonl",
+        "{\"d\":{\"a\":1,\"l\":[2]}}\n{\"d\":{\"a\":\"1\",\"l\":3}}\n{\"d\":{\"a\":{\"k\":4}}}\n",
+    );
+    let sql =
+        "SELECT json_type(d, '$.a') AS a, d ->> 'l' AS l FROM '@/a.jsonl' WHERE d ->> 'a' = '1'";
+    assert_eq!(local.csv(sql), "a,l\nnumber,[2]\nstring,3\n");
+    local.write("b.jsonl", "{\"d\":{\"a\":1}}\n{\"d\":{\"a\":\"x\"}}\n");
+    let sql = "SELECT json_type(e, '$.a') AS a FROM (SELECT d AS e FROM '@/b.jsonl')";
+    assert_eq!(local.csv(sql), "a\nnumber\nstring\n");
+}
+
+#[test]
+fn arrow_files_with_different_encodings_are_rejected() {
+    let mut local = Local::new();
+    for (name, first, second) in [("a", "'x'::TEXT", "'y'"), ("b", "['[1]' -> 0]", "['y'::TEXT]")] {
+        local.csv(&format!("COPY (SELECT {first} AS v) TO '@/{name}/1.arrow'"));
+        local.csv(&format!("COPY (SELECT {second} AS v) TO '@/{name}/2.arrow'"));
+        let error = local.csv(&format!("SELECT * FROM '@/{name}/'"));
+        assert!(error.contains("encodes `v` differently"), "{error}");
+    }
+}
+
+#[test]
+fn json_with_reshaped_values_causes_a_warning() {
+    let mut local = Local::new();
+    local.write("a.jsonl", "{\"e\":{\"n\":5},\"l\":[1],\"m\":[1]}\n{\"e\":\"late\",\"l\":2}\n");
+    local.csv("COPY (SELECT * FROM '@/a.jsonl') TO '@/out.jsonl'");
+    assert!(local.warnings().starts_with("`e`, `l` may have values that are only sometimes"));
+    local.csv("COPY (SELECT e.n, m FROM '@/a.jsonl') TO '@/out.jsonl'");
+    assert_eq!(local.warnings(), "");
 }
 
 #[test]

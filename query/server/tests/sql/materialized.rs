@@ -207,3 +207,14 @@ fn tables_that_are_replaced_concurrently_each_get_a_version() {
     let versions = (1..=4).map(|version| fixture.ask(&format!("SELECT * FROM \"t@{version}\"")));
     assert_eq!(versions.collect::<BTreeSet<_>>().len(), 4);
 }
+
+#[test]
+fn extracted_json_of_a_view_is_inserted_as_json() {
+    let fixture = Fixture::new();
+    fixture.served.fill("source", 1, [r#"{"n":6,"s":"7"}"#]);
+    fixture.served.fill("target", 1, ["{}"]);
+    fixture.ask("CREATE MATERIALIZED VIEW m AS SELECT max(value -> 'n') AS n, array_agg(value -> 's') AS s FROM source");
+    fixture.ask("INSERT INTO target SELECT * FROM m");
+    let sql = r#"SELECT value = '{"n":6,"s":["7"]}' AS same FROM target WHERE _offset = 1"#;
+    assert_eq!(fixture.ask(sql), "same\ntrue\n");
+}

@@ -337,6 +337,9 @@ fn a_warning_belongs_to_its_query() {
         ("(row_number() OVER () - 1) / 3", false),
         ("1 / (60 + rank() OVER ()) + 1 / (60 + n)", true),
         ("sign(n) / 2", true),
+        ("n::DECIMAL(9, 2) / 3 IN (SELECT 1.0 / 3)", true),
+        ("n::DECIMAL(9, 2) / 3 IN (1.0 / 3)", false),
+        ("(SELECT avg(1::DECIMAL(9, 2)) INTERSECT SELECT 3.0 / 3)", true),
     ] {
         let sql = format!("SELECT {item} FROM (VALUES (1), (2)) t(n)");
         let result = rpc.ask("query.execute", &json!({ "sql": sql }))["result"].take();

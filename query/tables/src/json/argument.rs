@@ -7,7 +7,7 @@ use datafusion::arrow::array::{Array, ArrayRef, AsArray as _};
 use datafusion::arrow::datatypes::{DataType, Field};
 use datafusion::arrow::util::display::array_value_to_string;
 use pyralog_documents::Jsonb;
-use pyralog_engine::{is_json_number, is_mixed, padded, tensors};
+use pyralog_engine::{extracted_json, is_json_number, is_mixed, padded, tensors};
 use serde_json::Value;
 
 use super::{JSONB, is_json, rejected};
@@ -56,6 +56,11 @@ impl<'a> Argument<'a> {
                     && is_mixed(field) =>
             {
                 Self::Json(text.into())
+            }
+            DataType::Utf8View
+                if let Some(json) = extracted_json(field, array.as_string_view().value(row)) =>
+            {
+                Self::Json(json)
             }
             DataType::Utf8 => Self::Text(array.as_string::<i32>().value(row).into()),
             DataType::Utf8View => Self::Text(array.as_string_view().value(row).into()),

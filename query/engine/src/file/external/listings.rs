@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use datafusion::arrow::datatypes::FieldRef;
 use datafusion::catalog::Session;
 use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::common::{Result, exec_err};
@@ -11,6 +12,7 @@ use datafusion::logical_expr::LogicalPlan;
 use datafusion::prelude::SessionContext;
 
 use super::{ExternalTable, file_schema, list, listing_table};
+use crate::file::columnar::with_plain_encoding;
 use crate::file::format_extension;
 use crate::file::location::FileLocation;
 
@@ -91,7 +93,22 @@ async fn check_positions(table: &ListingTable, state: &dyn Session) -> Result<()
                      read each file by its path, and combine them with UNION ALL BY NAME"
                 );
             }
+            let mut pairs = own.fields().iter().zip(known[1].fields()).filter(|_| is_arrow);
+            if let Some((field, _)) = pairs.find(|(own, other)| differ_in_encoding(own, other)) {
+                return exec_err!(
+                    "{location} encodes `{}` differently from another file\n\
+                     read each file by its path, and combine them with UNION ALL BY NAME",
+                    field.name()
+                );
+            }
         }
     }
     Ok(())
+}
+
+/// Returns whether two types hold the same values, but would need a cast. The reader of Arrow files does not cast.
+fn differ_in_encoding(own: &FieldRef, other: &FieldRef) -> bool {
+    let [plain, other_plain] = [own, other].map(with_plain_encoding);
+    own.data_type() != other.data_type()
+        && plain.data_type().equals_datatype(other_plain.data_type())
 }
