@@ -140,22 +140,25 @@ fn the_limits_of_a_query_apply_on_its_workers() {
     let served = Served::start();
     fill(&served, 2000);
     let start = |limit: [&str; 2]| Program::start(&served, &[&FLOCK[..], &limit].concat());
-    let (hurried, worker) = (start(["--max-time", "3s"]), start(["--max-queries", "1"]));
-    wait_for_servers(&hurried, None, "events");
+    let worker = start(["--max-queries", "1"]);
     // On a busy machine, the time can run out before the worker has been seen at work.
-    wait_until("an exchange", || {
+    let hurried = ["3s", "15s", "55s"].into_iter().find_map(|limit| {
+        let hurried = start(["--max-time", limit]);
+        wait_for_servers(&hurried, None, "events");
         wait_until_idle(&worker);
-        std::thread::scope(|scope| {
+        let has_worked = std::thread::scope(|scope| {
             let (query, mut has_worked) =
                 (scope.spawn(|| sql(&hurried, None, ENDLESS).body), false);
             while !has_worked && !query.is_finished() {
                 has_worked = has_actor(&worker, "exchange");
             }
             let response = query.join().unwrap();
-            assert!(response.contains("ended after 3s"), "{response}");
+            assert!(response.contains(&format!("ended after {limit}")), "{response}");
             has_worked
-        })
+        });
+        has_worked.then_some(hurried)
     });
+    assert!(hurried.is_some(), "the worker never had an exchange");
     wait_until_idle(&worker);
 
     let small = Program::start(&served, &[&FLOCK[..], &["--max-memory", "64MiB"]].concat());
