@@ -86,7 +86,7 @@ pub use interval::{
     interval_of_length, intervals_as_durations, parse_interval, unit_name,
 };
 pub use json::{JsonEncoders, extracted_json, is_double};
-pub use mixed::is_mixed;
+pub use mixed::{classified_items, is_mixed};
 pub use rules::{ExpandRowComparisons, free_names, is_of_doubles, is_volatile};
 pub use rules::{ExpandRowTests, column_subqueries, distinct_names, row_elements};
 pub use rules::{

@@ -30,6 +30,7 @@ use datafusion::logical_expr::{
 };
 
 use crate::limits::{SUMMAND_FRACTION_DIGITS, SUMMAND_PRECISION};
+use crate::rules::{element, with_element};
 use crate::time_text::{instant, is_late, starts_with_date, to_rfc_3339, with_offset};
 
 /// The bias that makes the exponent in a key positive, with nine hexadecimal digits.
@@ -76,23 +77,29 @@ pub fn is_mixed(field: &Field) -> bool {
     Classes::of(field).own() == TextClass::Mixed
 }
 
+/// Returns the field of the items of a list, with the list's class.
+#[must_use]
+pub fn classified_items(list: &Field, items: &Field) -> FieldRef {
+    Classes::of(list).mark(items)
+}
+
 /// The classes of the text in a value, by the path of struct fields that leads to it. A list has the classes of its
 /// elements, and plain text has no entry. Collecting classes takes the widest class for each path.
+///
+/// The metadata of a list is on its own field. On the field of its items, it would be part of the type, and `DataFusion` drops
+/// it there when it copies a single value, as in a cross join.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Classes(BTreeMap<Vec<String>, TextClass>);
 
 impl Classes {
     /// Returns the classes in the metadata of a field.
     pub(crate) fn of(field: &Field) -> Self {
-        match field.data_type() {
-            DataType::List(items) => Self::of(items),
-            DataType::Struct(all) => all.iter().map(|it| Self::of(it).within(it.name())).collect(),
-            _ => {
-                let name = field.metadata().get(CLASS).map(String::as_str);
-                let class = TextClass::NAMES.into_iter().find(|it| Some(it.1) == name);
-                class.map(|it| it.0.into()).unwrap_or_default()
-            }
+        if let DataType::Struct(all) = element(field.data_type()) {
+            return all.iter().map(|it| Self::of(it).within(it.name())).collect();
         }
+        let name = field.metadata().get(CLASS).map(String::as_str);
+        let class = TextClass::NAMES.into_iter().find(|it| Some(it.1) == name);
+        class.map(|it| it.0.into()).unwrap_or_default()
     }
 
     /// Returns the class by which the value itself, or its elements, are compared.
@@ -159,17 +166,21 @@ impl Classes {
 
     /// Returns the field with these classes in its metadata.
     pub(crate) fn mark(&self, field: &Field) -> FieldRef {
-        self.map_leaves(field, &|class, leaf| class.mark(leaf))
+        self.map_leaves(field, &|class, leaf| {
+            let others = leaf.metadata().clone().into_iter().filter(|it| it.0 != CLASS);
+            let mut marked = class.mark(leaf);
+            marked.metadata_mut().extend(others);
+            marked
+        })
     }
 
+    /// Replaces each field that is neither a struct nor a list of structs.
     fn map_leaves(&self, field: &Field, map: &impl Fn(TextClass, Field) -> Field) -> FieldRef {
-        let data_type = match field.data_type() {
-            DataType::List(items) => DataType::List(self.map_leaves(items, map)),
-            DataType::Struct(fields) => DataType::Struct(
-                fields.iter().map(|it| self.field(it.name()).map_leaves(it, map)).collect(),
-            ),
-            _ => return Arc::new(map(self.written(), field.clone())),
+        let DataType::Struct(fields) = element(field.data_type()) else {
+            return Arc::new(map(self.written(), field.clone()));
         };
+        let fields = fields.iter().map(|it| self.field(it.name()).map_leaves(it, map));
+        let data_type = with_element(field.data_type(), &DataType::Struct(fields.collect()));
         Arc::new(field.clone().with_data_type(data_type))
     }
 }
@@ -485,8 +496,11 @@ impl ScalarUDFImpl for KeyFunction {
         let field = Field::new(self.name(), call.arg_fields[0].data_type().clone(), true);
         Ok(self.classes.map_leaves(&field, &|class, leaf| {
             let has_keys = class >= TextClass::Times;
-            let leaf =
-                if has_keys { Field::new(leaf.name(), DataType::Utf8View, true) } else { leaf };
+            let leaf = if has_keys {
+                Field::new(leaf.name(), with_element(leaf.data_type(), &DataType::Utf8View), true)
+            } else {
+                leaf
+            };
             let is_value = self.conversion == KeyConversion::Value;
             TextClass::mark(if is_value { class } else { TextClass::Plain }, leaf)
         }))

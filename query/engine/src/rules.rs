@@ -137,7 +137,7 @@ pub use final_types::{is_of_doubles, mark_unions, unify_results, unify_unions};
 pub use frames::{QUOTED_OFFSET, range_offsets};
 pub(crate) use keys::Keyless;
 pub(crate) use late_times::reject_late_times;
-pub(crate) use literals::compute_exactly;
+pub(crate) use literals::{compute_exactly, element, with_element};
 pub(crate) use local_times::ZonedStrings;
 pub(crate) use long_literals::LongLiterals;
 pub use numbers::{TRUE_DIVIDE, scale_interval};

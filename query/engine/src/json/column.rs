@@ -90,7 +90,7 @@ impl Column {
                 }))
             }
             Kind::List(items) => Self::List(Box::new(ListColumn {
-                field: items.field("item"),
+                field: items.item_field(),
                 items: Self::new(items),
                 ends: vec![0],
                 nulls: NullBufferBuilder::new(0),

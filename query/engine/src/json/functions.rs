@@ -6,7 +6,6 @@ use std::sync::Arc;
 use datafusion::arrow::array::{Array as _, ArrayRef, AsArray as _, StringViewArray};
 use datafusion::arrow::compute::cast;
 use datafusion::arrow::datatypes::{DataType, Field, FieldRef};
-use datafusion::arrow::json::writer::make_encoder;
 use datafusion::common::{Column, DFSchema, Result, TableReference, exec_datafusion_err, plan_err};
 use datafusion::functions::core::expr_fn::get_field;
 use datafusion::functions_nested::expr_fn::{array_element, map_extract};
@@ -21,10 +20,10 @@ use datafusion::sql::sqlparser::ast::BinaryOperator;
 use serde::de::IgnoredAny;
 
 use super::cursor::{Cursor, Text, text_of};
+use super::encode;
 use super::kind::Kind;
-use super::writer::mixed_options;
 use crate::computed::counted;
-use crate::mixed::{TextClass, is_mixed};
+use crate::mixed::{Classes, TextClass, is_mixed};
 
 /// The result that a function derives from the value at a path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -252,17 +251,12 @@ fn is_json(text: &str) -> bool {
 
 /// Returns the values of a column as text, with structs and lists as JSON.
 fn as_text(field: &FieldRef, column: &ArrayRef) -> Result<StringViewArray> {
-    if !column.data_type().is_nested() {
-        return Ok(cast(column, &DataType::Utf8View)?.as_string_view().clone());
-    }
-    let options = mixed_options();
-    let mut encoder = make_encoder(field, column, &options)?;
-    let encode = |row| {
-        let mut json = Vec::new();
-        column.is_valid(row).then(|| encoder.encode(row, &mut json))?;
-        String::from_utf8(json).ok()
+    let texts = if column.data_type().is_nested() {
+        cast(&encode(column, &Classes::of(field))?, &DataType::Utf8View)
+    } else {
+        cast(column, &DataType::Utf8View)
     };
-    Ok((0..column.len()).map(encode).collect())
+    Ok(texts?.as_string_view().clone())
 }
 
 impl ScalarUDFImpl for JsonFunction {

@@ -137,18 +137,27 @@ impl Kind {
                 let parts = fields.parts();
                 DataType::Struct(parts.iter().map(|(name, kind)| kind.field(name)).collect())
             }
-            Self::List(items) => DataType::List(items.field("item")),
+            Self::List(items) => DataType::List(items.item_field()),
         }
     }
 
     pub(crate) fn field(&self, name: &str) -> FieldRef {
-        let class = match self {
+        Arc::new(self.class().mark(Field::new(name, self.data_type(), true)))
+    }
+
+    /// Returns the field for the items of a list of this type. The list has their class.
+    pub(crate) fn item_field(&self) -> FieldRef {
+        Arc::new(Field::new_list_field(self.data_type(), true))
+    }
+
+    fn class(&self) -> TextClass {
+        match self {
             Self::Time => TextClass::Times,
             Self::Mixed => TextClass::Mixed,
             Self::Ambiguous => TextClass::Ambiguous,
+            Self::List(items) => items.class(),
             _ => TextClass::Plain,
-        };
-        Arc::new(class.mark(Field::new(name, self.data_type(), true)))
+        }
     }
 }
 

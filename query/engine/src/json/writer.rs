@@ -23,7 +23,7 @@ use crate::{padded, tensors};
 pub(crate) fn encode(values: &ArrayRef, classes: &Classes) -> Result<StringArray, ArrowError> {
     let field = classes.mark(&Field::new("", values.data_type().clone(), true));
     let values = cast(values, field.data_type())?;
-    let options = mixed_options();
+    let options = EncoderOptions::default().with_encoder_factory(Arc::new(MixedEncoders));
     let mut encoder = make_encoder(&field, &values, &options)?;
     let (mut texts, mut json) = (StringBuilder::new(), Vec::new());
     for row in 0..values.len() {
@@ -36,11 +36,6 @@ pub(crate) fn encode(values: &ArrayRef, classes: &Classes) -> Result<StringArray
         }
     }
     Ok(texts.finish())
-}
-
-/// Returns the options that encode text by the classes in the metadata of its field.
-pub(super) fn mixed_options() -> EncoderOptions {
-    EncoderOptions::default().with_encoder_factory(Arc::new(MixedEncoders))
 }
 
 /// Returns the JSON that a text stands for, if its field has the result of `->` or `json_extract`.

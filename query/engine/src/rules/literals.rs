@@ -383,12 +383,12 @@ fn compute_plan(plan: LogicalPlan) -> Result<LogicalPlan> {
 }
 
 /// Returns the type of a list's innermost elements, or any other type itself.
-pub(super) fn element(data_type: &DataType) -> &DataType {
+pub(crate) fn element(data_type: &DataType) -> &DataType {
     if let DataType::List(item) = data_type { element(item.data_type()) } else { data_type }
 }
 
 /// Replaces the [`element`] of a type.
-pub(super) fn with_element(data_type: &DataType, to: &DataType) -> DataType {
+pub(crate) fn with_element(data_type: &DataType, to: &DataType) -> DataType {
     let DataType::List(item) = data_type else { return to.clone() };
     DataType::List(Arc::new((**item).clone().with_data_type(with_element(item.data_type(), to))))
 }

@@ -176,7 +176,8 @@ fn text_that_is_combined_with_mixed_values_stays_text() {
         "SELECT a.l || b.l AS l FROM '@/b.jsonl' b, '@/a.jsonl' a",
         "WITH RECURSIVE r AS (SELECT v, 1 AS n FROM '@/a.jsonl' UNION ALL SELECT b.v, 2 FROM r, '@/b.jsonl' b WHERE n = 1) SELECT v FROM r",
     ] {
-        local.csv(&format!("COPY ({rows}) TO '@/out.jsonl'"));
+        let count = local.csv(&format!("COPY ({rows}) TO '@/out.jsonl'"));
+        assert!(count.starts_with("count"), "{count}");
         assert!(fs::read_to_string(local.path("out.jsonl")).unwrap().contains("\"12\""), "{rows}");
         assert!(local.warnings().contains("all values as strings"), "{rows}");
     }
@@ -213,9 +214,35 @@ fn json_functions_see_the_original_values_of_a_struct() {
 }
 
 #[test]
+fn lists_of_mixed_values_and_times_pass_through_every_operator() {
+    let mut local = Local::new();
+    local.write(
+        "a.jsonl",
+        "{\"i\":1,\"l\":[100,9],\"t\":[\"2026-01-01\"]}\n{\"i\":2,\"l\":[\"x\"],\"t\":[]}\n",
+    );
+    local.write("b.jsonl", "{\"n\":1}\n");
+    for rows in [
+        "SELECT l, t FROM a, '@/b.jsonl' WHERE i = 1",
+        "SELECT lag(l) OVER w AS l, lag(t) OVER w AS t FROM a WINDOW w AS (ORDER BY i) ORDER BY i DESC LIMIT 1",
+        "SELECT (SELECT l FROM a WHERE i = 1) AS l, (SELECT t FROM a WHERE i = 1) AS t",
+        "SELECT first_value(l ORDER BY i) AS l, max(t) AS t FROM a",
+        "SELECT any_value(l) AS l, (array_agg(t ORDER BY i))[1] AS t FROM a WHERE i = 1 GROUP BY i",
+    ] {
+        let rows = format!(
+            "WITH a AS (SELECT * FROM '@/a.jsonl') SELECT array_sort(l) AS l, t FROM ({rows})"
+        );
+        assert_eq!(local.csv(&format!("COPY ({rows}) TO '@/out.jsonl'")), "count\n1\n", "{rows}");
+        let written = fs::read_to_string(local.path("out.jsonl")).unwrap();
+        assert_eq!(written, "{\"l\":[9,100],\"t\":[\"2026-01-01\"]}\n", "{rows}");
+    }
+}
+
+#[test]
 fn arrow_files_with_different_encodings_are_rejected() {
     let mut local = Local::new();
-    for (name, first, second) in [("a", "'x'::TEXT", "'y'"), ("b", "['[1]' -> 0]", "['y'::TEXT]")] {
+    for (name, first, second) in
+        [("a", "'x'::TEXT", "'y'"), ("b", "{'k': '[1]' -> 0}", "{'k': 'y'::TEXT}")]
+    {
         local.csv(&format!("COPY (SELECT {first} AS v) TO '@/{name}/1.arrow'"));
         local.csv(&format!("COPY (SELECT {second} AS v) TO '@/{name}/2.arrow'"));
         let error = local.csv(&format!("SELECT * FROM '@/{name}/'"));

@@ -193,7 +193,7 @@ pub(super) fn check_json(mut json: &str) -> Result<()> {
 /// Returns whether a column of a log differs from its JSON: mixed values are text, and each object has the members of all others.
 pub(super) fn differs_from_json(field: &Field) -> bool {
     match field.data_type() {
-        DataType::List(items) => differs_from_json(items),
+        DataType::List(items) => pyralog_engine::is_mixed(field) || differs_from_json(items),
         own @ DataType::Struct(_) => ColumnType::of_values(own).is_err(),
         _ => pyralog_engine::is_mixed(field),
     }

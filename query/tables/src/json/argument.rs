@@ -7,7 +7,7 @@ use datafusion::arrow::array::{Array, ArrayRef, AsArray as _};
 use datafusion::arrow::datatypes::{DataType, Field};
 use datafusion::arrow::util::display::array_value_to_string;
 use pyralog_documents::Jsonb;
-use pyralog_engine::{extracted_json, is_json_number, is_mixed, padded, tensors};
+use pyralog_engine::{classified_items, extracted_json, is_json_number, is_mixed, padded, tensors};
 use serde_json::Value;
 
 use super::{JSONB, is_json, rejected};
@@ -65,7 +65,7 @@ impl<'a> Argument<'a> {
             DataType::Utf8 => Self::Text(array.as_string::<i32>().value(row).into()),
             DataType::Utf8View => Self::Text(array.as_string_view().value(row).into()),
             DataType::List(element) => {
-                let lists = array.as_list::<i32>();
+                let (lists, element) = (array.as_list::<i32>(), &classified_items(field, element));
                 let bound = |row: usize| lists.value_offsets()[row].cast_unsigned() as usize;
                 let read = |at| Self::read(element, &**lists.values(), at);
                 Self::List((bound(row)..bound(row + 1)).map(read).collect::<Result<_>>()?)
