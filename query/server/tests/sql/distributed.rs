@@ -40,6 +40,15 @@ fn wait_for_servers(program: &Program, who: Who, log: &str) {
     wait_until("two servers", || analyze(program, who, &query).contains("servers=2,"));
 }
 
+/// Waits until a server lists the actors of another. It runs no query, so the server's time limit does not apply.
+fn wait_for_peer(program: &Program, peer: &Program) {
+    let name = peer.ask("GET /actors", "", "").json()["server"].take();
+    wait_until("the peer", || {
+        let all = program.ask("GET /actors", "", "").json();
+        all["actors"].as_array().unwrap().iter().any(|it| it["server"] == name)
+    });
+}
+
 fn has_actor(program: &Program, name: &str) -> bool {
     let all = program.ask("GET /actors", "", "").json();
     all["actors"]
@@ -144,7 +153,7 @@ fn the_limits_of_a_query_apply_on_its_workers() {
     // On a busy machine, the time can run out before the worker has been seen at work.
     let hurried = ["3s", "15s", "55s"].into_iter().find_map(|limit| {
         let hurried = start(["--max-time", limit]);
-        wait_for_servers(&hurried, None, "events");
+        wait_for_peer(&hurried, &worker);
         wait_until_idle(&worker);
         let has_worked = std::thread::scope(|scope| {
             let (query, mut has_worked) =
