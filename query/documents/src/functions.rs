@@ -6,9 +6,11 @@ use datafusion::arrow::array::{
     Array, ArrayRef, AsArray, BooleanArray, ListBuilder, StringArray, StringBuilder,
 };
 use datafusion::arrow::datatypes::DataType;
+use datafusion::common::types::logical_string;
 use datafusion::common::{DataFusionError, ScalarValue};
 use datafusion::logical_expr::{
-    ColumnarValue, ScalarUDF, Signature, SimpleScalarUDF, TypeSignature, Volatility,
+    Coercion, ColumnarValue, ScalarUDF, Signature, SimpleScalarUDF, TypeSignature,
+    TypeSignatureClass, Volatility,
 };
 use sxd_xpath::Value;
 
@@ -130,8 +132,12 @@ impl Batch {
 
 fn function(name: &'static str, output: DataType, kernel: Kernel) -> ScalarUDF {
     let arguments_max = if name.starts_with("xpath") { 3 } else { 2 };
+    // Each argument keeps its type of text. With a common type, a path beside a `jsonb` would be parsed as JSON.
+    let text = Coercion::new_exact(TypeSignatureClass::Native(logical_string()));
     let signature = Signature::one_of(
-        (2..=arguments_max).map(TypeSignature::String).collect(),
+        (2..=arguments_max)
+            .map(|count| TypeSignature::Coercible(vec![text.clone(); count]))
+            .collect(),
         Volatility::Immutable,
     );
     let body = Arc::new(move |arguments: &[ColumnarValue]| invoke(name, kernel, arguments));

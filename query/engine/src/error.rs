@@ -35,6 +35,24 @@ impl fmt::Display for StateUnavailable {
 
 impl Error for StateUnavailable {}
 
+/// A statement needs [parts of its tables](crate::rules::TextParts) both as text and with their structure.
+#[derive(Clone, Debug)]
+pub(crate) struct StructureConflict {
+    pub(crate) parts: String,
+}
+
+impl fmt::Display for StructureConflict {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            formatter,
+            "{} has values of several types, and cannot be both JSON and a struct or a list in one statement",
+            self.parts
+        )
+    }
+}
+
+impl Error for StructureConflict {}
+
 /// Wraps `error` so that a plan can propagate it.
 pub fn external(error: impl Error + Send + Sync + 'static) -> DataFusionError {
     DataFusionError::External(Box::new(error))

@@ -3,7 +3,6 @@
 //! `DataFusion` encodes and partitions the rows. This module then names and compresses the files, and publishes them.
 
 mod columns;
-mod losses;
 mod quoting;
 mod safetensors;
 mod staging;
@@ -34,7 +33,6 @@ use crate::padded::Form;
 use crate::session::{Session, Sink, Stopped};
 use crate::tensors::{Budget, SAFETENSORS, ZARR};
 pub use columns::with_unique_names;
-pub(crate) use losses::json_warnings;
 pub use quoting::Quoting;
 pub(crate) use staging::STAGING_PREFIX;
 use staging::{FILE_PREFIX, LocalStaging, is_exported, staging_name};

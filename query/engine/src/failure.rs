@@ -13,7 +13,7 @@ use pyralog_client::{ClientError, ErrorCode, ErrorReply};
 pub use pyralog_text::exit::Status;
 use serde_json::{Value, json};
 
-use crate::error::{TypeMismatch, cause};
+use crate::error::{StructureConflict, TypeMismatch, cause};
 use crate::padded;
 
 const CAST_TEXT: &str = "cast the text, as in n::DOUBLE, t::TIMESTAMP or b::BOOLEAN; TRY_CAST gives null for the values that it cannot convert";
@@ -246,6 +246,10 @@ pub fn explain(error: &DataFusionError) -> Failure {
     if let Some(mismatch) = cause::<TypeMismatch>(error) {
         return Failure::new(Status::Failure, mismatch.to_string()).hint("run the query again");
     }
+    if let Some(conflict) = cause::<StructureConflict>(error) {
+        let hint = "select its parts with JSON functions, as in x ->> 'name' and x ->> 0";
+        return Failure::usage(conflict.to_string()).hint(hint);
+    }
     let place = diagnostic(error).and_then(place_of);
     let failure = match error.find_root() {
         DataFusionError::SchemaError(error, _) => explain_schema(error),
@@ -299,7 +303,7 @@ fn explain_text(status: Status, text: &str) -> Failure {
     let text = padded.into_iter().fold(text.to_owned(), |text, (value, name)| {
         text.replace(&padded::padded_type(value).to_string(), name)
     });
-    let text = with_tensor_names(&text);
+    let text = without_metadata(&with_tensor_names(&text));
     let mut lines = text.lines().filter(|line| !line.trim().is_empty());
     let message = without_debug_output(lines.next().unwrap_or("the query failed"));
     let failure = Failure::new(status, message.trim_end_matches('.'));
@@ -314,6 +318,9 @@ fn explain_text(status: Status, text: &str) -> Failure {
     }
     if message.contains("Utf8View") && message.to_lowercase().contains("boolean") {
         return failure.hint(CAST_TEXT);
+    }
+    if message.contains("Unsupported CAST from Struct") && message.contains(") to Utf8") {
+        return failure.hint("write to_json(x)::TEXT");
     }
     if message.ends_with("operator: PGOverlap") {
         return Failure::usage("`&&` is not supported").hint("write array_has_any(a, b)");
@@ -335,6 +342,13 @@ fn with_tensor_names(text: &str) -> String {
     names.fold(text.to_owned(), |text, name| {
         text.replace(&format!("Struct(\"${name}\": LargeBinary)"), name)
     })
+}
+
+/// Removes the metadata of the fields in Arrow types.
+fn without_metadata(text: &str) -> String {
+    let mut parts = text.split(", metadata: {");
+    let first = parts.next();
+    first.into_iter().chain(parts.map(|it| it.split_once('}').map_or(it, |it| it.1))).collect()
 }
 
 /// Truncates a message before a syntax tree or an expression in Rust's debug format. The node's name is kept.

@@ -43,26 +43,23 @@ impl ResolvedTable {
         time_zone: &str,
     ) -> Option<Arc<dyn TableProvider>> {
         let is_structured = &|name: &str| usage.is_structured(name, varying);
-        let for_statement = |schema: &RecordSchema| {
-            let mut schema = schema.clone();
-            schema.fields.keep_documents(&|name| usage.is_document(name));
-            schema
-        };
         Some(match self {
             Self::Log(log, schema) => {
-                let mut schema = for_statement(schema);
+                let mut schema = schema.clone();
                 for field in declared {
                     if !schema.fields.names().any(|name| name.eq_ignore_ascii_case(field)) {
                         schema.fields.add_null_field(field);
                     }
                 }
                 let columns = schema.log_columns(is_structured, time_zone);
-                Arc::new(RecordTable::new(Arc::new(log.clone()), columns))
+                let table = RecordTable::new(Arc::new(log.clone()), columns);
+                Arc::new(table.with_irregular_parts(&schema.fields))
             }
-            Self::Files(files, schema) => Arc::new(RecordTable::new(
-                Arc::new(files.clone()),
-                for_statement(schema).file_columns(is_structured),
-            )),
+            Self::Files(files, schema) => {
+                let columns = schema.file_columns(is_structured);
+                let table = RecordTable::new(Arc::new(files.clone()), columns);
+                Arc::new(table.with_irregular_parts(&schema.fields))
+            }
             Self::Binary(table) => Arc::clone(table),
             Self::View(_) => return None,
         })

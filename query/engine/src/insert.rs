@@ -29,12 +29,11 @@ use futures_util::TryStreamExt as _;
 use pyralog_client::{Client, Permission, Producer, ProducerConfig, Record, Timestamp};
 
 use crate::error::external;
-use crate::export::json_warnings;
 use crate::failure::{Failure, explain};
 use crate::json;
 use crate::mixed::Classes;
 use crate::padded::{self, Form};
-use crate::rules::result_classes;
+use crate::rules::{json_warnings, result_classes};
 use crate::schema::{SYSTEM, headers_type};
 use crate::session::{Session, Sink};
 use crate::statement::dotted;
@@ -182,7 +181,7 @@ impl Session {
             Ok(true)
         };
         self.run_on(&insert.query, &mut tables, &mut inspect, &mut rows).await?;
-        for warning in json_warnings(&query, &tables) {
+        for warning in json_warnings(&query).map_err(|error| explain(&error))? {
             self.warn(warning);
         }
         let classes = result_classes(&query);

@@ -85,9 +85,11 @@ pub use interval::{
     IntervalError, canonical_interval, format_clock, format_interval, interval_length,
     interval_of_length, intervals_as_durations, parse_interval, unit_name,
 };
-pub use json::{JsonEncoders, extracted_json, is_double};
+pub use json::{
+    JSONB, JsonEncoders, is_double, is_json, json_of_text, mixed_document, nested_json,
+};
 pub use mixed::{classified_items, is_mixed};
-pub use rules::{ExpandRowComparisons, free_names, is_of_doubles, is_volatile};
+pub use rules::{ExpandRowComparisons, builds_json, free_names, is_of_doubles, is_volatile};
 pub use rules::{ExpandRowTests, column_subqueries, distinct_names, row_elements};
 pub use rules::{
     MATCHED, QUOTED_OFFSET, TRUE_DIVIDE, add_matched_columns, range_offsets, scale_interval,

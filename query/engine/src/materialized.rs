@@ -36,7 +36,7 @@ use crate::follow::CollectedRows;
 use crate::found::{ResolvedTable, Tables};
 use crate::log::Log;
 use crate::moment;
-use crate::rules::{mark_table, result_classes};
+use crate::rules::{mark_table, result_classes, storage_warnings};
 use crate::session::{Session, Stopped, parse};
 use crate::statement::dotted;
 use definitions::Definition;
@@ -165,6 +165,11 @@ impl Session {
             return Ok(Arc::new(ViewTable::new(query, None)));
         }
         let (changing, classes) = (volatile_part(&query)?, result_classes(&query));
+        if *goal == Goal::Define {
+            for warning in storage_warnings(&query, true)? {
+                self.warn(warning);
+            }
+        }
         // With a single stream, each aggregate has one phase, directly above its input.
         let (plan, context) = Box::pin(self.physical(query, true)).await?;
         if *goal == Goal::Define {
@@ -319,7 +324,9 @@ impl Session {
         };
         let sql = format!("CREATE MATERIALIZED VIEW {quoted} AS {query}");
         let Some(definition) = Definition::of(&sql) else {
-            return Err(Failure::usage("this query cannot be stored as a view definition"));
+            return Err(Failure::usage("this query cannot be stored as a view definition").hint(
+                "the types json and jsonb, and functions such as to_json, need CREATE VIEW",
+            ));
         };
         let named = self.named(&definition.query)?;
         if named.iter().any(|(_, name)| definitions.contains_key(&name.to_lowercase())) {

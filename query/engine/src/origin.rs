@@ -104,7 +104,7 @@ pub(crate) fn comes_from(
 }
 
 /// Returns the expression over the inputs of a node that one of its columns has the values of.
-fn source(column: &Column, node: &LogicalPlan) -> Option<Expr> {
+pub(crate) fn source(column: &Column, node: &LogicalPlan) -> Option<Expr> {
     let at = node.schema().maybe_index_of_column(column)?;
     let from_end = node.schema().fields().len() - 1 - at;
     let call = |calls: &[Expr]| calls.iter().nth_back(from_end).cloned();

@@ -15,12 +15,14 @@ mod classes;
 mod clauses;
 mod coercion;
 mod comparison;
+mod converted_tables;
 mod counted;
 mod date_bin;
 mod differences;
 mod digits;
 mod distances;
 mod distinct_rows;
+mod documents;
 mod equal_quotients;
 mod equal_times;
 mod equal_values;
@@ -36,6 +38,7 @@ mod hidden_values;
 mod instants;
 mod keys;
 mod late_times;
+mod lineage;
 mod lists;
 mod literals;
 mod local_times;
@@ -88,7 +91,6 @@ mod values;
 mod whole_row;
 mod wildcards;
 mod with;
-mod zoned_tables;
 mod zones;
 
 use std::collections::hash_map::{Entry, HashMap};
@@ -126,9 +128,12 @@ pub(crate) use classes::{
     is_work_table, mark_table, mark_table_columns, misread_columns, result_classes,
 };
 pub(crate) use clauses::{bind_aliases, order_by_aggregates};
+pub(crate) use converted_tables::{ConvertedTables, in_zone, without_jsonb};
 pub(crate) use counted::count_copies;
 pub(crate) use differences::output_durations;
 pub(crate) use distances::DISTANCE_PREFIX;
+pub use documents::builds_json;
+pub(crate) use documents::{TextParts, function_warnings, json_warnings, storage_warnings};
 pub(crate) use equal_quotients::{looks_up_quotients, searches_quotients};
 pub(crate) use facts::{OpaqueExec, join_type};
 pub(crate) use field_names::needs_field_names;
@@ -170,7 +175,6 @@ pub(crate) use using::merge_using_columns;
 pub use whole_row::{MATCHED, add_matched_columns, table_name};
 pub(crate) use wildcards::CheckReplacedNames;
 pub use with::{free_names, is_volatile};
-pub(crate) use zoned_tables::{ZonedTables, in_zone};
 
 /// Rewrites the syntax that the planner would misread.
 ///

@@ -33,9 +33,9 @@ use crate::bridge;
 use crate::cache::QueryCache;
 use crate::computed::physical_plan;
 use crate::distributed::{Coordinator, Distribution};
-use crate::error::{StateUnavailable, cause, external};
+use crate::error::{StateUnavailable, StructureConflict, cause, external};
 use crate::execution::execute;
-use crate::export::{ExportFormat, json_warnings};
+use crate::export::ExportFormat;
 use crate::failure::{Failure, explain};
 pub use crate::file::Warnings;
 use crate::follow::CollectedRows;
@@ -336,8 +336,9 @@ impl Session {
                     let inferred = self.infer_schemas(statement, tables, Some(&Extent::All));
                     is_complete = Box::pin(inferred).await?;
                 }
-                Err(Stopped::Plan(_))
+                Err(Stopped::Plan(error))
                     if varying == Varying::Structured
+                        && cause::<StructureConflict>(&error).is_none()
                         && tables.values().any(ResolvedTable::has_varying_field) =>
                 {
                     varying = Varying::Text;
@@ -416,12 +417,7 @@ impl Session {
             return Ok(0);
         }
         sink.planned(&plan);
-        let losses = match &plan {
-            LogicalPlan::Copy(it) if it.file_type.get_ext() == "json" => {
-                json_warnings(&it.input, tables)
-            }
-            _ => Vec::new(),
-        };
+        let losses = rules::storage_warnings(&plan, false)?;
         let mut plan = rules::mark_table_columns(plan.with_param_values(self.parameters.clone())?)?;
         let export = format.map(|format| format.stage(&mut plan, &self.context.state()));
         let export = export.transpose()?.flatten();

@@ -1,5 +1,6 @@
 //! The `DataFusion` table provider for the records of logs and text files.
 
+use std::collections::BTreeSet;
 use std::fmt::Debug;
 use std::sync::Arc;
 
@@ -12,10 +13,11 @@ use datafusion::physical_plan::ExecutionPlan;
 
 use crate::bounds::ScanBounds;
 use crate::condition::Condition;
+use crate::json::{IrregularPart, Kind, ObservedFields, Selector};
 use crate::log::Log;
 use crate::records::ScanTask;
 use crate::scan::{Output, Scan};
-use crate::schema::TableColumn;
+use crate::schema::{Source, TableColumn};
 use crate::search::log_index::{ScanRequest, indexed_tasks};
 
 /// A source of records: a log or a set of files.
@@ -42,17 +44,50 @@ pub(crate) trait RecordSource: Debug + Send + Sync {
 pub(crate) struct AllStreams;
 
 /// A table over a [`RecordSource`].
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct RecordTable {
     origin: Arc<dyn RecordSource>,
     columns: Vec<TableColumn>,
     schema: SchemaRef,
+    irregular_parts: Vec<IrregularPart>,
 }
 
 impl RecordTable {
     pub(crate) fn new(origin: Arc<dyn RecordSource>, columns: Vec<TableColumn>) -> Self {
         let fields: Vec<_> = columns.iter().map(|column| Arc::clone(&column.field)).collect();
-        Self { origin, columns, schema: Arc::new(Schema::new(fields)) }
+        Self { origin, columns, schema: Arc::new(Schema::new(fields)), irregular_parts: Vec::new() }
+    }
+
+    /// Finds the irregular parts of the columns, whose types must have come from `observed`.
+    pub(crate) fn with_irregular_parts(mut self, observed: &ObservedFields) -> Self {
+        for TableColumn { source, field } in &self.columns {
+            if let Source::Field(path, kind) = source {
+                self.irregular_parts.extend(observed.irregular_parts(&path[0], kind, field.name()));
+            }
+        }
+        self
+    }
+
+    pub(crate) fn irregular_parts(&self) -> &[IrregularPart] {
+        &self.irregular_parts
+    }
+
+    /// Makes the parts of the columns at these paths mixed text.
+    pub(crate) fn with_text(mut self, paths: &BTreeSet<Vec<Selector>>) -> Self {
+        for TableColumn { source, field } in &mut self.columns {
+            let Source::Field(_, kind) = source else { continue };
+            let column = Selector::Field(field.name().clone());
+            for path in paths.iter().filter(|it| it[0] == column) {
+                let is_ambiguous =
+                    self.irregular_parts.iter().any(|it| it.is_ambiguous && it.path == *path);
+                if let Some(part) = kind.part_mut(&path[1..]) {
+                    *part = if is_ambiguous { Kind::Ambiguous } else { Kind::Mixed };
+                }
+            }
+            *field = kind.field(field.name());
+        }
+        self.irregular_parts.retain(|part| !paths.iter().any(|it| part.path.starts_with(it)));
+        Self { irregular_parts: self.irregular_parts, ..Self::new(self.origin, self.columns) }
     }
 
     pub(crate) fn is_log(&self) -> bool {

@@ -5,9 +5,9 @@ use std::ops::ControlFlow;
 
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{
-    AccessExpr, BinaryOperator, DataType, Expr, FunctionArg, FunctionArgExpr, FunctionArguments,
-    GroupByExpr, LimitClause, ObjectName, Query, Select, SelectItem, SetExpr, Subscript,
-    TableFactor, Value, VisitorMut,
+    AccessExpr, DataType, Expr, FunctionArg, FunctionArgExpr, FunctionArguments, GroupByExpr,
+    LimitClause, ObjectName, Query, Select, SelectItem, SetExpr, Subscript, TableFactor, Value,
+    VisitorMut,
 };
 
 use crate::schema::SYSTEM;
@@ -40,10 +40,8 @@ pub(crate) enum Varying {
 pub(crate) struct Usage {
     /// The names, in lower case, that the statement uses as a struct or as a list.
     structured: BTreeSet<String>,
-    /// The names, in lower case, that the statement casts to a scalar type or reads as JSON text.
+    /// The names, in lower case, that the statement casts to a scalar type.
     textual: BTreeSet<String>,
-    /// The names, in lower case, that the statement passes to a JSON function.
-    documents: BTreeSet<String>,
     /// Whether the statement may read a column whose type is inferred.
     reads_inferred_column: bool,
     /// The number of references to each table.
@@ -66,25 +64,11 @@ impl Usage {
             || default == Varying::Structured && !self.textual.contains(&name)
     }
 
-    /// Returns whether a JSON function reads a field.
-    pub(crate) fn is_document(&self, name: &str) -> bool {
-        self.documents.contains(&name.to_lowercase())
-    }
-
     pub(crate) fn extent(&self, table: &str) -> Extent {
         match self.extents.get(table).filter(|_| self.references.get(table) == Some(&1)) {
             Some(_) if !self.reads_inferred_column => Extent::Nothing,
             extent => extent.cloned().unwrap_or(Extent::All),
         }
-    }
-
-    fn mark_textual(&mut self, expr: &Expr) {
-        self.textual.extend(path(expr).last().map(|name| name.to_lowercase()));
-    }
-
-    fn mark_document(&mut self, expr: &Expr) {
-        self.mark_textual(expr);
-        self.documents.extend(path(expr).last().map(|name| name.to_lowercase()));
     }
 
     fn mark_structured(&mut self, expr: &Expr) {
@@ -207,11 +191,8 @@ impl VisitorMut for Usage {
             } => {
                 self.mark_structured(list);
             }
-            Expr::Cast { expr: text, .. } => self.mark_textual(text),
-            Expr::BinaryOp {
-                left, op: BinaryOperator::Arrow | BinaryOperator::LongArrow, ..
-            } => {
-                self.mark_document(left);
+            Expr::Cast { expr: text, .. } => {
+                self.textual.extend(path(text).last().map(|name| name.to_lowercase()));
             }
             Expr::Function(call) => {
                 // Without such a function, the planner takes `current_user`, `session_user` and `current_catalog` for columns.
@@ -219,12 +200,9 @@ impl VisitorMut for Usage {
                     && ["user", "catalog"].iter().any(|it| dotted(&call.name).ends_with(it));
                 if let FunctionArguments::List(list) = &call.args
                     && let [FunctionArg::Unnamed(FunctionArgExpr::Expr(first)), ..] = &list.args[..]
+                    && takes_structure(&dotted(&call.name).to_lowercase())
                 {
-                    match dotted(&call.name).to_lowercase() {
-                        name if takes_structure(&name) => self.mark_structured(first),
-                        name if name.starts_with("json_") => self.mark_document(first),
-                        _ => {}
-                    }
+                    self.mark_structured(first);
                 }
             }
             _ => {}

@@ -17,7 +17,6 @@ use std::sync::Arc;
 
 use datafusion::arrow::array::{ArrayRef, AsArray as _, LargeStringArray};
 use datafusion::arrow::compute::cast;
-use datafusion::arrow::datatypes::{DataType, Field};
 use datafusion::common::DFSchema;
 use datafusion::execution::{FunctionRegistry as _, SessionState, SessionStateBuilder};
 use datafusion::logical_expr::{Expr as Logical, ExprSchemable as _};
@@ -28,14 +27,12 @@ use pyralog_documents::{DocumentError, Jsonb};
 use pyralog_engine::failure::Failure;
 use pyralog_engine::session::Session;
 use pyralog_engine::statement::call;
+pub use pyralog_engine::{JSONB, is_json};
 
-use crate::TYPE_KEY;
 use crate::dialect::quoted;
 use crate::error::{Result, arrow, fail};
 use crate::expression::Scope;
-
-/// The Arrow type of `jsonb`.
-pub const JSONB: DataType = DataType::LargeUtf8;
+pub(crate) use comparison::has_jsonb;
 
 /// The end of the message for an expression that would have to parse text as JSON.
 pub const MIXED_TYPES: &str = "jsonb with another type";
@@ -86,13 +83,6 @@ pub(crate) fn canonical(texts: &ArrayRef) -> Result<ArrayRef> {
     let convert = |text| Jsonb::parse(text).and_then(|it| it.to_text()).map_err(rejected);
     let values = texts.as_string::<i64>().iter().map(|text| text.map(convert).transpose());
     Ok(Arc::new(values.collect::<Result<LargeStringArray>>()?))
-}
-
-/// Returns whether a field has the type `json`. A cast to text keeps the tag, but changes the Arrow type.
-#[must_use]
-pub fn is_json(field: &Field) -> bool {
-    *field.data_type() == DataType::Utf8
-        && field.metadata().get(TYPE_KEY).is_some_and(|it| it == "json")
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "it is passed to `map_err`")]

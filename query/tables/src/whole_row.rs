@@ -12,7 +12,7 @@ use pyralog_engine::statement::visit;
 use pyralog_engine::{add_matched_columns, table_name};
 
 use crate::dialect::{binary, last_name, name, quoted, take};
-use crate::json::syntax::{ROW, takes_rows};
+use crate::json::syntax::ROW;
 
 /// Adds the hidden columns, and the operator [`ROW`] to the arguments that need it. Returns whether any does.
 pub(crate) fn mark(statement: &mut Statement, is_on_tables: bool) -> bool {
@@ -80,7 +80,9 @@ impl VisitorMut for Marker {
         let FunctionArguments::List(list) = &mut call.args else { return Continue(()) };
         let is_count = function == "count";
         let counts_all = is_count && list.duplicate_treatment != Some(DuplicateTreatment::Distinct);
-        for argument in list.args.iter_mut().filter(|_| is_count || takes_rows(&function)) {
+        for argument in
+            list.args.iter_mut().filter(|_| is_count || pyralog_engine::builds_json(&function))
+        {
             let FunctionArg::Unnamed(argument) = argument else { continue };
             let (table, is_table) = match &*argument {
                 // The engine counts the rows of `t.*` itself.

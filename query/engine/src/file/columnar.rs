@@ -20,7 +20,7 @@ use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt as _};
 use super::location::{FileLocation, is_pattern};
 use super::{BINARY, extension};
 use crate::mixed::Classes;
-use crate::rules::in_zone;
+use crate::rules::{in_zone, without_jsonb};
 use crate::stores::is_url;
 
 /// Returns the table of the files that have the format of the first Parquet or Arrow file, if there is one.
@@ -177,20 +177,20 @@ fn only_classes(schema: &Schema) -> Schema {
     Schema::new(fields.collect::<Vec<_>>())
 }
 
-/// Applies [`in_zone`] if a zone is set, and replaces `LargeUtf8`, which stands for `jsonb`, with the usual type of text.
-/// So it does with a dictionary of text whose keys may be too narrow for the values of several files.
+/// Applies [`without_jsonb`], and [`in_zone`] if a zone is set. Unpacks a dictionary of text whose keys may be too narrow for the values of
+/// several files.
 fn with_usual_types(
     table: Arc<dyn TableProvider>,
     zone: Option<&str>,
 ) -> Result<Arc<dyn TableProvider>> {
     let usual = |own: &DataType| match (own, zone) {
-        (DataType::LargeUtf8, _) => Some(DataType::Utf8View),
         (DataType::Dictionary(key, values), _)
             if key.primitive_width() < Some(4) && values.is_string() =>
         {
             Some(DataType::Utf8View)
         }
-        (_, zone) => Some(in_zone(own, zone?)).filter(|it| it != own),
+        (_, Some(zone)) => Some(without_jsonb(&in_zone(own, zone))).filter(|it| it != own),
+        (_, None) => Some(without_jsonb(own)).filter(|it| it != own),
     };
     let schema = table.schema();
     if schema.fields().iter().all(|it| usual(it.data_type()).is_none()) {

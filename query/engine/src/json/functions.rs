@@ -9,6 +9,7 @@ use datafusion::arrow::datatypes::{DataType, Field, FieldRef};
 use datafusion::common::{Column, DFSchema, Result, TableReference, exec_datafusion_err, plan_err};
 use datafusion::functions::core::expr_fn::get_field;
 use datafusion::functions_nested::expr_fn::{array_element, map_extract};
+use datafusion::logical_expr::expr::ScalarFunction;
 use datafusion::logical_expr::planner::{
     ExprPlanner, PlannerResult, RawBinaryExpr, RawFieldAccessExpr,
 };
@@ -20,10 +21,11 @@ use datafusion::sql::sqlparser::ast::BinaryOperator;
 use serde::de::IgnoredAny;
 
 use super::cursor::{Cursor, Text, text_of};
-use super::encode;
-use super::kind::Kind;
+use super::kind::{Kind, OTHER};
+use super::literal::{is_json_text, mixed_document};
+use super::nested_json;
 use crate::computed::counted;
-use crate::mixed::{Classes, TextClass, is_mixed};
+use crate::mixed::{TextClass, is_mixed};
 
 /// The result that a function derives from the value at a path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -102,6 +104,37 @@ fn parse_path(mut rest: &str) -> Option<Vec<Step<'_>>> {
         rest = after;
     }
     Some(steps)
+}
+
+/// Returns the fields of nested structs that a call selects from a document of this type, as far as its path is known. Also returns
+/// whether the result is the text of the last one, for which its JSON type does not matter.
+pub(crate) fn selected_names(
+    call: &ScalarFunction,
+    mut document: &DataType,
+) -> (Vec<String>, bool) {
+    let (Some(function), [_, Expr::Literal(path, _)]) =
+        (call.func.inner().downcast_ref::<JsonFunction>(), &call.args[..])
+    else {
+        return (Vec::new(), false);
+    };
+    let steps = path.try_as_str().flatten().and_then(|path| match path.split_at_checked(1)? {
+        ("$", rest) if function.output != Output::Field => parse_path(rest),
+        ("/", _) => None,
+        _ => Some(vec![Step::Name(path)]),
+    });
+    let (steps, mut names) = (steps.unwrap_or_default(), Vec::new());
+    for step in &steps {
+        let (Step::Name(name), DataType::Struct(all)) = (step, document) else { break };
+        // A string may contain an encoded document.
+        if all.find(OTHER).is_some_and(|it| it.1.data_type().is_string()) {
+            break;
+        }
+        document = all.find(name).map_or(&DataType::Null, |it| it.1.data_type());
+        names.push((*name).to_owned());
+    }
+    let is_text = matches!(function.output, Output::Text | Output::Field);
+    let is_complete = !names.is_empty() && names.len() == steps.len();
+    (names, is_text && is_complete)
 }
 
 fn elements(list: &[u8]) -> Option<Vec<&[u8]>> {
@@ -220,7 +253,11 @@ impl JsonFunction {
     fn compute(&self, call: &ScalarFunctionArgs) -> Result<ColumnarValue> {
         let columns = call.args.iter().zip(&call.arg_fields);
         let columns = columns.map(|(it, field)| as_text(field, &it.to_array(call.number_rows)?));
-        let columns = columns.collect::<Result<Vec<_>>>()?;
+        let mut columns = columns.collect::<Result<Vec<_>>>()?;
+        let is_mixed = is_mixed(&call.arg_fields[0]);
+        if is_mixed {
+            columns[0] = columns[0].iter().map(|it| it.map(mixed_document)).collect();
+        }
         let results = (0..call.number_rows).map(|row| {
             if columns.iter().any(|column| column.is_null(row)) {
                 return Ok(None);
@@ -234,25 +271,17 @@ impl JsonFunction {
                     value = select_pointer(parent, parts.value(row));
                 }
             }
-            // A mixed value may be the content of a JSON string.
-            let is_string = is_mixed(&call.arg_fields[0]) && !document.starts_with(['{', '[']);
-            Ok(self.output.of(value.filter(|_| is_string || is_json(document))))
+            Ok(self.output.of(value.filter(|_| is_mixed || is_json_text(document))))
         });
         let results: StringViewArray = results.collect::<Result<_>>()?;
         Ok(ColumnarValue::Array(cast(&results, &self.output.data_type())?))
     }
 }
 
-/// Returns whether text is one complete JSON value. Python's `NaN` and `Infinity` count as numbers.
-fn is_json(text: &str) -> bool {
-    let is_valid = |it: &str| serde_json::from_str::<IgnoredAny>(it).is_ok();
-    is_valid(text) || is_valid(&text.replace("NaN", "0").replace("Infinity", "0"))
-}
-
 /// Returns the values of a column as text, with structs and lists as JSON.
 fn as_text(field: &FieldRef, column: &ArrayRef) -> Result<StringViewArray> {
     let texts = if column.data_type().is_nested() {
-        cast(&encode(column, &Classes::of(field))?, &DataType::Utf8View)
+        cast(&nested_json(field, column)?, &DataType::Utf8View)
     } else {
         cast(column, &DataType::Utf8View)
     };
@@ -287,6 +316,17 @@ impl ScalarUDFImpl for JsonFunction {
     fn invoke_with_args(&self, call: ScalarFunctionArgs) -> Result<ColumnarValue> {
         counted(self, call, &|call| self.compute(&call))
     }
+}
+
+/// Returns whether a type is a map in which `get_field` cannot find a key. That must be a constant of the type of the map's keys.
+fn needs_lookup(data_type: &DataType, key: &Expr) -> bool {
+    let DataType::Map(entries, _) = data_type else { return false };
+    let DataType::Struct(pair) = entries.data_type() else { return false };
+    key.as_literal().is_none_or(|it| it.data_type() != *pair[0].data_type())
+}
+
+fn look_up(map: Expr, key: Expr) -> Expr {
+    array_element(map_extract(map, key), lit(1_i64))
 }
 
 /// Plans `->` and `->>`, and the selection of a field from a text column.
@@ -325,13 +365,17 @@ impl ExprPlanner for JsonPlanner {
             {
                 PlannerResult::Planned(call("json_get", access.expr, lit(name.clone())))
             }
-            // The planner's lookup needs a constant key, and panics on a nested one.
-            GetFieldAccess::ListIndex { key }
-                if key.as_literal().is_none()
-                    && matches!(access.expr.get_type(schema), Ok(DataType::Map(..))) =>
+            GetFieldAccess::NamedStructField { name }
+                if let Ok(own) = access.expr.get_type(schema)
+                    && needs_lookup(&own, &lit(name.clone())) =>
             {
-                let values = map_extract(access.expr, (**key).clone());
-                PlannerResult::Planned(array_element(values, lit(1_i64)))
+                PlannerResult::Planned(look_up(access.expr, lit(name.clone())))
+            }
+            GetFieldAccess::ListIndex { key }
+                if let Ok(own) = access.expr.get_type(schema)
+                    && needs_lookup(&own, key) =>
+            {
+                PlannerResult::Planned(look_up(access.expr, (**key).clone()))
             }
             _ => PlannerResult::Original(access),
         })
@@ -348,12 +392,18 @@ impl ExprPlanner for JsonPlanner {
         for name in names {
             expr = if data_type.is_string() {
                 call("json_get", expr, lit(name))
+            } else if needs_lookup(data_type, &lit(name)) {
+                look_up(expr, lit(name))
             } else {
                 get_field(expr, name.as_str())
             };
-            if let DataType::Struct(fields) = data_type {
-                data_type = fields.find(name).map_or(&DataType::Null, |(_, it)| it.data_type());
-            }
+            data_type = match data_type {
+                DataType::Struct(all) => {
+                    all.find(name).map_or(&DataType::Null, |it| it.1.data_type())
+                }
+                DataType::Map(..) => &DataType::Null,
+                text => text,
+            };
         }
         Ok(PlannerResult::Planned(expr))
     }

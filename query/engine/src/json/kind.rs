@@ -66,6 +66,14 @@ impl Fields {
     }
 }
 
+/// A step of a path into a value.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Selector {
+    Field(String),
+    /// Any item of a list.
+    Item,
+}
+
 /// Appends underscores to `name` until it is not taken.
 pub(crate) fn free_name(name: &str, is_taken: impl Fn(&str) -> bool) -> String {
     let mut free = name.to_owned();
@@ -121,6 +129,17 @@ impl Kind {
             }
             (own, wider) => own == wider,
         }
+    }
+
+    /// Returns the type of the part at a path.
+    pub(crate) fn part_mut(&mut self, path: &[Selector]) -> Option<&mut Self> {
+        path.iter().try_fold(self, |kind, step| match (kind, step) {
+            (Self::List(items), Selector::Item) => Some(&mut **items),
+            (Self::Object(fields), Selector::Field(name)) => {
+                fields.named.iter_mut().find(|it| it.0 == *name).map(|it| &mut it.1)
+            }
+            _ => None,
+        })
     }
 
     pub(crate) fn data_type(&self) -> DataType {

@@ -35,6 +35,20 @@ pub(super) fn standard_json(text: &str) -> Option<Cow<'_, str>> {
     serde_json::from_str::<IgnoredAny>(&line).is_ok().then(|| line.into())
 }
 
+/// Returns whether text is one complete JSON value. Python's `NaN` and `Infinity` count as numbers.
+pub(super) fn is_json_text(text: &str) -> bool {
+    serde_json::from_str::<IgnoredAny>(text).is_ok() || standard_json(text).is_some()
+}
+
+/// Returns the JSON that a function reads for a mixed value. A string that contains an encoded document stands for that document.
+#[must_use]
+pub fn mixed_document(text: &str) -> Cow<'_, str> {
+    if text != "null" && !text.starts_with('"') && is_json_text(text) {
+        return text.into();
+    }
+    serde_json::Value::from(text).to_string().into()
+}
+
 /// Returns whether [`as_json`] accepts the content of a JSON string, which is given with its escapes.
 #[inline]
 pub(super) fn resembles_json(raw: &[u8]) -> bool {

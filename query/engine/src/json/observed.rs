@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::cursor::{Cursor, Malformed};
 use super::digits::Digits;
-use super::kind::{Fields, Kind};
+use super::kind::{Fields, Kind, Selector};
 use super::literal::resembles_json;
 use crate::limits::{COLUMNS_MAX, DEPTH_MAX, FIELDS_MAX, SCHEMA_FIELDS_MAX};
 use crate::mixed::is_timestamp;
@@ -34,6 +34,17 @@ struct Observed {
     is_ambiguous: bool,
 }
 
+/// A part of a struct or a list whose type does not show which JSON its values had.
+#[derive(Clone, Debug)]
+pub(crate) struct IrregularPart {
+    /// The column, and the way to the part within it.
+    pub(crate) path: Vec<Selector>,
+    /// Whether it is a struct or a list, although some values are not.
+    pub(crate) is_varying: bool,
+    /// Whether its type as text is [`Kind::Ambiguous`].
+    pub(crate) is_ambiguous: bool,
+}
+
 impl ObservedFields {
     /// Adds the fields of a record. Returns whether they represent all of its content.
     pub(crate) fn observe_record(&mut self, record: &[u8]) -> bool {
@@ -55,20 +66,20 @@ impl ObservedFields {
         }
     }
 
-    /// Makes each document mixed text if it has parts of several types, whose JSON a struct or a list would change.
-    pub(crate) fn keep_documents(&mut self, is_document: &dyn Fn(&str) -> bool) {
-        for (name, observed) in &mut self.0 {
-            if is_document(name) && observed.has_irregular_part() {
-                observed.make_opaque();
-            }
-            let mut part = Some(observed);
-            while let Some(Observed { object, list, .. }) = part {
-                if let Some(fields) = object {
-                    fields.keep_documents(is_document);
-                }
-                part = list.as_deref_mut();
-            }
+    /// Returns the irregular parts of a field that has this type. Their paths start with `column`.
+    pub(crate) fn irregular_parts(
+        &self,
+        field: &str,
+        kind: &Kind,
+        column: &str,
+    ) -> Vec<IrregularPart> {
+        let mut parts = Vec::new();
+        if matches!(kind, Kind::Object(_) | Kind::List(_))
+            && let Some((_, observed)) = self.0.iter().find(|it| it.0 == field)
+        {
+            observed.find_irregular(kind, &[Selector::Field(column.to_owned())], &mut parts);
         }
+        parts
     }
 
     pub(crate) fn names(&self) -> impl Iterator<Item = &str> {
@@ -209,12 +220,41 @@ impl Observed {
         }
     }
 
-    fn has_irregular_part(&self) -> bool {
-        let fields = self.object.iter().flat_map(|it| &it.0).map(|it| &it.1);
-        fields.chain(self.list.as_deref()).any(|part| {
-            matches!(part.kind("", &|_| false), Kind::Mixed | Kind::Ambiguous)
-                || part.has_irregular_part()
-        })
+    /// Returns whether the values have been several of scalars, objects and lists.
+    fn is_varying(&self) -> bool {
+        let forms = [self.scalar != Kind::Null, self.object.is_some(), self.list.is_some()];
+        forms.into_iter().filter(|it| *it).count() > 1
+    }
+
+    /// Returns the items of the lists, together with the values that are not lists.
+    fn items(&self) -> Option<Self> {
+        let mut items = self.list.as_deref()?.clone();
+        items.widen(Self { list: None, ..self.clone() });
+        Some(items)
+    }
+
+    fn find_irregular(&self, kind: &Kind, path: &[Selector], parts: &mut Vec<IrregularPart>) {
+        let is_varying = matches!(kind, Kind::Object(_) | Kind::List(_)) && self.is_varying();
+        let is_ambiguous = *kind == Kind::Ambiguous || is_varying && self.is_ambiguous;
+        if is_varying || is_ambiguous {
+            parts.push(IrregularPart { path: path.to_vec(), is_varying, is_ambiguous });
+        }
+        let mut descend = |part: &Self, kind: &Kind, step: &dyn Fn() -> Selector| {
+            if matches!(kind, Kind::Object(_) | Kind::List(_) | Kind::Ambiguous) {
+                part.find_irregular(kind, &[path, &[step()]].concat(), parts);
+            }
+        };
+        match (kind, &self.object) {
+            (Kind::List(kind), _) if let Some(items) = self.items() => {
+                descend(&items, kind, &|| Selector::Item);
+            }
+            (Kind::Object(kinds), Some(fields)) => {
+                for ((name, field), (_, kind)) in fields.0.iter().zip(&kinds.named) {
+                    descend(field, kind, &|| Selector::Field(name.clone()));
+                }
+            }
+            _ => {}
+        }
     }
 
     fn size(&self) -> usize {
@@ -224,8 +264,7 @@ impl Observed {
 
     fn kind(&self, name: &str, is_structured: &dyn Fn(&str) -> bool) -> Kind {
         let mixed = if self.is_ambiguous { Kind::Ambiguous } else { Kind::Mixed };
-        let forms = [self.scalar != Kind::Null, self.object.is_some(), self.list.is_some()];
-        if forms.into_iter().filter(|it| *it).count() > 1 && !is_structured(name) {
+        if self.is_varying() && !is_structured(name) {
             return mixed;
         }
         let scalar = match &self.scalar {
@@ -233,12 +272,8 @@ impl Observed {
             Kind::Mixed => mixed.clone(),
             other => other.clone(),
         };
-        match (&self.list, &self.object) {
-            (Some(items), _) => {
-                let mut items = (**items).clone();
-                items.widen(Self { list: None, ..self.clone() });
-                Kind::List(Box::new(items.kind(name, is_structured)))
-            }
+        match (self.items(), &self.object) {
+            (Some(items), _) => Kind::List(Box::new(items.kind(name, is_structured))),
             // Arrow and Parquet have no use for a struct without fields.
             (None, Some(fields)) if fields.0.is_empty() => mixed,
             (None, Some(fields)) => {

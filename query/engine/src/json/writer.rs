@@ -4,7 +4,9 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
-use datafusion::arrow::array::{Array, ArrayRef, AsArray as _, StringArray, StringBuilder};
+use datafusion::arrow::array::{
+    Array, ArrayRef, AsArray as _, MapArray, StringArray, StringBuilder, StructArray,
+};
 use datafusion::arrow::compute::cast;
 use datafusion::arrow::datatypes::{DataType, Field, FieldRef, Float64Type};
 use datafusion::arrow::error::ArrowError;
@@ -18,6 +20,16 @@ use crate::file::is_json_number;
 use crate::mixed::{Classes, TextClass};
 use crate::time_text::format_late_times;
 use crate::{padded, tensors};
+
+/// The Arrow type of `jsonb`.
+pub const JSONB: DataType = DataType::LargeUtf8;
+
+/// Returns whether a field has the type `json`. A cast to text keeps the tag, but changes the Arrow type.
+#[must_use]
+pub fn is_json(field: &Field) -> bool {
+    *field.data_type() == DataType::Utf8
+        && field.metadata().get(padded::TYPE_KEY).is_some_and(|it| it == "json")
+}
 
 /// Returns the JSON text of each value that is not null. Null fields of a struct are omitted.
 pub(crate) fn encode(values: &ArrayRef, classes: &Classes) -> Result<StringArray, ArrowError> {
@@ -38,10 +50,28 @@ pub(crate) fn encode(values: &ArrayRef, classes: &Classes) -> Result<StringArray
     Ok(texts.finish())
 }
 
-/// Returns the JSON that a text stands for, if its field has the result of `->` or `json_extract`.
+/// Works like `encode` with the classes of a field.
+///
+/// # Errors
+/// Fails if the type has no JSON form.
+pub fn nested_json(field: &Field, values: &ArrayRef) -> Result<StringArray, ArrowError> {
+    encode(values, &Classes::of(field))
+}
+
+/// Returns the JSON that a text stands for, unless it is a string.
 #[must_use]
-pub fn extracted_json<'t>(field: &Field, text: &'t str) -> Option<Cow<'t, str>> {
-    (Classes::of(field).written() == TextClass::Json).then(|| standard_json(text))?
+pub fn json_of_text<'t>(field: &Field, text: &'t str) -> Option<Cow<'t, str>> {
+    conversion(field)?(text)
+}
+
+type Conversion = fn(&str) -> Option<Cow<'_, str>>;
+
+fn conversion(field: &Field) -> Option<Conversion> {
+    match Classes::of(field).written() {
+        TextClass::Mixed => Some(as_json),
+        TextClass::Json => Some(standard_json),
+        _ => None,
+    }
 }
 
 #[derive(Debug)]
@@ -54,14 +84,36 @@ impl EncoderFactory for MixedEncoders {
         array: &'a dyn Array,
         options: &'a EncoderOptions,
     ) -> Result<Option<NullableEncoder<'a>>, ArrowError> {
-        let convert = match (array.data_type().is_string(), Classes::of(field).written()) {
-            (true, TextClass::Mixed) => as_json,
-            (true, TextClass::Json) => standard_json,
+        let convert = match array.data_type() {
+            &JSONB => standard_json,
+            own if own.is_string()
+                && let Some(convert) = conversion(field) =>
+            {
+                convert
+            }
+            DataType::Map(..) if Classes::of(field) != Classes::default() => {
+                let maps = with_encoded_values(array.as_map(), &Classes::of(field))?;
+                let texts = encode(&maps, &Classes::default())?;
+                let encoder = TextEncoder { texts, is_number: false, is_json: true };
+                return Ok(Some(NullableEncoder::new(Box::new(encoder), array.nulls().cloned())));
+            }
             _ => return JsonEncoders.make_default_encoder(field, array, options),
         };
         let encoder = MixedEncoder { texts: cast(array, &DataType::Utf8View)?, convert };
         Ok(Some(NullableEncoder::new(Box::new(encoder), array.nulls().cloned())))
     }
+}
+
+/// Converts the values of maps to `jsonb`, because Arrow does not pass their field to their encoder.
+fn with_encoded_values(maps: &MapArray, classes: &Classes) -> Result<ArrayRef, ArrowError> {
+    let (field, offsets, entries, nulls, is_sorted) = maps.clone().into_parts();
+    let (fields, mut columns, _) = entries.into_parts();
+    let name = fields[1].name();
+    columns[1] = cast(&encode(&columns[1], &classes.field(name))?, &JSONB)?;
+    let fields = vec![Arc::clone(&fields[0]), Field::new(name, JSONB, true).into()];
+    let entries = StructArray::try_new(fields.into(), columns, None)?;
+    let field = Field::clone(&field).with_data_type(entries.data_type().clone());
+    Ok(Arc::new(MapArray::try_new(field.into(), offsets, entries, nulls, is_sorted)?))
 }
 
 /// Encodes [padded values](crate::padded) with their padding, tensors as arrays, the floats that JSON lacks as strings, and
@@ -140,7 +192,7 @@ impl Encoder for TextEncoder {
 
 struct MixedEncoder {
     texts: ArrayRef,
-    convert: fn(&str) -> Option<Cow<'_, str>>,
+    convert: Conversion,
 }
 
 impl Encoder for MixedEncoder {

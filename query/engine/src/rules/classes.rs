@@ -23,11 +23,20 @@ use datafusion::optimizer::AnalyzerRule;
 
 use super::final_types::IMPLICIT;
 use super::rewrite_expressions;
+use crate::json::is_json;
 use crate::mixed::{Classes, KeyConversion, TextClass};
+use crate::origin::{comes_from, source};
 
 /// The functions that return their arguments or elements of them, apart from those whose names start with `array_`.
 const PASS_THROUGH: &str = "coalesce nvl nvl2 nullif greatest least min max any_value first_value last_value \
                             nth_value lag lead make_array flatten nullable";
+
+/// The functions whose result is JSON text, or a list of it, without the type `json`.
+const OF_JSON: &str =
+    "json_path_query json_path_first json_path_locations json_patch json_merge_patch $json_array";
+
+/// The name of the values in the entries of a map.
+const MAP_VALUE: &str = "value";
 
 /// The inputs of a node, against which its expressions are resolved.
 pub(super) struct Scope<'p> {
@@ -58,12 +67,16 @@ impl<'p> Scope<'p> {
             {
                 self.classes(&it.expr)
             }
+            Expr::Cast(it) if is_json(&it.field) => TextClass::Json.into(),
             Expr::Column(column) => self.column_classes(column),
             Expr::OuterReferenceColumn(field, _) => Classes::of(field),
             Expr::ScalarSubquery(it) => output_classes(&it.subquery, 0),
             Expr::Case(case) => {
                 let results = case.when_then_expr.iter().map(|it| &it.1).chain(&case.else_expr);
                 self.common_classes(results.map(AsRef::as_ref))
+            }
+            Expr::ScalarFunction(it) if OF_JSON.split(' ').any(|name| name == it.name()) => {
+                TextClass::Json.into()
             }
             Expr::ScalarFunction(it) => {
                 self.struct_classes(it).unwrap_or_else(|| of_call(it.name(), &it.args))
@@ -72,6 +85,26 @@ impl<'p> Scope<'p> {
             Expr::WindowFunction(it) => of_call(it.fun.name(), &it.params.args),
             _ => Classes::default(),
         }
+    }
+
+    /// Makes the field metadata of a value state its classes, for a function that depends on them.
+    pub(super) fn mark(&self, value: &mut Expr) {
+        let Ok((_, field)) = value.to_field(&self.schema) else { return };
+        let classes = self.classes(value);
+        let is_unknown = classes == Classes::default() && field.data_type().is_nested();
+        let is_stated = classes == Classes::of(&field) || is_json(&field);
+        // The physical plan drops the metadata of a subquery.
+        if !is_unknown && (!is_stated || classes != Classes::default() && self.is_subquery(value)) {
+            *value = with_classes(&classes, std::mem::take(value));
+        }
+    }
+
+    fn is_subquery(&self, value: &Expr) -> bool {
+        let test = |it: &Expr, _: &LogicalPlan| matches!(it, Expr::ScalarSubquery(_));
+        let Expr::Column(column) = value else { return matches!(value, Expr::ScalarSubquery(_)) };
+        self.inputs
+            .iter()
+            .any(|it| source(column, it).is_some_and(|own| comes_from(&own, it, &test)))
     }
 
     /// Returns the classes of a value that is one of these.
@@ -91,11 +124,17 @@ impl<'p> Scope<'p> {
         }
     }
 
-    /// Returns the classes of a call that builds a struct or selects one of its fields.
+    /// Returns the classes of a call that builds a struct or a map, or selects from one.
     fn struct_classes(&self, call: &ScalarFunction) -> Option<Classes> {
         let name = |it: &Expr| Some(it.as_literal()?.try_as_str()??.to_owned());
         let arguments = &call.args;
+        let is_map = |it: &Expr| matches!(it.get_type(&self.schema), Ok(DataType::Map(..)));
         match call.name() {
+            "map" => Some(self.classes(arguments.get(1)?).within(MAP_VALUE)),
+            "map_entries" => Some(self.classes(arguments.first()?)),
+            "get_field" | "map_extract" | "map_values" if is_map(arguments.first()?) => {
+                Some(self.classes(&arguments[0]).field(MAP_VALUE))
+            }
             "get_field" => {
                 let select = |parent: Classes, it| Some(parent.field(&name(it)?));
                 arguments[1..].iter().try_fold(self.classes(&arguments[0]), select)
@@ -154,6 +193,9 @@ pub(super) fn may_hold_text(data_type: &DataType) -> bool {
 
 /// Returns the classes of a column of a node.
 pub(super) fn output_classes(node: &LogicalPlan, index: usize) -> Classes {
+    if is_json(node.schema().field(index)) {
+        return TextClass::Json.into();
+    }
     let scope = || Scope::new(node.inputs());
     let from_end = node.schema().fields().len() - index;
     let defining = match node {
@@ -278,7 +320,7 @@ pub(crate) fn misread_columns(change: &DmlStatement) -> Vec<String> {
     let columns = schema.fields().iter().zip(0..change.input.schema().fields().len());
     let is_misread = |&(field, index): &(&FieldRef, usize)| {
         let ((added, source), own) = (output_value(&change.input, index), Classes::of(field));
-        own != own.clone().beside(&added, &source)
+        !is_json(field) && own != own.clone().beside(&added, &source)
     };
     columns.filter(is_misread).map(|it| it.0.name().clone()).collect()
 }

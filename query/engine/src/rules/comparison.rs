@@ -16,6 +16,7 @@ use datafusion::logical_expr::{
 
 use super::arithmetic::Step;
 use super::classes::{Scope, output_classes};
+use super::documents::takes_json;
 use super::equal_times::distinct_instants;
 use super::{
     LOSSLESS, ResultConversion, call_parts, compared_operands, compared_values, convert_aggregates,
@@ -295,6 +296,11 @@ impl Scope<'_> {
     /// Makes a function that orders or searches values use their keys.
     fn rewrite_call(&self, mut call: ScalarFunction) -> Result<Expr> {
         let function = Arc::clone(&call.func);
+        if takes_json(function.name()) {
+            for value in &mut call.args {
+                self.mark(value);
+            }
+        }
         if matches!(function.name(), "coalesce" | "nvl" | "nullif" | "greatest" | "least")
             && let Ok(result) = Expr::ScalarFunction(call.clone()).get_type(&self.schema)
             && result.is_numeric()

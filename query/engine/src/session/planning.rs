@@ -40,9 +40,9 @@ impl Session {
         let plan = Box::pin(self.plan_in(state, statement, rewrite)).await;
         // The limit may have failed a step whose errors are ignored or reworded.
         check_time_limit()?;
-        let mut plan = plan?;
-        if let Some(zone) = self.explicit_time_zone() {
-            plan = rules::ZonedTables(zone).convert_copied(plan)?;
+        let mut plan = rules::ConvertedTables(self.explicit_time_zone()).convert_copied(plan?)?;
+        for warning in rules::function_warnings(&plan)? {
+            self.warn(warning);
         }
         defaults.record(&mut plan);
         self.plan_defaults(&mut plan, rewrite).await?;
@@ -68,8 +68,39 @@ impl Session {
         Ok(has_zone.then_some(plan))
     }
 
-    /// Plans a statement, and again with the names of the nested fields in its subqueries if it needs them.
+    /// Plans a statement, and again with other types if its JSON functions need [parts of tables as text](rules::TextParts).
     pub(super) async fn plan_in(
+        &self,
+        state: SessionState,
+        statement: Statement,
+        rewrite: Option<&StatementRewrite>,
+    ) -> Result<LogicalPlan> {
+        let plan = Box::pin(self.plan_fields(state.clone(), statement.clone(), rewrite)).await?;
+        let Some(parts) = rules::TextParts::of(&plan)? else { return Ok(plan) };
+        let is_valid = |it: &LogicalPlan| {
+            state
+                .analyzer()
+                .execute_and_check(it.clone(), state.config_options(), |_, _| {})
+                .is_ok()
+        };
+        // Otherwise the statement may use a part as text, as in `level = 'error'`.
+        let accepts_structure = is_valid(&plan);
+        if accepts_structure {
+            parts.check(&plan)?;
+        }
+        for (name, table) in parts.tables() {
+            self.context.deregister_table(name.clone())?;
+            self.context.register_table(name.clone(), Arc::new(table))?;
+        }
+        match Box::pin(self.plan_fields(state.clone(), statement, rewrite)).await {
+            Ok(changed) if !accepts_structure || is_valid(&changed) => Ok(changed),
+            Err(error) if !accepts_structure => Err(error),
+            _ => Err(parts.conflict()),
+        }
+    }
+
+    /// Plans a statement, and again with the names of the nested fields in its subqueries if it needs them.
+    async fn plan_fields(
         &self,
         state: SessionState,
         mut statement: Statement,
@@ -102,9 +133,9 @@ impl Session {
         rules::before_planning(&mut statement, &state)?;
         rules::order_by_aggregates(&mut statement, &state);
         // The state may have an implied zone, which does not apply to the columns of tables.
-        if let Some(zone) = self.explicit_time_zone() {
-            state.register_relation_planner(Arc::new(rules::ZonedTables(zone)))?;
-        } else if is_on_tables || matches!(statement, Statement::CopyTo(_)) {
+        let zone = self.explicit_time_zone();
+        state.register_relation_planner(Arc::new(rules::ConvertedTables(zone.clone())))?;
+        if zone.is_none() && (is_on_tables || matches!(statement, Statement::CopyTo(_))) {
             // Without a zone, a file would store an instant as a local time.
             time_zone::apply(&mut state, "UTC")?;
         }

@@ -581,10 +581,3 @@ fn computed_items_of_a_grouping_can_be_sort_keys() {
     let found = shop.run(sql).unwrap();
     assert_eq!(found.lines().skip(1).collect::<Vec<_>>(), ["-9,3,1.2599210498948732", "-4,2,2.0"]);
 }
-
-#[test]
-fn extracted_json_of_a_log_is_not_encoded_again() {
-    let shop = Shop::new("USE shop");
-    shop.served.fill("l", 1, [r#"{"n":[7]}"#]);
-    shop.check("SELECT json_build_array(value -> 'n')::TEXT AS a FROM l", "a\n[[7]]\n");
-}

@@ -199,21 +199,6 @@ fn extracted_json_is_written_as_json() {
 }
 
 #[test]
-fn json_functions_see_the_original_values_of_a_struct() {
-    let mut local = Local::new();
-    local.write(
-        "a.jsonl",
-        "{\"d\":{\"a\":1,\"l\":[2]}}\n{\"d\":{\"a\":\"1\",\"l\":3}}\n{\"d\":{\"a\":{\"k\":4}}}\n",
-    );
-    let sql =
-        "SELECT json_type(d, '$.a') AS a, d ->> 'l' AS l FROM '@/a.jsonl' WHERE d ->> 'a' = '1'";
-    assert_eq!(local.csv(sql), "a,l\nnumber,[2]\nstring,3\n");
-    local.write("b.jsonl", "{\"d\":{\"a\":1}}\n{\"d\":{\"a\":\"x\"}}\n");
-    let sql = "SELECT json_type(e, '$.a') AS a FROM (SELECT d AS e FROM '@/b.jsonl')";
-    assert_eq!(local.csv(sql), "a\nnumber\nstring\n");
-}
-
-#[test]
 fn lists_of_mixed_values_and_times_pass_through_every_operator() {
     let mut local = Local::new();
     local.write(
@@ -309,9 +294,11 @@ fn instants_of_a_file_are_in_the_zone_of_the_session() {
     let mut local = Local::new();
     for file in ["@/a.arrow", "@/a.parquet"] {
         let time = "TIMESTAMP '2026-01-01 23:30:00' AT TIME ZONE 'UTC'";
-        local.csv(&format!("COPY (SELECT {time} AS t, [{time}] AS l) TO '{file}'"));
+        local.csv(&format!(
+            "COPY (SELECT {time} AS t, [{time}] AS l, MAP {{'k': {time}}} AS m) TO '{file}'"
+        ));
         let found = local.csv(&format!(
-            "SET TIME ZONE 'Europe/Berlin'; SELECT t::DATE AS d, l[1] AS e FROM '{file}' WHERE t > '2026-01-02 00:00'"
+            "SET TIME ZONE 'Europe/Berlin'; SELECT t::DATE AS d, l[1] AS e FROM '{file}' WHERE t > '2026-01-02 00:00' AND m['k']::DATE = t::DATE"
         ));
         assert_eq!(found, "d,e\n2026-01-02,2026-01-02T00:30:00+01:00\n", "{file}");
     }

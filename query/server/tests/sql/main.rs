@@ -20,6 +20,7 @@ mod graphs;
 mod http;
 mod iceberg;
 mod inference;
+mod json_values;
 mod loads;
 mod manual;
 mod materialized;

@@ -65,6 +65,22 @@ fn a_catalog_query_infers_an_array_parameter() {
 }
 
 #[test]
+fn a_json_parameter_is_a_value_in_built_json() {
+    connected(&LINES, async |client| {
+        let (sql, value) =
+            ("SELECT json_build_array($1, ARRAY[$2], $3)::TEXT", serde_json::json!([1]));
+        let list = vec![value.clone()];
+        let typed = [
+            (&value as _, Type::JSON),
+            (&value as _, Type::JSONB),
+            (&list as _, Type::JSONB_ARRAY),
+        ];
+        let rows = client.query_typed(sql, &typed).await.unwrap();
+        assert_eq!(rows[0].get::<_, &str>(0), "[[1], [[1]], [[1]]]");
+    });
+}
+
+#[test]
 fn instants_after_2099_have_daylight_saving_time() {
     connected(&LINES, async |client| {
         client.batch_execute("SET TIME ZONE 'Europe/Berlin'").await.unwrap();

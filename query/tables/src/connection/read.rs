@@ -153,8 +153,8 @@ impl Attached {
         let others: Vec<_> =
             references.iter().filter(|it| !self.names.contains(it)).cloned().collect();
         let padded = temporary::tables_with(session, &others, |it| Form::Arrow.changes(it)).await;
-        let is_jsonb = |it: &Field| *it.data_type() == json::JSONB;
-        self.has_json |= !temporary::tables_with(session, &others, is_jsonb).await.is_empty();
+        let has_json = |it: &Field| json::has_jsonb(it.data_type()) || json::is_json(it);
+        self.has_json |= !temporary::tables_with(session, &others, has_json).await.is_empty();
         temporary::convert_assigned(&mut self.statement, &padded)?;
         for reference in references.into_iter().filter(|it| it.schema() == Some(KEYSPACE_SCHEMA)) {
             let (name, moment) = moment::split(reference.table());

@@ -7,7 +7,9 @@ use datafusion::arrow::array::{Array, ArrayRef, AsArray as _};
 use datafusion::arrow::datatypes::{DataType, Field};
 use datafusion::arrow::util::display::array_value_to_string;
 use pyralog_documents::Jsonb;
-use pyralog_engine::{classified_items, extracted_json, is_json_number, is_mixed, padded, tensors};
+use pyralog_engine::{
+    classified_items, is_mixed, json_of_text, mixed_document, nested_json, padded, tensors,
+};
 use serde_json::Value;
 
 use super::{JSONB, is_json, rejected};
@@ -19,6 +21,8 @@ use crate::error::{Result, arrow, fail};
 pub(super) enum Argument<'a> {
     Null,
     Text(Cow<'a, str>),
+    /// A mixed value that is converted to a JSON string, and that need not be a valid document.
+    Mixed(&'a str),
     Integer(String),
     /// A value that is its own JSON text.
     Json(Cow<'a, str>),
@@ -50,20 +54,8 @@ impl<'a> Argument<'a> {
                     Self::Json(text)
                 }
             }
-            DataType::Utf8View
-                if let text = array.as_string_view().value(row)
-                    && is_json_number(text)
-                    && is_mixed(field) =>
-            {
-                Self::Json(text.into())
-            }
-            DataType::Utf8View
-                if let Some(json) = extracted_json(field, array.as_string_view().value(row)) =>
-            {
-                Self::Json(json)
-            }
-            DataType::Utf8 => Self::Text(array.as_string::<i32>().value(row).into()),
-            DataType::Utf8View => Self::Text(array.as_string_view().value(row).into()),
+            DataType::Utf8 => Self::of_text(field, array.as_string::<i32>().value(row)),
+            DataType::Utf8View => Self::of_text(field, array.as_string_view().value(row)),
             DataType::List(element) => {
                 let (lists, element) = (array.as_list::<i32>(), &classified_items(field, element));
                 let bound = |row: usize| lists.value_offsets()[row].cast_unsigned() as usize;
@@ -76,11 +68,23 @@ impl<'a> Argument<'a> {
                     .map(|(it, values)| Ok((it.name().as_str(), Self::read(it, &**values, row)?)));
                 Self::Row(members.collect::<Result<_>>()?)
             }
+            kind if kind.is_nested() => {
+                let texts = nested_json(field, &array.slice(row, 1)).map_err(arrow)?;
+                Self::Json(texts.value(0).to_owned().into())
+            }
             kind if kind.is_integer() => {
                 Self::Integer(array_value_to_string(array, row).map_err(arrow)?)
             }
             _ => Self::scalar(&array.slice(row, 1))?,
         })
+    }
+
+    fn of_text(field: &Field, text: &'a str) -> Self {
+        match json_of_text(field, text) {
+            Some(json) => Self::Json(json),
+            None if is_mixed(field) => Self::Mixed(text),
+            None => Self::Text(text.into()),
+        }
     }
 
     /// Converts a value to the text of its type. JSON has no NaN or infinity, and its timestamps follow ISO 8601.
@@ -112,6 +116,7 @@ impl<'a> Argument<'a> {
     pub(super) fn text(&self) -> Result<&str> {
         match self {
             Self::Text(text) | Self::Json(text) => Ok(text),
+            Self::Mixed(text) => Ok(text),
             Self::Integer(text) => Ok(text),
             _ => Err(fail("22023", "a JSON key must be text, and not null")),
         }
@@ -121,6 +126,7 @@ impl<'a> Argument<'a> {
     pub(super) fn document(&self) -> Result<Cow<'_, str>> {
         match self {
             Self::Json(text) => Ok(text.as_ref().into()),
+            Self::Mixed(text) => Ok(mixed_document(text)),
             Self::Text(text) => {
                 pyralog_documents::check_json(text).map(|()| text.as_ref().into()).map_err(rejected)
             }
@@ -145,6 +151,7 @@ impl<'a> Argument<'a> {
         match self {
             Self::Null => "null".to_owned(),
             Self::Text(text) => quoted(text),
+            Self::Mixed(text) => quoted(text),
             Self::Integer(text) => text.clone(),
             Self::Json(text) => text.to_string(),
             Self::List(items) => {

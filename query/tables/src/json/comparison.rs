@@ -20,7 +20,7 @@ use pyralog_engine::error::external;
 
 use super::functions::{self, call};
 use super::operators::{is_untyped, mixed_types};
-use super::{EQUALITY_KEY, JSONB};
+use super::{EQUALITY_KEY, JSONB, is_json};
 use crate::connection::is_stored_function;
 use crate::error::unsupported;
 
@@ -53,13 +53,18 @@ impl AnalyzerRule for CompareJsonb {
     }
 }
 
-/// Parses the text that a statement assigns to a `jsonb` column of a temporary table.
+/// Parses the text that a statement assigns to a `json` or `jsonb` column of a temporary table.
 fn parse_assigned(mut plan: LogicalPlan) -> Result<LogicalPlan> {
     if let LogicalPlan::Dml(change) = &mut plan
         && let LogicalPlan::Projection(values) = &*change.input
     {
         let mut items = values.expr.clone();
-        for item in &mut items {
+        for (item, column) in items.iter_mut().zip(change.target.schema().fields()) {
+            if let Expr::Alias(item) = item
+                && is_json(column)
+            {
+                *item.expr = call("$json", vec![(*item.expr).clone()]);
+            }
             if let Expr::Alias(item) = item
                 && let Expr::Cast(it) = &*item.expr
                 && *it.field.data_type() == JSONB
@@ -130,11 +135,21 @@ fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
     Ok(node)
 }
 
-fn has_jsonb(data_type: &DataType) -> bool {
+pub(crate) fn has_jsonb(data_type: &DataType) -> bool {
     match data_type {
         DataType::List(item) => has_jsonb(item.data_type()),
         DataType::Struct(fields) => fields.iter().any(|it| has_jsonb(it.data_type())),
         other => *other == JSONB,
+    }
+}
+
+/// Returns whether a cast between two types of arrays would take text for `jsonb` without parsing it.
+fn has_text_for_jsonb(from: &DataType, to: &DataType) -> bool {
+    match (from, to) {
+        (DataType::List(from), DataType::List(to)) => {
+            has_text_for_jsonb(from.data_type(), to.data_type())
+        }
+        _ => *to == JSONB && *from != JSONB && from.is_string(),
     }
 }
 
@@ -200,6 +215,15 @@ impl Inputs {
                     return Err(mixed_types("a comparison or a column"));
                 }
                 return self.rewrite(call("$jsonb", vec![(*it.expr).clone()]));
+            }
+            Expr::Cast(it)
+                if has_jsonb(it.field.data_type())
+                    && it
+                        .expr
+                        .get_type(&self.0)
+                        .is_ok_and(|own| has_text_for_jsonb(&own, it.field.data_type())) =>
+            {
+                return Err(mixed_types("an array"));
             }
             Expr::BinaryExpr(it) => match it.op {
                 Eq | NotEq | IsDistinctFrom | IsNotDistinctFrom => {

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use datafusion::arrow::array::{ArrayRef, LargeBinaryArray};
+use datafusion::arrow::array::{ArrayRef, LargeBinaryArray, LargeBinaryBuilder, ListBuilder};
 use datafusion::arrow::compute::cast;
-use datafusion::arrow::datatypes::{DataType, FieldRef};
+use datafusion::arrow::datatypes::{DataType, Field, FieldRef};
 use datafusion::logical_expr::{Expr, ScalarFunctionArgs, ScalarUDF};
 use pyralog_documents::{Edit, Jsonb, elements, member};
 use pyralog_engine::Function;
@@ -58,7 +58,34 @@ const FUNCTIONS: [(&str, usize, ColumnType, Kernel); 34] = [
 ];
 
 pub(super) fn all() -> impl Iterator<Item = ScalarUDF> {
-    (0..FUNCTIONS.len()).map(function)
+    let casts = [array_cast("$json_array", "$json"), array_cast("$jsonb_array", "$jsonb")];
+    (0..FUNCTIONS.len()).map(function).chain(casts)
+}
+
+/// Returns the function that converts each element of an array like the function `element`.
+fn array_cast(name: &'static str, element: &str) -> ScalarUDF {
+    let (_, _, output, kernel) = FUNCTIONS[position(element)];
+    let items = output.field(name, &Arc::default()).data_type().clone();
+    let result = Field::new(name, DataType::new_list(items, true), true);
+    let convert = move |call: &ScalarFunctionArgs| {
+        let column = call.args[0].to_array(call.number_rows)?;
+        let mut lists = ListBuilder::new(LargeBinaryBuilder::new());
+        for row in 0..column.len() {
+            let array = Argument::read(&call.arg_fields[0], &*column, row)?;
+            for text in if array.is_null() { Vec::new() } else { array.texts()? } {
+                let json = text.map(|it| kernel(&[Argument::Text(it.into())])).transpose()?;
+                lists.values().append_option(json.flatten());
+            }
+            lists.append(!array.is_null());
+        }
+        let texts = cast(&lists.finish(), &DataType::new_list(DataType::LargeUtf8, true));
+        cast(&texts.map_err(arrow)?, call.return_type()).map_err(arrow)
+    };
+    Function::new(name, result, convert).into()
+}
+
+fn position(name: &str) -> usize {
+    FUNCTIONS.iter().position(|it| it.0 == name).expect("the function is listed")
 }
 
 fn function(index: usize) -> ScalarUDF {
@@ -72,9 +99,12 @@ pub(super) fn exists(name: &str) -> bool {
     FUNCTIONS.iter().any(|it| it.0 == name)
 }
 
+pub(super) fn returns_json(name: &str) -> bool {
+    FUNCTIONS.iter().any(|it| it.0 == name && it.2 == Json)
+}
+
 pub(super) fn call(name: &str, arguments: Vec<Expr>) -> Expr {
-    function(FUNCTIONS.iter().position(|it| it.0 == name).expect("the function is listed"))
-        .call(arguments)
+    function(position(name)).call(arguments)
 }
 
 fn evaluate(call: &ScalarFunctionArgs, arguments_min: usize, kernel: Kernel) -> Result<ArrayRef> {

@@ -4,12 +4,12 @@ use std::ops::ControlFlow;
 
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{
-    BinaryOperator as Op, DataType, DuplicateTreatment, Expr, Function, FunctionArguments, Ident,
-    Select, SelectItem, Value, VisitorMut,
+    ArrayElemTypeDef, BinaryOperator as Op, DataType, DuplicateTreatment, Expr, Function,
+    FunctionArguments, Ident, Query, Select, SelectItem, SetExpr, Value, Values, VisitorMut,
 };
-use pyralog_engine::row_elements;
 use pyralog_engine::statement::{arguments_mut, call, visit};
 use pyralog_engine::walk::walk_mut;
+use pyralog_engine::{builds_json, row_elements};
 
 use super::functions;
 use crate::dialect::{binary, last_name, literal, take};
@@ -29,7 +29,10 @@ pub(crate) fn uses_json(statement: &mut Statement) -> bool {
         fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
             self.0 |= match expr {
                 Expr::Cast { data_type, .. } => {
-                    matches!(data_type, DataType::JSON | DataType::JSONB)
+                    matches!(
+                        element_type(data_type).unwrap_or(data_type),
+                        DataType::JSON | DataType::JSONB
+                    )
                 }
                 Expr::Function(function) => {
                     let name = last_name(&function.name);
@@ -74,7 +77,7 @@ pub(crate) fn adapted(expr: &Expr) -> Expr {
 
 #[derive(Default)]
 struct Adapter {
-    /// Whether a function that [`takes_rows`] has been visited.
+    /// Whether a function that [`builds_json`] has been visited.
     converts_rows: bool,
 }
 
@@ -89,9 +92,16 @@ impl VisitorMut for Adapter {
         ControlFlow::Continue(())
     }
 
+    fn post_visit_query(&mut self, query: &mut Query) -> ControlFlow<()> {
+        if let SetExpr::Values(values) = &mut *query.body {
+            align_values(values);
+        }
+        ControlFlow::Continue(())
+    }
+
     fn post_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
         self.converts_rows |=
-            matches!(expr, Expr::Function(it) if takes_rows(&last_name(&it.name)));
+            matches!(expr, Expr::Function(it) if builds_json(&last_name(&it.name)));
         match expr {
             Expr::Cast {
                 expr: operand,
@@ -103,6 +113,12 @@ impl VisitorMut for Adapter {
                     vec![take(operand)],
                 );
             }
+            Expr::Cast { expr: operand, data_type, .. }
+                if let Some(to @ (DataType::JSON | DataType::JSONB)) = element_type(data_type) =>
+            {
+                let name = if *to == DataType::JSON { "$json_array" } else { "$jsonb_array" };
+                *expr = call(name, vec![take(operand)]);
+            }
             Expr::Case { .. } => mark(expr, KEEP_TYPE),
             Expr::Function(function) => match &*last_name(&function.name) {
                 "coalesce" | "ifnull" | "nvl" | "nullif" | "lag" | "lead" | "first_value"
@@ -112,7 +128,7 @@ impl VisitorMut for Adapter {
                 "json_agg" => *expr = aggregate(function),
                 "jsonb_agg" => *expr = call("$jsonb", vec![aggregate(function)]),
                 name if functions::exists(name) => {
-                    if takes_rows(name) {
+                    if builds_json(name) {
                         arguments_mut(function).for_each(mark_row);
                     }
                     function.name = Ident::new(name).into();
@@ -122,6 +138,24 @@ impl VisitorMut for Adapter {
             _ => {}
         }
         ControlFlow::Continue(())
+    }
+}
+
+fn element_type(array: &DataType) -> Option<&DataType> {
+    let DataType::Array(ArrayElemTypeDef::SquareBracket(element, _)) = array else { return None };
+    Some(element)
+}
+
+/// Casts the literals and parameters in a column of `json`, because the planner requires the same tag in each row.
+fn align_values(values: &mut Values) {
+    let is_json = |it: &Expr| matches!(it, Expr::Function(it) if functions::returns_json(&last_name(&it.name)));
+    for index in 0..values.rows.first().map_or(0, |row| row.len()) {
+        if values.rows.iter().any(|row| row.get(index).is_some_and(is_json)) {
+            let column = values.rows.iter_mut().filter_map(|row| row.get_mut(index));
+            for value in column.filter(|it| matches!(it, Expr::Value(_))) {
+                *value = call("$json", vec![take(value)]);
+            }
+        }
     }
 }
 
@@ -170,13 +204,6 @@ fn replace_row(expr: &mut Expr, function: &str, convert: fn(&mut Expr)) {
         [name(number), value]
     });
     *expr = call(function, members.collect());
-}
-
-/// Returns whether a function converts its arguments, which may be whole rows, to JSON.
-pub(crate) fn takes_rows(function: &str) -> bool {
-    matches!(function, "json_agg" | "jsonb_agg")
-        || function.contains("to_json")
-        || function.contains("_build_")
 }
 
 fn mark(expr: &mut Expr, operator: &str) {

@@ -11,7 +11,8 @@ use datafusion::sql::sqlparser::ast::{
 };
 use datafusion::sql::sqlparser::dialect::PostgreSqlDialect;
 use datafusion::sql::sqlparser::tokenizer::{Location, Token, Tokenizer};
-use pyralog_engine::walk::visit_relations;
+use pyralog_engine::builds_json;
+use pyralog_engine::walk::{visit_expressions, visit_relations};
 
 use super::database::PointStatement;
 use super::fields::Fields;
@@ -257,6 +258,49 @@ pub(super) fn translate(statement: &mut Statement, types: &[u32]) {
     // Without its schema, a table could be taken for a `WITH` query.
     pyralog_engine::free_names(statement, &qualified);
     visit(statement, &mut Translator(types));
+    let is_builder = |it: &Expr| match it {
+        Expr::Function(it) if builds_json(&it.name.to_string().to_lowercase()) => {
+            ControlFlow::Break(())
+        }
+        _ => ControlFlow::Continue(()),
+    };
+    if let Statement::Statement(sql) = &*statement
+        && visit_expressions(sql, is_builder).is_break()
+    {
+        visit(statement, &mut JsonParameters(types));
+    }
+}
+
+fn cast(value: &mut Expr, data_type: DataType) {
+    let (kind, expr) = (CastKind::Cast, Box::new(value.clone()));
+    *value = Expr::Cast { kind, expr, data_type, array: false, format: None };
+}
+
+/// Casts the JSON parameters of these types. They are bound as text, which a function such as `to_json` would take for a string.
+struct JsonParameters<'a>(&'a [u32]);
+
+impl VisitorMut for JsonParameters<'_> {
+    type Break = ();
+
+    fn post_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
+        // Such an array is expanded into its elements, which get the type of the other operand.
+        if let Expr::AnyOp { right, .. } | Expr::AllOp { right, .. } = expr
+            && let Expr::Cast { expr: array, data_type: DataType::Array(_), .. } = &**right
+            && placeholder_index(array).and_then(|it| self.0.get(it)).copied()
+                == array_of(oid::JSONB)
+        {
+            *right = array.clone();
+        }
+        let own = placeholder_index(expr).and_then(|it| self.0.get(it)).copied();
+        for (scalar, to) in [(oid::JSON, DataType::JSON), (oid::JSONB, DataType::JSONB)] {
+            if own == Some(scalar) {
+                cast(expr, to);
+            } else if own.is_some() && own == array_of(scalar) {
+                cast(expr, DataType::Array(ArrayElemTypeDef::SquareBracket(to.into(), None)));
+            }
+        }
+        ControlFlow::Continue(())
+    }
 }
 
 struct Translator<'a>(&'a [u32]);
@@ -269,9 +313,7 @@ impl Translator<'_> {
             && let Some(&(oid::JSON | oid::JSONB)) =
                 placeholder_index(value).and_then(|it| self.0.get(it))
         {
-            let (kind, expr) = (CastKind::Cast, Box::new(value.clone()));
-            *value =
-                Expr::Cast { kind, expr, data_type: DataType::JSONB, array: false, format: None };
+            cast(value, DataType::JSONB);
         }
     }
 }

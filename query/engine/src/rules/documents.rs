@@ -1,0 +1,270 @@
+//! Finds the values that a statement converts to JSON, and the [parts](IrregularPart) of them that would get another JSON than they had.
+//!
+//! For a JSON function, the statement is planned again with these parts as mixed text. A statement that stores them causes a warning.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use datafusion::arrow::datatypes::DataType;
+use datafusion::common::tree_node::{TreeNode as _, TreeNodeRecursion};
+use datafusion::common::{DataFusionError, Result, TableReference};
+use datafusion::logical_expr::{DdlStatement, Expr, ExprSchemable as _, LogicalPlan, lit};
+
+use super::classes::{Scope, output_classes};
+use super::input_schema;
+use super::lineage::{Origin, column_origins, nested_operands, origins};
+use crate::error::{StructureConflict, external};
+use crate::json::functions::selected_names;
+use crate::json::{IrregularPart, OTHER, Selector};
+use crate::mixed::Classes;
+use crate::origin::call;
+use crate::table::RecordTable;
+
+const AMBIGUOUS: &str = "may have strings that look like other values, such as \"12\" or \"true\", so JSON gets all values as strings; for another type, cast them";
+const RESHAPED: &str = "may have values that are only sometimes an object or a list, and the others are in `_other` or in a list of one";
+const PARSED: &str = "may have strings that look like other values, such as \"12\" or \"true\", which JSON functions take for these values; pass the enclosing object and a path instead";
+
+/// Returns whether a function converts the structs and lists among its arguments to JSON.
+pub(super) fn takes_json(function: &str) -> bool {
+    function.contains("json")
+}
+
+/// Returns whether a function converts arguments of any type to JSON. The other JSON functions parse text.
+#[must_use]
+pub fn builds_json(function: &str) -> bool {
+    ["to_json", "json_build_", "jsonb_build_", "json_agg", "jsonb_agg", "$json_row"]
+        .iter()
+        .any(|it| function.contains(it))
+}
+
+/// A value that is converted to JSON.
+struct Document {
+    name: String,
+    data_type: DataType,
+    classes: Classes,
+    origins: Vec<Origin>,
+    /// Whether a function selects it from a struct, and depends on whether it is a string.
+    is_typed_member: bool,
+    /// Whether it is text that a function parses.
+    is_parsed: bool,
+}
+
+impl Document {
+    /// Returns the irregular parts of the value.
+    fn parts(&self) -> impl Iterator<Item = (&Origin, &IrregularPart)> {
+        self.origins.iter().flat_map(|origin| {
+            let all = origin.table().irregular_parts().iter();
+            all.filter(|it| it.path.starts_with(&origin.path)).map(move |it| (origin, it))
+        })
+    }
+
+    fn has_varying_part(&self) -> bool {
+        self.parts().any(|(_, part)| part.is_varying)
+    }
+}
+
+fn has_other(data_type: &DataType) -> bool {
+    match data_type {
+        DataType::List(item) => has_other(item.data_type()),
+        DataType::Struct(all) => {
+            all.iter().any(|it| it.name() == OTHER || has_other(it.data_type()))
+        }
+        _ => false,
+    }
+}
+
+/// Visits every subexpression of a plan with its node.
+fn each_expression(
+    plan: &LogicalPlan,
+    visit: &mut dyn FnMut(&Expr, &LogicalPlan) -> Result<()>,
+) -> Result<()> {
+    let visited = plan.apply_with_subqueries(|node| {
+        node.apply_expressions(|expr| {
+            expr.apply(|it| visit(it, node).map(|()| TreeNodeRecursion::Continue))
+        })
+    });
+    visited.map(drop)
+}
+
+/// Returns the documents of the JSON functions in a plan.
+fn arguments(plan: &LogicalPlan) -> Result<Vec<Document>> {
+    let mut documents = Vec::new();
+    each_expression(plan, &mut |expr, node| {
+        let Expr::ScalarFunction(function) = expr else { return Ok(()) };
+        if !takes_json(function.name()) {
+            return Ok(());
+        }
+        let scope = Scope::new(node.inputs());
+        for value in &function.args {
+            let Ok(mut data_type) = value.get_type(&scope.schema) else { continue };
+            let is_nested = data_type.is_nested();
+            let is_parsed = !is_nested && !builds_json(function.name());
+            // With a path, text is expected to contain an encoded document.
+            if is_parsed && function.args[1..].iter().any(|it| *it != lit("$")) {
+                continue;
+            }
+            let (names, ignores_type) = selected_names(function, &data_type);
+            let mut classes = scope.classes(value);
+            for name in &names {
+                let DataType::Struct(all) = &data_type else { break };
+                data_type = all.find(name).map_or(DataType::Null, |it| it.1.data_type().clone());
+                classes = classes.field(name);
+            }
+            if ignores_type && !data_type.is_nested() {
+                continue;
+            }
+            let is_typed_member = !names.is_empty() && !ignores_type;
+            let path: Vec<_> = names.into_iter().map(Selector::Field).collect();
+            let name = value
+                .try_as_col()
+                .map_or_else(|| value.schema_name().to_string(), |it| it.name.clone());
+            let origins = if is_nested { origins(plan, (value, node), &path)? } else { Vec::new() };
+            documents.push(Document {
+                name,
+                data_type,
+                classes,
+                origins,
+                is_typed_member,
+                is_parsed,
+            });
+        }
+        Ok(())
+    })?;
+    Ok(documents)
+}
+
+/// The parts of tables that must be mixed text, so that the JSON functions of a statement see their original values.
+pub(crate) struct TextParts(BTreeMap<TableReference, (RecordTable, BTreeSet<Vec<Selector>>)>);
+
+impl TextParts {
+    /// Returns the parts for a plan, if there are any.
+    pub(crate) fn of(plan: &LogicalPlan) -> Result<Option<Self>> {
+        let mut parts = Self(BTreeMap::new());
+        for document in arguments(plan)? {
+            for (origin, IrregularPart { path, is_varying, is_ambiguous }) in document.parts() {
+                // Only the text of its parent shows whether a value was a string.
+                let needs_parent = *is_ambiguous
+                    && path.len() > 1
+                    && (*path != origin.path || document.is_typed_member);
+                if needs_parent || *is_varying {
+                    let new = || (origin.table().clone(), BTreeSet::new());
+                    let (_, paths) = parts.0.entry(origin.name.clone()).or_insert_with(new);
+                    paths.insert(path[..path.len() - usize::from(needs_parent)].to_vec());
+                }
+            }
+        }
+        Ok(Some(parts).filter(|it| !it.0.is_empty()))
+    }
+
+    /// Fails if a plan selects from one of the parts or computes with it, because text would give another result.
+    pub(crate) fn check(&self, plan: &LogicalPlan) -> Result<()> {
+        each_expression(plan, &mut |expr, node| {
+            for origin in structures_used(plan, expr, node)? {
+                let mut paths = self.0.get(&origin.name).into_iter().flat_map(|it| &it.1);
+                if let Some(path) = paths.find(|it| origin.path.starts_with(it)) {
+                    return Err(conflict([path]));
+                }
+            }
+            Ok(())
+        })
+    }
+
+    /// Returns the tables in which the parts are text.
+    pub(crate) fn tables(&self) -> impl Iterator<Item = (&TableReference, RecordTable)> {
+        self.0.iter().map(|(name, (table, paths))| (name, table.clone().with_text(paths)))
+    }
+
+    /// Returns the error for a statement that cannot be planned with these tables.
+    pub(crate) fn conflict(&self) -> DataFusionError {
+        conflict(self.0.values().flat_map(|it| &it.1))
+    }
+}
+
+/// Returns the origins of the structs and lists whose structure an expression depends on.
+fn structures_used(plan: &LogicalPlan, expr: &Expr, node: &LogicalPlan) -> Result<Vec<Origin>> {
+    let (schema, (function, _)) = (input_schema(node), call(expr));
+    let mut used = Vec::new();
+    if function == "get_field" {
+        used = origins(plan, (expr, node), &[])?;
+        for origin in &mut used {
+            origin.path.pop();
+        }
+    } else if !takes_json(function)
+        && function != "count"
+        && !matches!(expr, Expr::IsNull(_) | Expr::IsNotNull(_))
+        && expr.get_type(&schema).is_ok_and(|it| !it.is_nested())
+    {
+        for (operand, _) in nested_operands(expr, &schema)? {
+            used.extend(origins(plan, (operand, node), &[])?);
+        }
+    }
+    Ok(used)
+}
+
+fn conflict<'p>(paths: impl IntoIterator<Item = &'p Vec<Selector>>) -> DataFusionError {
+    let names = paths.into_iter().map(|path| {
+        let steps = path.iter().map(|step| match step {
+            Selector::Field(name) => format!(".{name}"),
+            Selector::Item => "[]".to_owned(),
+        });
+        format!("`{}`", &steps.collect::<String>()[1..])
+    });
+    external(StructureConflict { parts: names.collect::<Vec<_>>().join(", ") })
+}
+
+/// Returns the warnings for the JSON functions of a plan.
+pub(crate) fn function_warnings(plan: &LogicalPlan) -> Result<Vec<String>> {
+    Ok(warnings(&arguments(plan)?))
+}
+
+/// Returns the warnings for writing the result of a query as JSON.
+pub(crate) fn json_warnings(query: &LogicalPlan) -> Result<Vec<String>> {
+    Ok(warnings(&columns(query)?))
+}
+
+/// Returns the warnings for a statement that stores the result of a query in a file or a temporary table, or for a query that is materialized.
+pub(crate) fn storage_warnings(plan: &LogicalPlan, is_materialized: bool) -> Result<Vec<String>> {
+    let query = match plan {
+        LogicalPlan::Copy(it) if it.file_type.get_ext() == "json" => {
+            return json_warnings(&it.input);
+        }
+        LogicalPlan::Copy(it) => &it.input,
+        LogicalPlan::Dml(it) => &it.input,
+        LogicalPlan::Ddl(DdlStatement::CreateMemoryTable(it)) => &it.input,
+        query if is_materialized => query,
+        _ => return Ok(Vec::new()),
+    };
+    Ok(Vec::from_iter(warning(&columns(query)?, RESHAPED, Document::has_varying_part)))
+}
+
+fn columns(query: &LogicalPlan) -> Result<Vec<Document>> {
+    let columns = query.schema().fields().iter().enumerate().map(|(index, field)| {
+        Ok(Document {
+            name: field.name().clone(),
+            data_type: field.data_type().clone(),
+            classes: output_classes(query, index),
+            origins: column_origins(query, index)?,
+            is_typed_member: false,
+            is_parsed: false,
+        })
+    });
+    columns.collect()
+}
+
+fn warnings(documents: &[Document]) -> Vec<String> {
+    let all = [
+        warning(documents, AMBIGUOUS, |it| it.classes.is_ambiguous() && !it.is_parsed),
+        warning(documents, PARSED, |it| it.classes.is_ambiguous() && it.is_parsed),
+        warning(documents, RESHAPED, |it| has_other(&it.data_type) || it.has_varying_part()),
+    ];
+    all.into_iter().flatten().collect()
+}
+
+fn warning(
+    documents: &[Document],
+    text: &str,
+    is_affected: fn(&Document) -> bool,
+) -> Option<String> {
+    let affected = documents.iter().filter(|it| is_affected(it));
+    let names: BTreeSet<_> = affected.map(|it| format!("`{}`", it.name)).collect();
+    (!names.is_empty()).then(|| format!("{} {text}", Vec::from_iter(names).join(", ")))
+}

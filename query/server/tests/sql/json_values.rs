@@ -1,0 +1,253 @@
+//! Values keep their JSON when a function, `COPY` or `INSERT` converts them.
+
+use std::fs;
+
+use crate::databases::Shop;
+use crate::files::Local;
+
+/// `d.a`, `v` and `xs[].a` are only sometimes objects, and `d.l` and `w` only sometimes lists. `m.s` has a string that looks like a number.
+const RECORDS: [&str; 3] = [
+    r#"{"id":1,"d":{"n":1,"a":1,"l":5},"m":{"n":1,"s":1},"xs":[{"a":1},{"a":{"b":2}}],"v":1,"w":3,"s":9}"#,
+    r#"{"id":2,"d":{"n":2,"a":{"b":2},"l":[6,7]},"m":{"n":2,"s":"1"},"xs":[{"a":"x"}],"v":{"b":3},"w":[4,5],"s":true}"#,
+    r#"{"id":3,"d":{"n":3,"a":"t","l":[8]},"m":{"n":3,"s":"u"},"xs":[],"v":"q","w":[],"s":100}"#,
+];
+
+fn local() -> Local {
+    let local = Local::new();
+    local.write("a.jsonl", RECORDS.join("\n"));
+    local
+}
+
+/// Returns the values of a query on `t` with spaces between them, or its error.
+fn values(local: &mut Local, query: &str) -> String {
+    let found = local.csv(&format!("WITH RECURSIVE t AS (SELECT * FROM '@/a.jsonl') {query}"));
+    if found.starts_with("error") {
+        return found;
+    }
+    found.lines().skip(1).collect::<Vec<_>>().join(" ").replace('"', "")
+}
+
+#[test]
+fn a_json_function_sees_the_original_values_by_any_route() {
+    let mut local = local();
+    let all = "1 {b:2} t";
+    for (query, expected) in [
+        ("SELECT d ->> 'a' FROM t", all),
+        ("SELECT e ->> 'a' FROM (SELECT d AS e FROM t)", all),
+        ("SELECT e ->> 'l' FROM (SELECT d FROM t) u(e)", "5 [6,7] [8]"),
+        ("SELECT coalesce(NULL, d) ->> '$.a' FROM t", all),
+        ("SELECT CASE WHEN id > 0 THEN d END -> 'a' FROM t", all),
+        ("SELECT {'x': d}['x'] ->> 'a' FROM t", all),
+        ("SELECT (array_agg(d ORDER BY id))[1] ->> 'a' FROM t", "1"),
+        ("SELECT first_value(d) OVER (ORDER BY id) ->> 'l' FROM t", "5 5 5"),
+        ("SELECT (SELECT d FROM t WHERE id = 3) ->> 'a'", "t"),
+        (
+            "SELECT count(*) FROM t WHERE EXISTS (SELECT 1 FROM range(2) r WHERE d ->> 'a' = r.value::TEXT)",
+            "1",
+        ),
+        ("SELECT min(e ->> 'a') FROM (SELECT NULL AS e UNION ALL SELECT d FROM t)", "1"),
+        (
+            ", r AS (SELECT d AS e, 'none' AS a, 0 AS i FROM t UNION ALL SELECT e, e ->> 'a', 1 FROM r WHERE i = 0) SELECT min(a) FROM r",
+            "1",
+        ),
+        ("SELECT e ->> 'a' FROM (SELECT unnest(xs) AS e FROM t)", "1 {b:2} x"),
+        ("SELECT e ->> 'a' FROM t, unnest(xs) u(e)", "1 {b:2} x"),
+        ("SELECT xs[1] ->> 'a', json_array_length(xs), cardinality(xs) FROM t", "1,2,2 x,1,1 ,0,0"),
+        ("SELECT json_type(e) FROM (SELECT v AS e FROM t)", "number object string"),
+        ("SELECT json_type(e) FROM (SELECT w AS e FROM t)", "number array array"),
+        ("SELECT json_type(e, 's') FROM (SELECT m AS e FROM t)", "number string string"),
+        ("SELECT length(json_extract(v, '$')) FROM t", "1 7 3"),
+        (
+            "SELECT json_type(MAP {'k': w}['k']), MAP {'k': s} -> 'k' FROM t",
+            "number,9 array,true array,100",
+        ),
+        ("SELECT json_type({'k': v}['k']) FROM t", "number object string"),
+        (
+            "SELECT json_type(v), json_type(w) FROM t WHERE v = 'q' OR w = 3",
+            "number,number string,array",
+        ),
+        ("SELECT json_type([s], 0) FROM t", "number boolean number"),
+        // The other fields keep their types.
+        ("SELECT d.n + 1, json_type(d, 'l') FROM t", "2,number 3,array 4,array"),
+        ("SELECT m.n + 1, m ->> 's' FROM t", "2,1 3,1 4,u"),
+        ("SELECT d.a.b + 1 FROM t WHERE d ->> 'n' = '2'", "3"),
+    ] {
+        assert_eq!(values(&mut local, query), expected, "{query}");
+        assert_eq!(local.warnings(), "", "{query}");
+    }
+}
+
+#[test]
+fn a_part_cannot_be_both_json_and_a_structure() {
+    let mut local = local();
+    for (query, part) in [
+        ("SELECT v.b FROM t WHERE json_type(v) = 'object'", "v"),
+        ("SELECT w[1], json_type(w) FROM t", "w"),
+        ("SELECT length(w), w ->> 0 FROM t", "w"),
+        ("SELECT json_type(coalesce(w, [0])) FROM t", "w"),
+        ("SELECT unnest(w), json_type(w) FROM t", "w"),
+        ("SELECT d.a._other, d -> 'a' FROM t", "d.a"),
+        ("SELECT m.n, json_type(m, 's') FROM t", "m"),
+    ] {
+        let found = values(&mut local, query);
+        assert!(
+            found.starts_with(&format!("error: `{part}` has values of several types")),
+            "{query}: {found}"
+        );
+    }
+}
+
+#[test]
+fn json_that_cannot_be_restored_causes_a_warning() {
+    let mut local = local();
+    for (statement, warning) in [
+        ("CREATE TABLE kept AS SELECT d, m FROM '@/a.jsonl'", "`d` may have values"),
+        ("COPY (SELECT id, w FROM '@/a.jsonl') TO '@/out.parquet'", "`w` may have values"),
+        ("SELECT json_type(s) FROM (SELECT m.s AS s FROM '@/a.jsonl')", "`s` may have strings"),
+        ("SELECT d ->> 'a' FROM kept", "`d` may have values"),
+        ("SELECT m -> 's' FROM kept", "`m` may have strings"),
+        (
+            "COPY (SELECT w AS e, xs[1].a._other AS f FROM '@/a.jsonl') TO '@/out.jsonl'",
+            "`e` may have values",
+        ),
+        ("SELECT d ->> 'n', m ->> 's' FROM kept", ""),
+        ("COPY (SELECT w[1], [id] AS w FROM '@/a.jsonl') TO '@/out.jsonl'", ""),
+    ] {
+        assert!(!local.csv(statement).starts_with("error"), "{statement}");
+        let found = local.warnings();
+        assert!(
+            found.starts_with(warning) && found.is_empty() == warning.is_empty(),
+            "{statement}: {found}"
+        );
+    }
+}
+
+#[test]
+fn an_encoded_document_beside_objects_is_read() {
+    let mut local = Local::new();
+    local.write("a.jsonl", [r#"{"v":{"a":1}}"#, r#"{"v":"{\"a\":2}"}"#].join("\n"));
+    assert_eq!(values(&mut local, "SELECT e ->> 'a' FROM (SELECT v AS e FROM t)"), "1 2");
+    assert_eq!(values(&mut local, "SELECT json_type({'k': v}, 'k') FROM t"), "string string");
+    assert!(local.warnings().contains("all values as strings"));
+}
+
+#[test]
+fn a_map_with_keys_from_records_has_fields() {
+    let query = r#"SELECT m['9'], m."true" FROM (SELECT map([s], [id]) AS m FROM t WHERE id < 3)"#;
+    assert_eq!(values(&mut local(), query), "1, ,2");
+    assert_eq!(values(&mut local(), "SELECT map([id::INT], [id])[2] FROM t WHERE id = 2"), "2");
+}
+
+#[test]
+fn a_map_keeps_its_mixed_values() {
+    let mut local = local();
+    for value in ["m['k']", "map_extract(m, 'k')[1]", "map_values(m)[1]"] {
+        let query = format!("SELECT min({value}) FROM (SELECT MAP {{'k': s}} AS m FROM t)");
+        assert_eq!(values(&mut local, &query), "9", "{value}");
+    }
+    let copy = "COPY (SELECT MAP {'7': s} AS m FROM '@/a.jsonl' LIMIT 2) TO '@/out.jsonl'";
+    assert_eq!(local.csv(copy), "count\n2\n");
+    let written = fs::read_to_string(local.path("out.jsonl")).unwrap();
+    assert_eq!(written, "{\"m\":{\"7\":9}}\n{\"m\":{\"7\":true}}\n");
+}
+
+#[test]
+fn the_functions_of_postgresql_build_the_original_json() {
+    let shop = Shop::new("USE shop");
+    shop.served.fill("l", 1, RECORDS);
+    let json = |query: &str| {
+        let output = shop.command_in(&format!("SELECT {query}"), "json").output().unwrap();
+        let row: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
+        serde_json::from_str::<serde_json::Value>(row["j"].as_str().unwrap()).unwrap().to_string()
+    };
+    let record = serde_json::from_str::<serde_json::Value>(RECORDS[1]).unwrap().to_string();
+    let rows = "(SELECT id, d, m, xs, v, w, s FROM l) t WHERE id = 2";
+    assert_eq!(json(&format!("row_to_json(t) AS j FROM {rows}")), record);
+    for (query, expected) in [
+        ("json_agg(v ORDER BY id) AS j FROM l", r#"[1,{"b":3},"q"]"#),
+        ("to_jsonb(array_agg(s ORDER BY id)) AS j FROM l", "[9,true,100]"),
+        (
+            "json_build_array(m, w, coalesce(s, s), s::TEXT) AS j FROM l WHERE id = 1",
+            r#"[{"n":1,"s":1},3,9,"9"]"#,
+        ),
+        ("jsonb_agg(v::JSONB ORDER BY id) AS j FROM l", r#"[1,{"b":3},"q"]"#),
+        ("to_json(array_agg(json_build_array(id))) AS j FROM l WHERE id = 1", "[[1]]"),
+        ("json_agg(a) AS j FROM (VALUES ('[1]'::JSON), (NULL), ('2')) v(a)", "[[1],null,2]"),
+        ("to_json(MAP {'k': s}) AS j FROM l WHERE id = 1", r#"{"k":9}"#),
+        ("json_path_query(to_jsonb(d), '$.a') AS j FROM l WHERE id = 1", "[1]"),
+        (
+            "json_build_array((SELECT json_agg(id) FROM l WHERE id = 1), (SELECT s FROM l WHERE id = 1)) AS j",
+            "[[1],9]",
+        ),
+        ("to_json(q) AS j FROM (SELECT (SELECT json_agg(id) FROM l WHERE id = 1) AS q)", "[1]"),
+        ("to_json(ARRAY['1', '[2]']::JSON[]) AS j", "[1,[2]]"),
+        ("to_json(json_path_query(value, '$.id')) AS j FROM l WHERE id = 1", "[1]"),
+        ("to_json(array_agg(value ->> 'w')::JSONB[]) AS j FROM l WHERE id = 2", "[[4,5]]"),
+        ("d::JSONB AS j FROM l WHERE id = 1", r#"{"a":1,"l":5,"n":1}"#),
+        ("json_build_array(value -> 'w') AS j FROM l WHERE id = 2", "[[4,5]]"),
+    ] {
+        assert_eq!(json(query), expected, "{query}");
+    }
+    let output =
+        shop.command("SELECT json_agg(m.s ORDER BY id)::TEXT AS j FROM l").output().unwrap();
+    assert!(String::from_utf8(output.stdout).unwrap().contains(r#"[""1"", ""1"", ""u""]"#));
+    assert!(String::from_utf8(output.stderr).unwrap().contains("all values as strings"));
+}
+
+#[test]
+fn json_columns_are_written_as_values() {
+    let shop = Shop::new(
+        r#"USE shop; CREATE TABLE t (a JSON, b JSONB, c TEXT); INSERT INTO t VALUES (E'{"k":\n1}', '[2, "3"]', '4')"#,
+    );
+    shop.served.fill("l", 1, []);
+    let rows = "SELECT a, b, c, b -> 1 AS d, b::TEXT AS e, ARRAY[b] AS f, to_json(c) AS g, ARRAY[a] AS h FROM t";
+    let line = r#"{"a":{"k": 1},"b":[2, "3"],"c":"4","d":"3","e":"[2, \"3\"]","f":[[2, "3"]],"g":"4","h":[{"k": 1}]}"#;
+    let path = shop.cache.path().join("out.jsonl");
+    shop.check(&format!("COPY ({rows}) TO '{}'", path.display()), "count\n1\n");
+    assert_eq!(fs::read_to_string(path).unwrap(), format!("{line}\n"));
+    shop.run(&format!("INSERT INTO l {rows}")).unwrap();
+    shop.check("SELECT value FROM l", &format!("\"{}\"\n", line.replace('"', "\"\"")));
+}
+
+#[test]
+fn a_temporary_table_rejects_invalid_json() {
+    let shop = Shop::new("USE shop");
+    let create = "CREATE TEMP TABLE x AS SELECT '{}'::JSON AS j, ['1'::JSONB] AS l";
+    for (change, error) in [
+        ("UPDATE x SET j = 'no'", "invalid JSON"),
+        ("INSERT INTO x SELECT 'no', l FROM x", "invalid JSON"),
+        ("INSERT INTO x SELECT j, ['no'] FROM x", "jsonb with another type"),
+    ] {
+        let failure = shop.run(&format!("{create}; {change}")).unwrap_err();
+        assert!(failure.contains(error), "{change}: {failure}");
+    }
+    shop.check(
+        &format!("{create}; UPDATE x SET j = '[2]'; SELECT to_json(x) FROM x"),
+        "[2],\"\"l\"\":[1]}\"\n",
+    );
+}
+
+#[test]
+fn large_strings_of_a_file_are_text() {
+    let mut local = Local::new();
+    let text = "arrow_cast('12', 'LargeUtf8')";
+    for format in ["arrow", "parquet"] {
+        let (file, table) = (format!("'@/a.{format}'"), format!("of_{format}"));
+        local.csv(&format!(
+            "COPY (SELECT {text} AS a, {{'k': {text}}} AS b, [{text}] AS c) TO {file}"
+        ));
+        local.csv(&format!("CREATE EXTERNAL TABLE {table} STORED AS {format} LOCATION {file}"));
+        for rows in [format!("(SELECT * FROM {file})"), format!("(SELECT * FROM {table} t)"), table]
+        {
+            assert_eq!(local.csv(&format!("COPY {rows} TO '@/out.jsonl'")), "count\n1\n");
+            let written = fs::read_to_string(local.path("out.jsonl")).unwrap();
+            assert_eq!(written, "{\"a\":\"12\",\"b\":{\"k\":\"12\"},\"c\":[\"12\"]}\n", "{rows}");
+        }
+    }
+}
+
+#[test]
+fn an_error_shows_no_metadata_of_a_type() {
+    let found = values(&mut local(), "SELECT m::TEXT FROM t");
+    assert!(found.contains("CAST from Struct") && !found.contains("metadata"), "{found}");
+}
