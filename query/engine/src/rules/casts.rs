@@ -14,7 +14,7 @@ use datafusion::arrow::datatypes::{
 };
 use datafusion::common::config::ConfigOptions;
 use datafusion::common::tree_node::Transformed;
-use datafusion::common::{Result, exec_err};
+use datafusion::common::{Result, exec_err, plan_err};
 use datafusion::logical_expr::{Cast, Expr, ExprSchemable as _, LogicalPlan, TryCast, cast};
 use datafusion::optimizer::AnalyzerRule;
 use datafusion::optimizer::analyzer::type_coercion::TypeCoercion;
@@ -30,24 +30,27 @@ use crate::mixed::fraction_digits;
 /// The name of the field of a cast that coercion has not added, and which may therefore round.
 const EXPLICIT: &str = "$explicit";
 
-/// Coerces types, and makes it an error if that rounds a float or text to a decimal. [`super::operands`] avoids most of these
-/// casts, but not those among the fields of structs.
+/// Coerces types, and makes it an error if that drops a field of a struct, or rounds a float or text to a decimal.
+/// [`super::operands`] avoids most of these roundings, but not those among the fields of structs.
 #[derive(Debug)]
 pub(super) struct CheckedCoercion;
 
 impl AnalyzerRule for CheckedCoercion {
     fn analyze(&self, plan: LogicalPlan, options: &ConfigOptions) -> Result<LogicalPlan> {
-        let plan = change_roundings(plan, |cast, _| {
+        let plan = change_lossy_casts(plan, |cast, _| {
             if cast.field.name().is_empty() {
                 cast.field = Arc::new((*cast.field).clone().with_name(EXPLICIT));
             }
+            Ok(())
         })?;
-        change_roundings(TypeCoercion::new().analyze(plan, options)?, |cast, from| {
+        change_lossy_casts(TypeCoercion::new().analyze(plan, options)?, |cast, from| {
             let to = cast.field.data_type().clone();
+            check_fields(&from, &to)?;
             let name = format!("fitting_places_of_{to}");
             let check = move |all: &ArrayRef| check_places(all, &to).map(|()| Arc::clone(all));
             *cast.expr = conversion(&name, [from.clone(), from], check)
                 .call(vec![std::mem::take(&mut *cast.expr)]);
+            Ok(())
         })
     }
 
@@ -56,24 +59,51 @@ impl AnalyzerRule for CheckedCoercion {
     }
 }
 
-/// Calls `change` with each cast that is not [`EXPLICIT`] from a type with floats or text to one with decimals, and with the former type.
-fn change_roundings(plan: LogicalPlan, change: fn(&mut Cast, DataType)) -> Result<LogicalPlan> {
+/// Calls `change` with each cast that is not [`EXPLICIT`] and may lose something, and with the type of its operand. Such a cast drops
+/// a field, or goes from a type with floats or text to one with decimals.
+fn change_lossy_casts(
+    plan: LogicalPlan,
+    change: fn(&mut Cast, DataType) -> Result<()>,
+) -> Result<LogicalPlan> {
     let changed = plan.transform_up_with_subqueries(|node| {
         let schema = input_schema(&node);
         let each = |mut expr| {
             if let Expr::Cast(cast) = &mut expr
                 && cast.field.name() != EXPLICIT
-                && contains(cast.field.data_type(), DataType::is_decimal)
+                && let to = cast.field.data_type()
+                && let has_decimal = contains(to, DataType::is_decimal)
+                && (has_decimal || to.is_nested())
                 && let Ok(from) = cast.expr.get_type(&schema)
-                && contains(&from, has_free_places)
+                && (has_decimal && contains(&from, has_free_places)
+                    || dropped_field(&from, to).is_some())
             {
-                change(cast, from);
+                change(cast, from)?;
             }
             Ok(expr)
         };
         rewrite_expressions(node, each).map(Transformed::yes)
     });
     Ok(changed?.data)
+}
+
+/// Fails if a cast would drop a field of a struct.
+pub(super) fn check_fields(from: &DataType, to: &DataType) -> Result<()> {
+    let Some(name) = dropped_field(from, to) else { return Ok(()) };
+    plan_err!(
+        "two structs are combined, but only one has the field `{name}`\nselect the fields that both have"
+    )
+}
+
+/// Returns a field of a struct, at any depth, for which the type `to` has no field of that name.
+pub(super) fn dropped_field<'t>(from: &'t DataType, to: &DataType) -> Option<&'t str> {
+    match (from, to) {
+        (DataType::Struct(from), DataType::Struct(to)) => from.iter().find_map(|own| {
+            let Some((_, target)) = to.find(own.name()) else { return Some(own.name().as_str()) };
+            dropped_field(own.data_type(), target.data_type())
+        }),
+        (DataType::Struct(_) | DataType::Map(..), _) => None,
+        _ => dropped_field(parts(from).first()?.data_type(), parts(to).first()?.data_type()),
+    }
 }
 
 fn has_free_places(data_type: &DataType) -> bool {

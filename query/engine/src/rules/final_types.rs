@@ -13,7 +13,9 @@ use std::sync::Arc;
 
 use datafusion::arrow::array::AsArray as _;
 use datafusion::arrow::compute;
-use datafusion::arrow::datatypes::{DataType, Field, TimeUnit, TimestampMicrosecondType};
+use datafusion::arrow::datatypes::{
+    DataType, Field, FieldRef, Fields, TimeUnit, TimestampMicrosecondType,
+};
 use datafusion::arrow::temporal_conversions::MICROSECONDS_IN_DAY;
 use datafusion::common::tree_node::{Transformed, TreeNode as _, TreeNodeRecursion};
 use datafusion::common::{Column, DFSchema, Result, ScalarValue, exec_err, plan_err};
@@ -27,6 +29,7 @@ use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{self, BinaryOperator, Query, Value, VisitorMut};
 
 use super::arithmetic::mark;
+use super::casts::dropped_field;
 use super::literals::{Exact, Size, Stage, element, exact_column, with_element};
 use super::operands::align_results;
 use super::text_casts::is_valid_literal;
@@ -458,6 +461,28 @@ fn common_type<'a>(types: impl Iterator<Item = &'a DataType>) -> Option<DataType
     rest.iter().try_fold(DataType::clone(first), |common, it| match (&common, it) {
         // `DataFusion` would drop the zone.
         (DataType::Timestamp(_, Some(_)), DataType::Date32 | DataType::Date64) => Some(common),
-        _ => type_union_coercion(&common, it),
+        _ => merged_structs(&common, it).or_else(|| type_union_coercion(&common, it)),
     })
+}
+
+/// Returns a type with the fields of two structs, or of two lists of them, if their names differ at any depth. `DataFusion` would
+/// keep the names of the first, and drop the other values.
+fn merged_structs(first: &DataType, second: &DataType) -> Option<DataType> {
+    dropped_field(first, second).or(dropped_field(second, first))?;
+    let merge = |own: &FieldRef, other: Option<&FieldRef>| {
+        let types = [Some(own), other].into_iter().flatten().map(|it| it.data_type());
+        Some(Arc::new(Field::new(own.name(), common_type(types)?, true)))
+    };
+    // The fields of rows and of internal types are positions.
+    let is_named =
+        |all: &Fields| all.iter().all(|it| it.name() != "c0" && !it.name().starts_with('$'));
+    match (first, second) {
+        (DataType::List(own), DataType::List(other)) => merge(own, Some(other)).map(DataType::List),
+        (DataType::Struct(own), DataType::Struct(other)) if is_named(own) && is_named(other) => {
+            let added = other.iter().filter(|it| own.find(it.name()).is_none());
+            let own = own.iter().map(|it| merge(it, other.find(it.name()).map(|it| it.1)));
+            own.chain(added.map(|it| merge(it, None))).collect::<Option<_>>().map(DataType::Struct)
+        }
+        _ => None,
+    }
 }

@@ -186,6 +186,7 @@ fn check_casts(mut query: RecursiveQuery) -> Result<LogicalPlan> {
             let from = cast.expr.get_type(casts.input.schema())?;
             let to = cast.field.data_type().clone();
             check_dates(&[from.clone(), to.clone()])?;
+            super::casts::check_fields(&from, &to)?;
             if to.is_numeric() {
                 let arguments = vec![Expr::Cast(cast.clone()), (*cast.expr).clone()];
                 *alias.expr = lossless_with_hint(RECURSIVE_TYPES_HINT).call(arguments);
@@ -205,7 +206,8 @@ fn can_truncate(from: &DataType, to: &DataType) -> bool {
     match (from, to) {
         (List(from), List(to)) => can_truncate(from.data_type(), to.data_type()),
         (Struct(from), Struct(to)) => from.iter().any(|field| {
-            to.find(field.name()).is_none_or(|it| can_truncate(field.data_type(), it.1.data_type()))
+            to.find(field.name())
+                .is_some_and(|it| can_truncate(field.data_type(), it.1.data_type()))
         }),
         (Timestamp(..), Date32) => true,
         (Decimal128(_, from), Decimal128(_, to)) => from > to,

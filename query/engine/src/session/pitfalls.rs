@@ -30,6 +30,7 @@ const FIRST_MATCH: &str = "array_remove and array_replace change only the first 
 const OFFSET: &str = "a TIMESTAMP or DATE literal with an offset is converted to the session's time zone: write TIMESTAMPTZ, or omit the offset";
 const SPACESHIP: &str = "`<=>` without a vector is IS NOT DISTINCT FROM";
 const SPACESHIP_HINT: &str = "for the cosine distance, write embedding::vector <=> '[1,0]'";
+const UNORDERED: &str = "the ORDER BY of a subquery does not order an aggregate: write it in the call, as in array_agg(x ORDER BY y)";
 const UNENFORCED: &str = "a temporary table does not enforce PRIMARY KEY or UNIQUE";
 
 /// The operators and names of a statement that its plan no longer shows.
@@ -57,8 +58,36 @@ fn ignored_clause(statement: &Statement) -> Option<&'static str> {
     (has_key || !table.constraints.is_empty()).then_some(UNENFORCED)
 }
 
+/// Returns whether a subquery has an `ORDER BY` that the planner removes, because no limit depends on it.
+fn is_only_sorted(query: &ast::Query) -> bool {
+    query.order_by.is_some() && query.limit_clause.is_none() && query.fetch.is_none()
+}
+
+/// Returns whether an expression is an aggregate whose result shows the order of its rows, and that does not sort them.
+fn is_unordered(expr: &ast::Expr) -> bool {
+    let ast::Expr::Function(call) = expr else { return false };
+    let ast::FunctionArguments::List(list) = &call.args else { return false };
+    let name = call.name.to_string().to_lowercase();
+    matches!(&*name, "array_agg" | "string_agg" | "json_agg" | "jsonb_agg")
+        && list.clauses.is_empty()
+        && call.over.is_none()
+}
+
 impl VisitorMut for Pitfalls<'_> {
     type Break = ();
+
+    fn pre_visit_select(&mut self, select: &mut ast::Select) -> ControlFlow<()> {
+        let is_sorted = |it: &ast::TableWithJoins| matches!(&it.relation, ast::TableFactor::Derived { subquery, .. } if is_only_sorted(subquery));
+        let find = |it: &ast::Expr| {
+            if is_unordered(it) { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        };
+        if select.from.iter().any(is_sorted)
+            && visit_expressions(&select.projection, find).is_break()
+        {
+            self.warnings.insert(UNORDERED);
+        }
+        ControlFlow::Continue(())
+    }
 
     fn pre_visit_expr(&mut self, expr: &mut ast::Expr) -> ControlFlow<()> {
         match expr {

@@ -46,7 +46,7 @@ impl Session {
         }
         defaults.record(&mut plan);
         self.plan_defaults(&mut plan, rewrite).await?;
-        rules::convert_stored(&mut plan, &self.time_zone());
+        rules::convert_stored(&mut plan, &self.time_zone())?;
         pitfalls.check(&plan, |it| self.warn(it))?;
         Box::pin(check_files(&plan, &self.context, |it| self.warn(it))).await?;
         push_down_slices(plan)

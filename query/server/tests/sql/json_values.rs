@@ -228,6 +228,40 @@ fn a_temporary_table_rejects_invalid_json() {
 }
 
 #[test]
+fn structs_with_different_fields_lose_none() {
+    let mut local = Local::new();
+    local.write("x.jsonl", r#"{"c":{"a":1,"b":"z"},"l":[{"o":{"k":1,"p":2}}]}"#);
+    local.write("y.jsonl", r#"{"c":{"a":2,"d":7},"l":[{"o":{"k":1,"q":3,"r":4}}]}"#);
+    let both = "(SELECT * FROM '@/x.jsonl' UNION ALL SELECT * FROM '@/y.jsonl')";
+    let dropped = "error: two structs are combined, but only one has the field `d`";
+    let pair = "'@/x.jsonl' x, '@/y.jsonl' y";
+    for (query, expected) in [
+        (format!("SELECT c.a, c.b, c.d, l[1]['o']['q'] FROM {both} ORDER BY 1"), "1,z,, 2,,7,3"),
+        (format!("SELECT CASE WHEN x.c.a = 1 THEN x.c ELSE y.c END FROM {pair}"), "{a:1,b:z}"),
+        (format!("SELECT CASE WHEN x.c.a = 2 THEN x.c ELSE y.c END FROM {pair}"), "{a:2,d:7}"),
+        (format!("SELECT x.c = y.c FROM {pair}"), dropped),
+        ("CREATE TABLE t AS SELECT c FROM '@/x.jsonl'; INSERT INTO t SELECT c FROM '@/y.jsonl'".into(), dropped),
+        ("WITH RECURSIVE r(s) AS (SELECT {'a': 1, 'b': 2} UNION SELECT {'a': 1, 'd': 2} FROM r) SELECT * FROM r".into(), dropped),
+    ] {
+        let found = local.csv(&query);
+        let rows = found.lines().skip(usize::from(!found.starts_with("error")));
+        let found = rows.collect::<Vec<_>>().join(" ").replace('"', "");
+        assert!(found.ends_with(expected), "{query}: {found}");
+    }
+}
+
+#[test]
+fn an_aggregate_warns_that_it_ignores_the_order_of_a_subquery() {
+    let mut local = local();
+    for (call, is_ignored) in
+        [("array_agg(id)", true), ("array_agg(id ORDER BY id)", false), ("max(id)", false)]
+    {
+        values(&mut local, &format!("SELECT {call} FROM (SELECT id FROM t ORDER BY id DESC)"));
+        assert_eq!(local.warnings().contains("does not order an aggregate"), is_ignored, "{call}");
+    }
+}
+
+#[test]
 fn large_strings_of_a_file_are_text() {
     let mut local = Local::new();
     let text = "arrow_cast('12', 'LargeUtf8')";
