@@ -289,7 +289,7 @@ impl VisitorMut for JsonParameters<'_> {
             && placeholder_index(array).and_then(|it| self.0.get(it)).copied()
                 == array_of(oid::JSONB)
         {
-            *right = array.clone();
+            **right = (**array).clone();
         }
         let own = placeholder_index(expr).and_then(|it| self.0.get(it)).copied();
         for (scalar, to) in [(oid::JSON, DataType::JSON), (oid::JSONB, DataType::JSONB)] {
