@@ -119,6 +119,14 @@ fn a_scalar_subquery_without_rows_is_null() {
 }
 
 #[test]
+fn text_among_the_times_of_values_is_a_time() {
+    check(&[(
+        "(SELECT max(t) - min(t) = INTERVAL '1 hour' FROM (VALUES ('2026-03-28T23:30:00Z'), (TIMESTAMP '2026-03-29 00:30:00')) v(t))",
+        "true,true,true,true",
+    )]);
+}
+
+#[test]
 fn a_date_of_any_year_compares_with_a_timestamp() {
     check(&[
         ("DATE '9999-12-31' > now() AND DATE '0001-01-01' < now()", "true,true,true,true"),

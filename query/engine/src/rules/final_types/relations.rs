@@ -68,11 +68,25 @@ fn plan_values(body: SetExpr, context: &mut dyn RelationPlannerContext) -> Resul
     for index in 0..rows.iter().map(Vec::len).min().unwrap_or(0) {
         let mut column: Vec<_> = rows.iter_mut().map(|it| std::mem::take(&mut it[index])).collect();
         unify_times(&mut column, schema)?;
+        read_times(&mut column, schema)?;
         align_results(column.iter_mut().collect(), schema);
         unify_numbers(&mut column, schema)?;
         rows.iter_mut().zip(column).for_each(|(row, value)| row[index] = value);
     }
     LogicalPlanBuilder::values(rows)?.build()
+}
+
+/// Casts text among times, and these times, to their common type.
+fn read_times(values: &mut [Expr], schema: &DFSchema) -> Result<()> {
+    let types = values.iter().map(|it| it.get_type(schema)).collect::<Result<Vec<_>>>()?;
+    if types.iter().any(DataType::is_string)
+        && let Some(common) = common_type(types.iter()).filter(DataType::is_temporal)
+    {
+        for (value, own) in values.iter_mut().zip(&types).filter(|it| needs_cast(it.1, &common)) {
+            *value = implicit_cast(std::mem::take(value), own, &common);
+        }
+    }
+    Ok(())
 }
 
 /// Casts numbers, and text among decimals, to their common type. The planner's casts would pass for explicit ones.
