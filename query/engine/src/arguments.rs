@@ -185,7 +185,23 @@ impl Preparer {
             Expr::AllOp { left, compare_op: BinaryOperator::NotEq, right } => (left, right, true),
             _ => return None,
         };
-        Some(Expr::InList { expr: left.clone(), list: self.split(right)?, negated })
+        let test = |list| Expr::InList { expr: left.clone(), list, negated };
+        if let Some(list) = self.split(right) {
+            return Some(test(list));
+        }
+        // A null array is like a null element. For an empty one, the test is kept only to check the operand.
+        let array @ ScalarValue::List(list) = self.values.get(placeholder_index(right)?)? else {
+            return None;
+        };
+        let (is_null, null) = (array.is_null(), ScalarValue::try_from(list.value_type()).ok()?);
+        let test = test(self.add(vec![null]));
+        let op = if negated { BinaryOperator::Or } else { BinaryOperator::And };
+        let right = Box::new(Expr::value(SqlValue::Boolean(negated)));
+        Some(if is_null {
+            test
+        } else {
+            Expr::Nested(Expr::BinaryOp { left: test.into(), op, right }.into())
+        })
     }
 
     /// Rewrites a [`tuple()`] as `ARRAY[…]` with one parameter per element.
@@ -200,10 +216,15 @@ impl Preparer {
     fn split(&mut self, array: &Expr) -> Option<Vec<Expr>> {
         let elements =
             elements(self.values.get(placeholder_index(array)?)?).filter(|it| !it.is_empty())?;
+        Some(self.add(elements))
+    }
+
+    /// Adds parameters, and returns their placeholders.
+    fn add(&mut self, values: Vec<ScalarValue>) -> Vec<Expr> {
         let first = self.values.len() + 1;
-        self.values.extend(elements);
+        self.values.extend(values);
         let placeholder = |number| Expr::value(SqlValue::Placeholder(format!("${number}")));
-        Some((first..=self.values.len()).map(placeholder).collect())
+        (first..=self.values.len()).map(placeholder).collect()
     }
 }
 

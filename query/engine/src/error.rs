@@ -45,7 +45,7 @@ impl fmt::Display for StructureConflict {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             formatter,
-            "{} has values of several types, and cannot be both JSON and a struct or a list in one statement",
+            "{} has values of several types, and cannot be both text or JSON and a struct or a list in one statement",
             self.parts
         )
     }

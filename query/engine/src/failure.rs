@@ -276,9 +276,10 @@ fn explain_text(status: Status, text: &str) -> Failure {
     // The planner reports this if the function exists but does not accept the argument types.
     const TYPES: &str = "No function matches the given name and argument types '";
     if let Some((call, _)) = text.split_once(TYPES).and_then(|(_, rest)| rest.split_once("'. ")) {
-        let failure = Failure::usage(format!("there is no function {call}"));
+        let failure = Failure::usage(format!("there is no function {}", without_metadata(call)));
         // A literal is a `Utf8`.
-        return if call.contains("Utf8View") { failure.hint(CAST_TEXT) } else { failure };
+        let has_text = call.replace("List(Utf8View", "").contains("Utf8View");
+        return if has_text { failure.hint(CAST_TEXT) } else { failure };
     }
     if text.contains("does not support logical expression ScalarSubquery") {
         return Failure::usage("a subquery is not supported in this place")
@@ -321,6 +322,12 @@ fn explain_text(status: Status, text: &str) -> Failure {
     }
     if message.contains("Unsupported CAST from Struct") && message.contains(") to Utf8") {
         return failure.hint("write to_json(x)::TEXT");
+    }
+    if message.contains("Cannot access field") && message.contains("type List(") {
+        return failure.hint("the field is a list in some or all records: select an item first, as in x[1]['name'], or write x ->> 'name'");
+    }
+    if message.contains("comparison operation List(") {
+        return failure.hint("a list can be compared only with a list: cast it to TEXT, or compare its items with ANY");
     }
     if message.ends_with("operator: PGOverlap") {
         return Failure::usage("`&&` is not supported").hint("write array_has_any(a, b)");

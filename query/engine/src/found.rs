@@ -13,7 +13,6 @@ use crate::materialized::View;
 use crate::materialized::ViewResult;
 use crate::schema::RecordSchema;
 use crate::table::RecordTable;
-use crate::usage::{Usage, Varying};
 
 /// A table that a statement refers to and that was not created in the session.
 pub(crate) enum ResolvedTable {
@@ -28,22 +27,10 @@ pub(crate) enum ResolvedTable {
 }
 
 impl ResolvedTable {
-    /// Returns whether the table has a field that is only sometimes an object or a list.
-    pub(crate) fn has_varying_field(&self) -> bool {
-        let (Self::Log(_, schema) | Self::Files(_, schema)) = self else { return false };
-        schema.fields.types(&|_| true) != schema.fields.types(&|_| false)
-    }
-
-    /// Returns the table with its column types, or `None` for a view, which must be planned first.
+    /// Returns the table of a log or of text files. A field that is only sometimes an object or a list is a struct or a list in it.
     /// A log also gets the `declared` fields that none of its records has.
-    pub(crate) fn provider(
-        &self,
-        (usage, varying): (&Usage, Varying),
-        declared: &[String],
-        time_zone: &str,
-    ) -> Option<Arc<dyn TableProvider>> {
-        let is_structured = &|name: &str| usage.is_structured(name, varying);
-        Some(match self {
+    pub(crate) fn records(&self, declared: &[String], time_zone: &str) -> Option<RecordTable> {
+        match self {
             Self::Log(log, schema) => {
                 let mut schema = schema.clone();
                 for field in declared {
@@ -51,18 +38,17 @@ impl ResolvedTable {
                         schema.fields.add_null_field(field);
                     }
                 }
-                let columns = schema.log_columns(is_structured, time_zone);
+                let columns = schema.log_columns(&|_| true, time_zone);
                 let table = RecordTable::new(Arc::new(log.clone()), columns);
-                Arc::new(table.with_irregular_parts(&schema.fields))
+                Some(table.with_irregular_parts(&schema.fields))
             }
             Self::Files(files, schema) => {
-                let columns = schema.file_columns(is_structured);
+                let columns = schema.file_columns(&|_| true);
                 let table = RecordTable::new(Arc::new(files.clone()), columns);
-                Arc::new(table.with_irregular_parts(&schema.fields))
+                Some(table.with_irregular_parts(&schema.fields))
             }
-            Self::Binary(table) => Arc::clone(table),
-            Self::View(_) => return None,
-        })
+            Self::Binary(_) | Self::View(_) => None,
+        }
     }
 }
 

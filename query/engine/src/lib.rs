@@ -89,7 +89,9 @@ pub use json::{
     JSONB, JsonEncoders, is_double, is_json, json_of_text, mixed_document, nested_json,
 };
 pub use mixed::{classified_items, is_mixed};
-pub use rules::{ExpandRowComparisons, builds_json, free_names, is_of_doubles, is_volatile};
+pub use rules::{
+    ExpandRowComparisons, builds_json, compared_operands, free_names, is_of_doubles, is_volatile,
+};
 pub use rules::{ExpandRowTests, column_subqueries, distinct_names, row_elements};
 pub use rules::{
     MATCHED, QUOTED_OFFSET, TRUE_DIVIDE, add_matched_columns, range_offsets, scale_interval,

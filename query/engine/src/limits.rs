@@ -49,6 +49,9 @@ pub const CATALOG_ATTEMPTS_MAX: usize = 100;
 /// The maximum number of runs of a statement. Each run removes one corrupt file of a materialized view.
 pub const RUNS_MAX: usize = 40;
 
+/// The maximum number of fields that are tried one by one as text and as a structure, for a statement that cannot be planned otherwise.
+pub(crate) const VARYING_PARTS_TRIED_MAX: usize = 16;
+
 /// The maximum number of operators and keywords in a chain. It allows 4,000 comparisons joined by `OR`.
 pub const OPERATORS_MAX: usize = 8192;
 

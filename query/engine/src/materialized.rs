@@ -171,7 +171,7 @@ impl Session {
             }
         }
         // With a single stream, each aggregate has one phase, directly above its input.
-        let (plan, context) = Box::pin(self.physical(query, true)).await?;
+        let (plan, context) = Box::pin(self.physical(query.clone(), true)).await?;
         if *goal == Goal::Define {
             if let Some(part) = changing {
                 return Err(Failure::usage(format!("{part}, so the view cannot be materialized"))
@@ -186,7 +186,7 @@ impl Session {
                     .hint("use CREATE VIEW, which supports any query but reads the log each time")
                     .into());
             }
-            return Ok(Arc::new(ViewResult(plan)));
+            return Ok(Arc::new(ViewResult { plan, query }));
         }
         // Days and timestamps without an offset depend on the time zone.
         let meaning = format!("{zone} {}", definition.text);
@@ -198,7 +198,7 @@ impl Session {
         if may_write {
             materialized.make(&context, *goal == Goal::Refresh).await?;
         }
-        Ok(mark_table(Arc::new(ViewResult(materialized.plan()?)), &classes)?)
+        Ok(mark_table(Arc::new(ViewResult { plan: materialized.plan()?, query }), &classes)?)
     }
 
     /// Plans a view without returning rows, to validate its definition or to compute its states.
@@ -405,12 +405,22 @@ fn volatile_part(query: &LogicalPlan) -> Planned<Option<String>> {
 
 /// A table that returns the result of a view's physical plan.
 #[derive(Debug)]
-pub(crate) struct ViewResult(Arc<dyn ExecutionPlan>);
+pub(crate) struct ViewResult {
+    plan: Arc<dyn ExecutionPlan>,
+    query: LogicalPlan,
+}
+
+impl ViewResult {
+    /// Returns the logical plan, which shows where the columns come from.
+    pub(crate) fn query(&self) -> &LogicalPlan {
+        &self.query
+    }
+}
 
 #[async_trait]
 impl TableProvider for ViewResult {
     fn schema(&self) -> SchemaRef {
-        self.0.schema()
+        self.plan.schema()
     }
 
     fn table_type(&self) -> TableType {
@@ -425,7 +435,7 @@ impl TableProvider for ViewResult {
         _: Option<usize>,
     ) -> Planned<Arc<dyn ExecutionPlan>> {
         // A statement may scan the view twice.
-        let plan = reset_plan_states(Arc::clone(&self.0))?;
+        let plan = reset_plan_states(Arc::clone(&self.plan))?;
         let Some(indexes) = projection else { return Ok(plan) };
         let schema = self.schema();
         let columns = indexes.iter().map(|index| {

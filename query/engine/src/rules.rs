@@ -40,6 +40,7 @@ mod keys;
 mod late_times;
 mod lineage;
 mod lists;
+mod lists_of_one;
 mod literals;
 mod local_times;
 mod long_literals;
@@ -83,6 +84,7 @@ mod table_functions;
 mod tests;
 mod text_casts;
 mod text_operands;
+mod text_parts;
 mod time_limit;
 mod unnest;
 mod unsigned;
@@ -133,7 +135,7 @@ pub(crate) use counted::count_copies;
 pub(crate) use differences::output_durations;
 pub(crate) use distances::DISTANCE_PREFIX;
 pub use documents::builds_json;
-pub(crate) use documents::{TextParts, function_warnings, json_warnings, storage_warnings};
+pub(crate) use documents::{function_warnings, json_warnings, storage_warnings};
 pub(crate) use equal_quotients::{looks_up_quotients, searches_quotients};
 pub(crate) use facts::{OpaqueExec, join_type};
 pub(crate) use field_names::needs_field_names;
@@ -142,6 +144,8 @@ pub use final_types::{is_of_doubles, mark_unions, unify_results, unify_unions};
 pub use frames::{QUOTED_OFFSET, range_offsets};
 pub(crate) use keys::Keyless;
 pub(crate) use late_times::reject_late_times;
+pub(crate) use lineage::reads_irregular_parts;
+pub(crate) use lists_of_one::equality_warning;
 pub(crate) use literals::{compute_exactly, element, with_element};
 pub(crate) use local_times::ZonedStrings;
 pub(crate) use long_literals::LongLiterals;
@@ -169,6 +173,7 @@ pub(crate) use sum::sum_placeholders;
 pub(crate) use table_functions::NameTableFunctions;
 pub(crate) use text_casts::NormalizeIntervals;
 pub use text_casts::remove_interval_field;
+pub(crate) use text_parts::TextParts;
 pub(crate) use time_limit::TimeLimitedOperators;
 pub(crate) use unsigned::is_integral_quotient;
 pub(crate) use using::merge_using_columns;
@@ -341,7 +346,7 @@ fn convert_columns(
 }
 
 /// Returns the operands of a comparison, `BETWEEN` or an `IN` list. Other expressions have none.
-fn compared_operands(expr: &mut Expr) -> Vec<&mut Expr> {
+pub fn compared_operands(expr: &mut Expr) -> Vec<&mut Expr> {
     use Operator::{Eq, Gt, GtEq, IsDistinctFrom, IsNotDistinctFrom, Lt, LtEq, NotEq};
     match expr {
         Expr::BinaryExpr(BinaryExpr {

@@ -11,12 +11,14 @@ mod resolve;
 mod rights;
 mod schemas;
 mod time_zone;
+mod varying;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use datafusion::arrow::datatypes::{DataType, Field, FieldRef, SchemaRef};
 use datafusion::arrow::record_batch::RecordBatch;
+use datafusion::catalog::TableProvider;
 use datafusion::common::{DataFusionError, Result, ScalarValue, TableReference};
 use datafusion::execution::TaskContext;
 use datafusion::execution::disk_manager::DiskManager;
@@ -33,7 +35,7 @@ use crate::bridge;
 use crate::cache::QueryCache;
 use crate::computed::physical_plan;
 use crate::distributed::{Coordinator, Distribution};
-use crate::error::{StateUnavailable, StructureConflict, cause, external};
+use crate::error::{StateUnavailable, cause, external};
 use crate::execution::execute;
 use crate::export::ExportFormat;
 use crate::failure::{Failure, explain};
@@ -49,12 +51,13 @@ use crate::search::settings::SearchSettings;
 use crate::settings::Settings;
 use crate::statement::{analyzed, exclude_value_column};
 pub use crate::syntax::{parse, parse_statement, parse_with};
-use crate::usage::{Extent, Usage, Varying};
+use crate::usage::{Extent, Usage};
 pub use crate::views::{Definition, Definitions, Views};
 pub use embedding::{Rewrites, SchemaProbe, StatementRewrite};
 use missing::{hint_from_logs, is_missing_field};
 pub(crate) use rights::catalog_client;
 pub use rights::{ServerAccount, rights};
+use varying::Part;
 
 /// The name of the SQL catalog that contains the logs and the tables created by statements.
 pub const CATALOG: &str = "pyralog";
@@ -318,15 +321,11 @@ impl Session {
         sink: &mut impl Sink,
     ) -> Result<usize, Failure> {
         let mut is_complete = Box::pin(self.infer_schemas(statement, tables, None)).await?;
-        let mut varying = Varying::Structured;
+        let (mut text, warnings) = (Vec::new(), self.warnings.read(Clone::clone));
         for _ in 0..RUNS_MAX {
-            let attempt = self.attempt(statement.clone(), (tables, varying), inspect, sink);
+            let attempt = self.attempt(statement.clone(), (tables, &text), inspect, sink);
             let attempt = Box::pin(attempt).await;
-            for reference in tables.keys() {
-                self.context
-                    .deregister_table(reference.clone())
-                    .map_err(|error| explain(&error))?;
-            }
+            self.deregister(tables).map_err(|error| explain(&error))?;
             match attempt {
                 Ok(read) => return sink.end().map(|()| read),
                 Err(Stopped::Sink(failure)) => return Err(failure),
@@ -335,13 +334,15 @@ impl Session {
                 Err(Stopped::Plan(error)) if !is_complete && is_missing_field(&error) => {
                     let inferred = self.infer_schemas(statement, tables, Some(&Extent::All));
                     is_complete = Box::pin(inferred).await?;
+                    text.clear();
                 }
                 Err(Stopped::Plan(error))
-                    if varying == Varying::Structured
-                        && cause::<StructureConflict>(&error).is_none()
-                        && tables.values().any(ResolvedTable::has_varying_field) =>
+                    if text.is_empty()
+                        && let Some(parts) =
+                            Box::pin(self.parts_used_as_text(statement, tables, &error)).await =>
                 {
-                    varying = Varying::Text;
+                    text = parts;
+                    self.warnings.change(|all| all.clone_from(&warnings));
                 }
                 Err(Stopped::Plan(error) | Stopped::Execution(error)) => {
                     Box::pin(self.forget_coverage(tables, &error)).await;
@@ -374,26 +375,25 @@ impl Session {
         Ok(self.client.as_ref().expect("it is connected"))
     }
 
-    async fn attempt(
+    /// Registers the tables, with some of their parts as text, and plans a statement on them. Also returns the format of a `COPY`.
+    async fn plan_on(
         &self,
-        mut statement: Statement,
-        (tables, varying): (&Tables, Varying),
-        inspect: &mut Inspect<'_>,
-        sink: &mut impl Sink,
-    ) -> Result<usize, Stopped> {
-        let may_write = !matches!(statement, Statement::Explain(_));
+        (mut statement, state): (Statement, SessionState),
+        (tables, text): (&Tables, &[Part]),
+        may_write: bool,
+    ) -> Result<(LogicalPlan, Option<ExportFormat>), Stopped> {
         let mut views = Vec::new();
         for (reference, found) in tables {
             if let ResolvedTable::View(view) = found {
                 let declared = view.definition.fields.as_deref().unwrap_or_default();
-                self.register(tables, &view.definition.query, declared, varying)?;
+                self.register(tables, &view.definition.query, declared, text)?;
                 views.push((
                     reference,
                     Box::pin(self.view_table(view, &mut statement, may_write)).await?,
                 ));
             }
         }
-        self.register(tables, &statement, &[], varying)?;
+        self.register(tables, &statement, &[], text)?;
         for (reference, view) in views {
             self.context.register_table(reference.clone(), view)?;
         }
@@ -410,9 +410,20 @@ impl Session {
         });
         let format = ExportFormat::prepare(&mut statement)?;
         let rewrite = self.context.state_ref().read().config().get_extension();
-        let state = self.state_for(sink)?;
         let plan = Box::pin(self.plan(state, statement, rewrite.as_deref())).await?;
-        let plan = rules::output_durations(plan)?;
+        Ok((rules::output_durations(plan)?, format))
+    }
+
+    async fn attempt(
+        &self,
+        statement: Statement,
+        (tables, text): (&Tables, &[Part]),
+        inspect: &mut Inspect<'_>,
+        sink: &mut impl Sink,
+    ) -> Result<usize, Stopped> {
+        let may_write = !matches!(statement, Statement::Explain(_));
+        let planned = self.plan_on((statement, self.state_for(sink)?), (tables, text), may_write);
+        let (plan, format) = Box::pin(planned).await?;
         if !inspect(&plan)? {
             return Ok(0);
         }
@@ -505,17 +516,27 @@ impl Session {
         tables: &Tables,
         statement: &Statement,
         declared: &[String],
-        varying: Varying,
+        text: &[Part],
     ) -> Result<()> {
         let (usage, time_zone) = (Usage::of(statement), self.time_zone());
         for (reference, found) in tables {
             self.ensure_schema(reference);
-            if let Some(table) = found.provider((&usage, varying), declared, &time_zone) {
-                self.context.deregister_table(reference.clone())?;
-                self.context.register_table(reference.clone(), table)?;
-            }
+            let table: Arc<dyn TableProvider> = match (found, found.records(declared, &time_zone)) {
+                (ResolvedTable::Binary(table), _) => Arc::clone(table),
+                (_, Some(table)) => {
+                    let own = text.iter().filter(|it| it.0 == *reference).map(|it| it.1.clone());
+                    Arc::new(table.with_text(&own.filter(|it| !usage.is_structured(it)).collect()))
+                }
+                (_, None) => continue,
+            };
+            self.context.deregister_table(reference.clone())?;
+            self.context.register_table(reference.clone(), table)?;
         }
         Ok(())
+    }
+
+    fn deregister(&self, tables: &Tables) -> Result<()> {
+        tables.keys().try_for_each(|it| self.context.deregister_table(it.clone()).map(drop))
     }
 
     pub(crate) fn settings(&self) -> &Settings {

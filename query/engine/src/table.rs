@@ -72,6 +72,11 @@ impl RecordTable {
         &self.irregular_parts
     }
 
+    /// Returns the paths of the structs and lists that also stand for other values. A part precedes those within it.
+    pub(crate) fn varying_parts(&self) -> impl Iterator<Item = &Vec<Selector>> {
+        self.irregular_parts.iter().filter(|it| it.is_varying).map(|it| &it.path)
+    }
+
     /// Makes the parts of the columns at these paths mixed text.
     pub(crate) fn with_text(mut self, paths: &BTreeSet<Vec<Selector>>) -> Self {
         for TableColumn { source, field } in &mut self.columns {

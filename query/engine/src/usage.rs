@@ -10,6 +10,7 @@ use datafusion::sql::sqlparser::ast::{
     VisitorMut,
 };
 
+use crate::json::Selector;
 use crate::schema::SYSTEM;
 use crate::statement::{dotted, visit};
 
@@ -27,21 +28,12 @@ pub(crate) enum Extent {
     All,
 }
 
-/// The type of a field that is only sometimes an object or a list, unless the statement's syntax decides it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Varying {
-    /// A struct or a list. A statement is first planned this way, because these types keep the structure.
-    Structured,
-    /// Mixed text, for a statement that cannot be planned otherwise.
-    Text,
-}
-
 #[derive(Debug, Default)]
 pub(crate) struct Usage {
     /// The names, in lower case, that the statement uses as a struct or as a list.
     structured: BTreeSet<String>,
-    /// The names, in lower case, that the statement casts to a scalar type.
-    textual: BTreeSet<String>,
+    /// The names, in lower case, of all columns and fields that the statement selects.
+    named: BTreeSet<String>,
     /// Whether the statement may read a column whose type is inferred.
     reads_inferred_column: bool,
     /// The number of references to each table.
@@ -57,11 +49,14 @@ impl Usage {
         usage
     }
 
-    /// Returns whether a field that is only sometimes an object or a list is a struct or a list for this statement.
-    pub(crate) fn is_structured(&self, name: &str, default: Varying) -> bool {
-        let name = name.to_lowercase();
-        self.structured.contains(&name)
-            || default == Varying::Structured && !self.textual.contains(&name)
+    /// Returns whether the statement uses the name of a part of the records as a struct or a list.
+    pub(crate) fn is_structured(&self, part: &[Selector]) -> bool {
+        self.structured.contains(&name_of(part))
+    }
+
+    /// Returns whether an expression of the statement has the name of a part of the records.
+    pub(crate) fn is_named(&self, part: &[Selector]) -> bool {
+        self.named.contains(&name_of(part))
     }
 
     pub(crate) fn extent(&self, table: &str) -> Extent {
@@ -74,6 +69,15 @@ impl Usage {
     fn mark_structured(&mut self, expr: &Expr) {
         self.structured.extend(path(expr).iter().map(|name| name.to_lowercase()));
     }
+}
+
+/// Returns the name, in lower case, of the last field in a path.
+fn name_of(part: &[Selector]) -> String {
+    let name = part.iter().rev().find_map(|step| match step {
+        Selector::Field(name) => Some(name.to_lowercase()),
+        Selector::Item => None,
+    });
+    name.unwrap_or_default()
 }
 
 /// Returns the names of the column and the fields that an expression selects.
@@ -175,6 +179,9 @@ impl VisitorMut for Usage {
     }
 
     fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
+        if !matches!(expr, Expr::Value(_) | Expr::Nested(_)) {
+            self.named.extend(path(expr).last().map(|name| name.to_lowercase()));
+        }
         match &*expr {
             Expr::Identifier(name) => {
                 self.reads_inferred_column |= !SYSTEM[..3].contains(&&*name.value);
@@ -190,9 +197,6 @@ impl VisitorMut for Usage {
                 expr: list, data_type: DataType::Array(_) | DataType::Struct(..), ..
             } => {
                 self.mark_structured(list);
-            }
-            Expr::Cast { expr: text, .. } => {
-                self.textual.extend(path(text).last().map(|name| name.to_lowercase()));
             }
             Expr::Function(call) => {
                 // Without such a function, the planner takes `current_user`, `session_user` and `current_catalog` for columns.

@@ -12,6 +12,7 @@ mod comparison;
 mod functions;
 mod operators;
 pub(crate) mod syntax;
+mod text_operands;
 
 use std::sync::Arc;
 
@@ -44,6 +45,8 @@ pub(crate) const EQUALITY_KEY: &str = "jsonb_key";
 pub(crate) fn extend(state: SessionState) -> SessionState {
     let mut state = SessionStateBuilder::new_from_existing(state)
         .with_analyzer_rule(Arc::new(comparison::CompareJsonb));
+    let rules = &mut state.analyzer().get_or_insert_default().rules;
+    rules.insert(0, Arc::new(text_operands::ParseTextOperands));
     state.expr_planners().get_or_insert_default().insert(0, Arc::new(operators::JsonOperators));
     state.scalar_functions().get_or_insert_default().extend(functions::all().map(Arc::new));
     state.build()

@@ -329,6 +329,17 @@ fn look_up(map: Expr, key: Expr) -> Expr {
     array_element(map_extract(map, key), lit(1_i64))
 }
 
+/// Rejects `_other` of a field that has become mixed text, which would always be null.
+fn check_member(text: &Field, name: &str) -> Result<()> {
+    if name == OTHER && is_mixed(text) {
+        return plan_err!(
+            "`{}` is mixed text in this statement, so it has no `{OTHER}`",
+            text.name()
+        );
+    }
+    Ok(())
+}
+
 /// Plans `->` and `->>`, and the selection of a field from a text column.
 #[derive(Debug)]
 pub(crate) struct JsonPlanner;
@@ -361,8 +372,10 @@ impl ExprPlanner for JsonPlanner {
         }
         Ok(match &access.field_access {
             GetFieldAccess::NamedStructField { name }
-                if access.expr.get_type(schema).is_ok_and(|it| it.is_string()) =>
+                if let Ok((_, text)) = access.expr.to_field(schema)
+                    && text.data_type().is_string() =>
             {
+                check_member(&text, name.try_as_str().flatten().unwrap_or_default())?;
                 PlannerResult::Planned(call("json_get", access.expr, lit(name.clone())))
             }
             GetFieldAccess::NamedStructField { name }
@@ -387,22 +400,22 @@ impl ExprPlanner for JsonPlanner {
         table: Option<&TableReference>,
         names: &[String],
     ) -> Result<PlannerResult<Vec<Expr>>> {
-        let (mut expr, mut data_type) =
-            (Expr::from(Column::new(table.cloned(), field.name())), field.data_type());
+        let (mut expr, mut part) =
+            (Expr::from(Column::new(table.cloned(), field.name())), Some(field));
         for name in names {
-            expr = if data_type.is_string() {
+            let data_type = part.map_or(&DataType::Null, Field::data_type);
+            expr = if let Some(text) = part.filter(|_| data_type.is_string()) {
+                check_member(text, name)?;
                 call("json_get", expr, lit(name))
             } else if needs_lookup(data_type, &lit(name)) {
                 look_up(expr, lit(name))
             } else {
                 get_field(expr, name.as_str())
             };
-            data_type = match data_type {
-                DataType::Struct(all) => {
-                    all.find(name).map_or(&DataType::Null, |it| it.1.data_type())
-                }
-                DataType::Map(..) => &DataType::Null,
-                text => text,
+            part = match data_type {
+                DataType::Struct(all) => all.find(name).map(|it| &**it.1),
+                DataType::Map(..) => None,
+                _ => part,
             };
         }
         Ok(PlannerResult::Planned(expr))

@@ -41,6 +41,7 @@ pub(crate) struct IrregularPart {
     pub(crate) path: Vec<Selector>,
     /// Whether it is a struct or a list, although some values are not.
     pub(crate) is_varying: bool,
+    pub(crate) is_list: bool,
     /// Whether its type as text is [`Kind::Ambiguous`].
     pub(crate) is_ambiguous: bool,
 }
@@ -237,7 +238,8 @@ impl Observed {
         let is_varying = matches!(kind, Kind::Object(_) | Kind::List(_)) && self.is_varying();
         let is_ambiguous = *kind == Kind::Ambiguous || is_varying && self.is_ambiguous;
         if is_varying || is_ambiguous {
-            parts.push(IrregularPart { path: path.to_vec(), is_varying, is_ambiguous });
+            let is_list = matches!(kind, Kind::List(_));
+            parts.push(IrregularPart { path: path.to_vec(), is_varying, is_list, is_ambiguous });
         }
         let mut descend = |part: &Self, kind: &Kind, step: &dyn Fn() -> Selector| {
             if matches!(kind, Kind::Object(_) | Kind::List(_) | Kind::Ambiguous) {

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use datafusion::arrow::array::{
     ArrayRef, AsArray as _, BooleanArray, ListArray, StringViewArray, make_array,
 };
+use datafusion::arrow::compute::kernels::cmp;
 use datafusion::arrow::compute::kernels::zip::zip;
 use datafusion::arrow::compute::{CastOptions, cast_with_options, nullif};
 use datafusion::arrow::datatypes::{
@@ -14,7 +15,7 @@ use datafusion::arrow::datatypes::{
 };
 use datafusion::common::config::ConfigOptions;
 use datafusion::common::tree_node::Transformed;
-use datafusion::common::{Result, exec_err, plan_err};
+use datafusion::common::{Result, ScalarValue, exec_err, plan_err};
 use datafusion::logical_expr::{Cast, Expr, ExprSchemable as _, LogicalPlan, TryCast, cast};
 use datafusion::optimizer::AnalyzerRule;
 use datafusion::optimizer::analyzer::type_coercion::TypeCoercion;
@@ -30,7 +31,7 @@ use crate::mixed::fraction_digits;
 /// The name of the field of a cast that coercion has not added, and which may therefore round.
 const EXPLICIT: &str = "$explicit";
 
-/// Coerces types, and makes it an error if that drops a field of a struct, or rounds a float or text to a decimal.
+/// Coerces types, and makes it an error if that drops a field of a struct, or rounds a float or text to a decimal or an integer to a float.
 /// [`super::operands`] avoids most of these roundings, but not those among the fields of structs.
 #[derive(Debug)]
 pub(super) struct CheckedCoercion;
@@ -60,7 +61,7 @@ impl AnalyzerRule for CheckedCoercion {
 }
 
 /// Calls `change` with each cast that is not [`EXPLICIT`] and may lose something, and with the type of its operand. Such a cast drops
-/// a field, or goes from a type with floats or text to one with decimals.
+/// a field, goes from a type with floats or text to one with decimals, or from long integers to the floats of a struct.
 fn change_lossy_casts(
     plan: LogicalPlan,
     change: fn(&mut Cast, DataType) -> Result<()>,
@@ -75,6 +76,7 @@ fn change_lossy_casts(
                 && (has_decimal || to.is_nested())
                 && let Ok(from) = cast.expr.get_type(&schema)
                 && (has_decimal && contains(&from, has_free_places)
+                    || has_floats_in_struct(to) && contains(&from, is_long_integer)
                     || dropped_field(&from, to).is_some())
             {
                 change(cast, from)?;
@@ -110,6 +112,16 @@ fn has_free_places(data_type: &DataType) -> bool {
     data_type.is_floating() || data_type.is_string()
 }
 
+fn has_floats_in_struct(data_type: &DataType) -> bool {
+    contains(data_type, |it| {
+        matches!(it, DataType::Struct(_)) && contains(it, DataType::is_floating)
+    })
+}
+
+fn is_long_integer(data_type: &DataType) -> bool {
+    matches!(data_type, DataType::Int64 | DataType::UInt64 | DataType::Decimal128(_, 0))
+}
+
 pub(super) fn parts(data_type: &DataType) -> &[FieldRef] {
     use DataType::{FixedSizeList, LargeList, List, Map, Struct};
     match data_type {
@@ -123,7 +135,7 @@ pub(crate) fn contains(data_type: &DataType, test: fn(&DataType) -> bool) -> boo
     test(data_type) || parts(data_type).iter().any(|it| contains(it.data_type(), test))
 }
 
-/// Fails if a float or text has more places than the decimal at its position in `to`.
+/// Fails if a float or text has more places than the decimal at its position in `to`, or an integer more digits than the float.
 fn check_places(values: &ArrayRef, to: &DataType) -> Result<()> {
     if let DataType::Decimal128(_, scale) | DataType::Decimal256(_, scale) = *to
         && has_free_places(values.data_type())
@@ -133,6 +145,18 @@ fn check_places(values: &ArrayRef, to: &DataType) -> Result<()> {
         if let Some(text) = texts.find(|it| fraction_digits(it) > Some(scale.into())) {
             return exec_err!(
                 "{text} is combined with a decimal, and has more places than its {scale}\ncast both to DOUBLE, or to a decimal with more places"
+            );
+        }
+    }
+    if to.is_floating() && is_long_integer(values.data_type()) {
+        let convert = |values: &ArrayRef, to: &DataType| {
+            cast_with_options(values, to, &CastOptions::default())
+        };
+        let rounded = cmp::distinct(&convert(&convert(values, to)?, values.data_type())?, values)?;
+        if let Some(row) = rounded.values().set_indices().next() {
+            let integer = ScalarValue::try_from_array(values, row)?;
+            return exec_err!(
+                "{integer} is combined with a float, which would round it\ncast both to DOUBLE, or to a decimal"
             );
         }
     }

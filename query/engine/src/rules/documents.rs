@@ -1,23 +1,19 @@
 //! Finds the values that a statement converts to JSON, and the [parts](IrregularPart) of them that would get another JSON than they had.
 //!
-//! For a JSON function, the statement is planned again with these parts as mixed text. A statement that stores them causes a warning.
+//! For a JSON function, the statement is planned again with these parts as [mixed text](super::TextParts). A statement that stores them causes a warning.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use datafusion::arrow::datatypes::DataType;
+use datafusion::common::Result;
 use datafusion::common::tree_node::{TreeNode as _, TreeNodeRecursion};
-use datafusion::common::{DataFusionError, Result, TableReference};
 use datafusion::logical_expr::{DdlStatement, Expr, ExprSchemable as _, LogicalPlan, lit};
 
 use super::classes::{Scope, output_classes};
-use super::input_schema;
-use super::lineage::{Origin, column_origins, nested_operands, origins};
-use crate::error::{StructureConflict, external};
+use super::lineage::{Origin, column_origins, origins};
 use crate::json::functions::selected_names;
 use crate::json::{IrregularPart, OTHER, Selector};
 use crate::mixed::Classes;
-use crate::origin::call;
-use crate::table::RecordTable;
 
 const AMBIGUOUS: &str = "may have strings that look like other values, such as \"12\" or \"true\", so JSON gets all values as strings; for another type, cast them";
 const RESHAPED: &str = "may have values that are only sometimes an object or a list, and the others are in `_other` or in a list of one";
@@ -51,10 +47,7 @@ struct Document {
 impl Document {
     /// Returns the irregular parts of the value.
     fn parts(&self) -> impl Iterator<Item = (&Origin, &IrregularPart)> {
-        self.origins.iter().flat_map(|origin| {
-            let all = origin.table().irregular_parts().iter();
-            all.filter(|it| it.path.starts_with(&origin.path)).map(move |it| (origin, it))
-        })
+        self.origins.iter().flat_map(|origin| origin.irregular_parts().map(move |it| (origin, it)))
     }
 
     fn has_varying_part(&self) -> bool {
@@ -73,7 +66,7 @@ fn has_other(data_type: &DataType) -> bool {
 }
 
 /// Visits every subexpression of a plan with its node.
-fn each_expression(
+pub(super) fn each_expression(
     plan: &LogicalPlan,
     visit: &mut dyn FnMut(&Expr, &LogicalPlan) -> Result<()>,
 ) -> Result<()> {
@@ -132,83 +125,22 @@ fn arguments(plan: &LogicalPlan) -> Result<Vec<Document>> {
     Ok(documents)
 }
 
-/// The parts of tables that must be mixed text, so that the JSON functions of a statement see their original values.
-pub(crate) struct TextParts(BTreeMap<TableReference, (RecordTable, BTreeSet<Vec<Selector>>)>);
-
-impl TextParts {
-    /// Returns the parts for a plan, if there are any.
-    pub(crate) fn of(plan: &LogicalPlan) -> Result<Option<Self>> {
-        let mut parts = Self(BTreeMap::new());
-        for document in arguments(plan)? {
-            for (origin, IrregularPart { path, is_varying, is_ambiguous }) in document.parts() {
-                // Only the text of its parent shows whether a value was a string.
-                let needs_parent = *is_ambiguous
-                    && path.len() > 1
-                    && (*path != origin.path || document.is_typed_member);
-                if needs_parent || *is_varying {
-                    let new = || (origin.table().clone(), BTreeSet::new());
-                    let (_, paths) = parts.0.entry(origin.name.clone()).or_insert_with(new);
-                    paths.insert(path[..path.len() - usize::from(needs_parent)].to_vec());
-                }
+/// Returns the parts that must be text so that the JSON functions of a plan see the original values.
+pub(super) fn json_parts(plan: &LogicalPlan) -> Result<Vec<Origin>> {
+    let mut parts = Vec::new();
+    for document in arguments(plan)? {
+        for (origin, IrregularPart { path, is_varying, is_ambiguous, .. }) in document.parts() {
+            // Only the text of its parent shows whether a value was a string.
+            let needs_parent = *is_ambiguous
+                && !origin.is_in_view
+                && path.len() > 1
+                && (*path != origin.path || document.is_typed_member);
+            if needs_parent || *is_varying {
+                parts.push(origin.at(&path[..path.len() - usize::from(needs_parent)]));
             }
         }
-        Ok(Some(parts).filter(|it| !it.0.is_empty()))
     }
-
-    /// Fails if a plan selects from one of the parts or computes with it, because text would give another result.
-    pub(crate) fn check(&self, plan: &LogicalPlan) -> Result<()> {
-        each_expression(plan, &mut |expr, node| {
-            for origin in structures_used(plan, expr, node)? {
-                let mut paths = self.0.get(&origin.name).into_iter().flat_map(|it| &it.1);
-                if let Some(path) = paths.find(|it| origin.path.starts_with(it)) {
-                    return Err(conflict([path]));
-                }
-            }
-            Ok(())
-        })
-    }
-
-    /// Returns the tables in which the parts are text.
-    pub(crate) fn tables(&self) -> impl Iterator<Item = (&TableReference, RecordTable)> {
-        self.0.iter().map(|(name, (table, paths))| (name, table.clone().with_text(paths)))
-    }
-
-    /// Returns the error for a statement that cannot be planned with these tables.
-    pub(crate) fn conflict(&self) -> DataFusionError {
-        conflict(self.0.values().flat_map(|it| &it.1))
-    }
-}
-
-/// Returns the origins of the structs and lists whose structure an expression depends on.
-fn structures_used(plan: &LogicalPlan, expr: &Expr, node: &LogicalPlan) -> Result<Vec<Origin>> {
-    let (schema, (function, _)) = (input_schema(node), call(expr));
-    let mut used = Vec::new();
-    if function == "get_field" {
-        used = origins(plan, (expr, node), &[])?;
-        for origin in &mut used {
-            origin.path.pop();
-        }
-    } else if !takes_json(function)
-        && function != "count"
-        && !matches!(expr, Expr::IsNull(_) | Expr::IsNotNull(_))
-        && expr.get_type(&schema).is_ok_and(|it| !it.is_nested())
-    {
-        for (operand, _) in nested_operands(expr, &schema)? {
-            used.extend(origins(plan, (operand, node), &[])?);
-        }
-    }
-    Ok(used)
-}
-
-fn conflict<'p>(paths: impl IntoIterator<Item = &'p Vec<Selector>>) -> DataFusionError {
-    let names = paths.into_iter().map(|path| {
-        let steps = path.iter().map(|step| match step {
-            Selector::Field(name) => format!(".{name}"),
-            Selector::Item => "[]".to_owned(),
-        });
-        format!("`{}`", &steps.collect::<String>()[1..])
-    });
-    external(StructureConflict { parts: names.collect::<Vec<_>>().join(", ") })
+    Ok(parts)
 }
 
 /// Returns the warnings for the JSON functions of a plan.

@@ -11,22 +11,59 @@ use datafusion::datasource::source_as_provider;
 use datafusion::logical_expr::{Distinct, Expr, ExprSchemable as _, LogicalPlan, TableScan};
 
 use super::{input_schema, is_work_table};
-use crate::json::Selector;
+use crate::json::{IrregularPart, Selector};
+use crate::materialized::ViewResult;
 use crate::origin::{call, source};
 use crate::table::RecordTable;
 
 /// A part of the records of a table.
+#[derive(Clone)]
 pub(super) struct Origin {
     pub(super) name: TableReference,
     provider: Arc<dyn TableProvider>,
     /// The column, and the way to the part within it.
     pub(super) path: Vec<Selector>,
+    /// Whether the value has passed through a materialized view, whose types are already fixed.
+    pub(super) is_in_view: bool,
 }
 
 impl Origin {
     pub(super) fn table(&self) -> &RecordTable {
         self.provider.downcast_ref().expect("only these tables are origins")
     }
+
+    /// Returns the irregular parts within this part, including itself.
+    pub(super) fn irregular_parts(&self) -> impl Iterator<Item = &IrregularPart> {
+        self.table().irregular_parts().iter().filter(|it| it.path.starts_with(&self.path))
+    }
+
+    /// Returns whether this part is a struct or a list that also stands for other values.
+    pub(super) fn is_varying(&self) -> bool {
+        self.table().varying_parts().any(|it| *it == self.path)
+    }
+
+    /// Returns another part of the same table.
+    pub(super) fn at(&self, path: &[Selector]) -> Self {
+        Self { path: path.to_vec(), ..self.clone() }
+    }
+}
+
+/// Returns whether a plan reads a table that has irregular parts.
+pub(crate) fn reads_irregular_parts(plan: &LogicalPlan) -> Result<bool> {
+    let found = plan.apply_with_subqueries(|node| {
+        let LogicalPlan::TableScan(scan) = node else { return Ok(TreeNodeRecursion::Continue) };
+        let Ok(provider) = source_as_provider(&scan.source) else {
+            return Ok(TreeNodeRecursion::Continue);
+        };
+        let is_found = match provider.downcast_ref::<ViewResult>() {
+            Some(view) => reads_irregular_parts(view.query())?,
+            None => provider
+                .downcast_ref::<RecordTable>()
+                .is_some_and(|it| !it.irregular_parts().is_empty()),
+        };
+        Ok(if is_found { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
+    });
+    Ok(found? == TreeNodeRecursion::Stop)
 }
 
 /// Returns the origins of the part at `path` of a value. The value is an expression of `node`, which belongs to `plan`.
@@ -131,12 +168,22 @@ impl Trace<'_> {
                 _ => Ok(()),
             });
         }
-        if let Ok(provider) = source_as_provider(&scan.source)
-            && provider.is::<RecordTable>()
-        {
+        let Ok(provider) = source_as_provider(&scan.source) else { return Ok(()) };
+        if let Some(view) = provider.downcast_ref::<ViewResult>() {
+            let index = scan.projection.as_ref().map_or(index, |it| it[index]);
+            let mut trace =
+                Trace { plan: view.query(), visited: BTreeSet::new(), found: Vec::new() };
+            trace.column(view.query(), index, path)?;
+            self.found.extend(trace.found.into_iter().map(|it| Origin { is_in_view: true, ..it }));
+        } else if provider.is::<RecordTable>() {
             let column = Selector::Field(scan.projected_schema.field(index).name().clone());
             let path = [&[column], path].concat();
-            self.found.push(Origin { name: scan.table_name.clone(), provider, path });
+            self.found.push(Origin {
+                name: scan.table_name.clone(),
+                provider,
+                path,
+                is_in_view: false,
+            });
         }
         Ok(())
     }

@@ -41,7 +41,9 @@ impl Session {
         // The limit may have failed a step whose errors are ignored or reworded.
         check_time_limit()?;
         let mut plan = rules::ConvertedTables(self.explicit_time_zone()).convert_copied(plan?)?;
-        for warning in rules::function_warnings(&plan)? {
+        for warning in
+            rules::function_warnings(&plan)?.into_iter().chain(rules::equality_warning(&plan)?)
+        {
             self.warn(warning);
         }
         defaults.record(&mut plan);
@@ -68,7 +70,7 @@ impl Session {
         Ok(has_zone.then_some(plan))
     }
 
-    /// Plans a statement, and again with other types if its JSON functions need [parts of tables as text](rules::TextParts).
+    /// Plans a statement, and again with other types if it needs [parts of tables as text](rules::TextParts).
     pub(super) async fn plan_in(
         &self,
         state: SessionState,
@@ -76,15 +78,15 @@ impl Session {
         rewrite: Option<&StatementRewrite>,
     ) -> Result<LogicalPlan> {
         let plan = Box::pin(self.plan_fields(state.clone(), statement.clone(), rewrite)).await?;
-        let Some(parts) = rules::TextParts::of(&plan)? else { return Ok(plan) };
-        let is_valid = |it: &LogicalPlan| {
-            state
-                .analyzer()
-                .execute_and_check(it.clone(), state.config_options(), |_, _| {})
-                .is_ok()
+        if !rules::reads_irregular_parts(&plan)? {
+            return Ok(plan);
+        }
+        // The analysis fails if the statement uses a part as text, as in `level = 'error'`.
+        let analyzed = self.analyze(&state, &plan).ok();
+        let Some(parts) = rules::TextParts::of(&plan, analyzed.as_ref(), &self.parameters)? else {
+            return Ok(plan);
         };
-        // Otherwise the statement may use a part as text, as in `level = 'error'`.
-        let accepts_structure = is_valid(&plan);
+        let accepts_structure = analyzed.is_some();
         if accepts_structure {
             parts.check(&plan)?;
         }
@@ -92,11 +94,25 @@ impl Session {
             self.context.deregister_table(name.clone())?;
             self.context.register_table(name.clone(), Arc::new(table))?;
         }
+        if let Some(warning) = parts.warning() {
+            self.warn(warning);
+        }
         match Box::pin(self.plan_fields(state.clone(), statement, rewrite)).await {
-            Ok(changed) if !accepts_structure || is_valid(&changed) => Ok(changed),
+            Ok(changed) if !accepts_structure || self.analyze(&state, &changed).is_ok() => {
+                Ok(changed)
+            }
             Err(error) if !accepts_structure => Err(error),
             _ => Err(parts.conflict()),
         }
+    }
+
+    /// Applies the analyzer to a plan, with the values of its parameters if they are known.
+    pub(super) fn analyze(&self, state: &SessionState, plan: &LogicalPlan) -> Result<LogicalPlan> {
+        let plan = match &self.parameters[..] {
+            [] => plan.clone(),
+            values => plan.clone().with_param_values(values.to_vec())?,
+        };
+        state.analyzer().execute_and_check(plan, state.config_options(), |_, _| {})
     }
 
     /// Plans a statement, and again with the names of the nested fields in its subqueries if it needs them.

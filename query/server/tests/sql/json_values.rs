@@ -83,7 +83,8 @@ fn a_part_cannot_be_both_json_and_a_structure() {
     for (query, part) in [
         ("SELECT v.b FROM t WHERE json_type(v) = 'object'", "v"),
         ("SELECT w[1], json_type(w) FROM t", "w"),
-        ("SELECT length(w), w ->> 0 FROM t", "w"),
+        ("SELECT length(w), w[1] FROM t", "w"),
+        ("SELECT e::TEXT, e[1] FROM (SELECT w AS e FROM t)", "w"),
         ("SELECT json_type(coalesce(w, [0])) FROM t", "w"),
         ("SELECT unnest(w), json_type(w) FROM t", "w"),
         ("SELECT d.a._other, d -> 'a' FROM t", "d.a"),
@@ -95,6 +96,115 @@ fn a_part_cannot_be_both_json_and_a_structure() {
             "{query}: {found}"
         );
     }
+}
+
+#[test]
+fn a_conversion_to_text_sees_the_original_values_by_any_route() {
+    let mut local = local();
+    for value in
+        ["e::TEXT", "TRY_CAST(e AS TEXT)", "arrow_cast(e, 'Utf8')", "concat(e)", "upper(e)"]
+    {
+        let query = format!("SELECT {value} FROM (SELECT w AS e FROM t)");
+        assert_eq!(values(&mut local, &query), "3 [4,5] []", "{value}");
+    }
+    for (query, expected) in [
+        ("SELECT string_agg(w, ';' ORDER BY id) FROM t", "3;[4,5];[]"),
+        ("SELECT e::TEXT FROM (SELECT d.a AS e FROM t)", "1 {b:2} t"),
+        ("SELECT a.v::TEXT FROM t a JOIN t b ON a.v = b.v ORDER BY a.id", "1 {b:3} q"),
+        ("SELECT e[1], v::TEXT FROM (SELECT w AS e, v FROM t)", "3,1 4,{b:3} ,q"),
+    ] {
+        assert_eq!(values(&mut local, query), expected, "{query}");
+    }
+    let found = values(&mut local, "SELECT e['_other'] FROM (SELECT v AS e FROM t) WHERE e = 'q'");
+    assert!(found.contains("has no `_other`"), "{found}");
+}
+
+#[test]
+fn the_use_of_one_field_as_text_leaves_the_others_alone() {
+    let mut local = local();
+    for value in ["w", "w || w", "w = [3]", "w > [10]", "d.l", "length(w)"] {
+        let alone = values(&mut local, &format!("SELECT {value} FROM t"));
+        assert!(!alone.starts_with("error"), "{value}: {alone}");
+        for other in ["v <> 'none'", "v::TEXT <> ''", "d.a <> 'none' AND v <> 'none'"] {
+            let query = format!("SELECT {value} FROM t WHERE {other}");
+            assert_eq!(values(&mut local, &query), alone, "{query}");
+        }
+    }
+}
+
+#[test]
+fn the_equality_of_lists_of_one_causes_a_warning() {
+    let mut local = local();
+    for (query, has_warning) in [
+        ("SELECT count(DISTINCT w) FROM t", true),
+        ("SELECT count(*) FROM t GROUP BY w", true),
+        ("SELECT DISTINCT d FROM t", true),
+        ("SELECT 1 FROM t a JOIN t b ON a.w = b.w", true),
+        ("SELECT 1 FROM t a JOIN t b USING (w)", true),
+        ("SELECT count(*) OVER (PARTITION BY w) FROM t", true),
+        ("SELECT count(DISTINCT w::TEXT), count(DISTINCT v) FROM t", false),
+        ("SELECT count(w) FROM t WHERE w[1] = 3 GROUP BY cardinality(w)", false),
+    ] {
+        assert!(!values(&mut local, query).starts_with("error"), "{query}");
+        assert_eq!(local.warnings().contains("list of that one value"), has_warning, "{query}");
+    }
+}
+
+#[test]
+fn a_materialized_view_has_the_text_of_its_query() {
+    let shop = Shop::new("USE shop");
+    shop.served.fill("l", 1, RECORDS);
+    shop.run("CREATE MATERIALIZED VIEW counts AS SELECT w, count(*) AS n FROM l GROUP BY w")
+        .unwrap();
+    for condition in
+        ["w::TEXT = '3'", "concat(w, '!') = '3!'", "length(w) = 5", "to_json(w)::TEXT = '3'"]
+    {
+        shop.check(&format!("SELECT count(*) AS n FROM counts WHERE {condition}"), "n\n1\n");
+    }
+}
+
+#[test]
+fn a_struct_does_not_round_its_integers() {
+    let mut local = local();
+    let union =
+        |integer| format!("SELECT {{a: {integer}}} UNION ALL SELECT {{a: 5e-1::DOUBLE, b: 1}}");
+    assert!(!values(&mut local, &union("9007199254740992")).starts_with("error"));
+    let found = values(&mut local, &union("9007199254740993"));
+    assert!(found.contains("9007199254740993 is combined with a float"), "{found}");
+}
+
+#[test]
+fn length_counts_the_characters_of_a_field_that_is_only_sometimes_a_list() {
+    let mut local = local();
+    for (value, expected, has_warning) in [
+        ("length(w)", "1 5 2", true),
+        ("length(w::TEXT)", "1 5 2", false),
+        ("cardinality(w)", "1 2 0", false),
+        ("length([w, w])", "2 2 2", false),
+        ("length(array_distinct(w))", "1 2 0", false),
+        ("length(array_to_string(w, '-'))", "1 3 0", false),
+    ] {
+        assert_eq!(values(&mut local, &format!("SELECT {value} FROM t")), expected, "{value}");
+        assert_eq!(local.warnings().contains("counts its characters"), has_warning, "{value}");
+    }
+}
+
+#[test]
+fn jsonb_is_compared_with_a_part_of_a_record_by_value() {
+    let shop = Shop::new("USE shop");
+    shop.served.fill("l", 1, RECORDS);
+    let list = "'[4, 5.0]'::JSONB";
+    for condition in [
+        format!("value -> 'w' = {list}"),
+        format!("value -> 'w' IN ({list}, '7')"),
+        format!("value -> 'w' IS NOT DISTINCT FROM {list}"),
+        format!("value -> 'w' IN (SELECT {list})"),
+        format!("CASE value -> 'w' WHEN {list} THEN true END"),
+    ] {
+        shop.check(&format!("SELECT id FROM l WHERE {condition}"), "id\n2\n");
+    }
+    let failure = shop.run(&format!("SELECT id FROM l WHERE value ->> 'w' IN ({list})"));
+    assert!(failure.unwrap_err().contains("jsonb with another type"));
 }
 
 #[test]

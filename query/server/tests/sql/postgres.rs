@@ -81,6 +81,36 @@ fn a_json_parameter_is_a_value_in_built_json() {
 }
 
 #[test]
+fn a_jsonb_parameter_is_compared_with_a_part_of_a_record_by_value() {
+    connected(&LINES, async |client| {
+        let value = serde_json::json!({"f": [1.0]});
+        let list = vec![value.clone()];
+        let typed = [(&value as _, Type::JSONB), (&list as _, Type::JSONB_ARRAY)];
+        for condition in ["= $1", "IN ($1, NULL)", "= ANY($2)"] {
+            let sql = format!("SELECT a FROM access WHERE value -> 'e' {condition}");
+            assert_eq!(client.query_typed(&sql, &typed).await.unwrap().len(), 1, "{condition}");
+        }
+        for (condition, list, count) in [
+            ("= ANY($1)", Some(Vec::<serde_json::Value>::new()), 0),
+            ("<> ALL($1)", Some(Vec::new()), 3),
+            ("<> ALL($1)", None, 0),
+        ] {
+            let sql = format!("SELECT a FROM access WHERE value -> 'e' {condition}");
+            let rows = client.query_typed(&sql, &[(&list, Type::JSONB_ARRAY)]).await.unwrap();
+            assert_eq!(rows.len(), count, "{condition} {list:?}");
+        }
+    });
+}
+
+#[test]
+fn a_parameter_beside_a_field_that_is_sometimes_a_list_is_compared_as_a_number() {
+    connected(&[r#"{"c":5}"#, r#"{"c":[1,2]}"#, r#"{"c":7}"#, r#"{"c":10}"#], async |client| {
+        let rows = client.query("SELECT c FROM access WHERE c > $1", &[&"6"]).await.unwrap();
+        assert_eq!(rows.iter().map(|it| it.get(0)).collect::<Vec<&str>>(), ["7", "10"]);
+    });
+}
+
+#[test]
 fn instants_after_2099_have_daylight_saving_time() {
     connected(&LINES, async |client| {
         client.batch_execute("SET TIME ZONE 'Europe/Berlin'").await.unwrap();

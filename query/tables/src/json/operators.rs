@@ -14,6 +14,7 @@ use pyralog_engine::error::external;
 
 use super::functions::call;
 use super::syntax::{KEEP_TYPE, ROW};
+use super::text_operands::is_json_text;
 use super::{JSONB, MIXED_TYPES, is_json};
 use crate::error::fail;
 
@@ -66,7 +67,7 @@ pub(super) fn mixed_types(construct: &str) -> DataFusionError {
 }
 
 /// Returns whether an expression is a literal or a parameter. In an expression over single rows, parameters are columns named `$1` and so on.
-fn is_literal(expr: &Expr) -> bool {
+pub(super) fn is_literal(expr: &Expr) -> bool {
     match expr {
         Expr::Column(it) => it.name.starts_with('$'),
         // The query server wraps a parameter in this call.
@@ -108,6 +109,7 @@ impl ExprPlanner for JsonOperators {
         let is_comparison =
             matches!(expr.op, Op::Eq | Op::NotEq | Op::Lt | Op::LtEq | Op::Gt | Op::GtEq);
         let RawBinaryExpr { op, left, right } = expr;
+        let is_parsed = kinds.contains(&Jsonb) && (is_json_text(&left) || is_json_text(&right));
         // In the dialect for logs, a key that starts with `$` is a path.
         let is_path = right
             .as_literal()
@@ -138,6 +140,7 @@ impl ExprPlanner for JsonOperators {
             (Op::AtArrow, _) => ("jsonb_contains", [typed(left), typed(right)]),
             (Op::ArrowAt, _) => ("jsonb_contains", [typed(right), typed(left)]),
             _ if (is_comparison || op == Op::StringConcat)
+                && !(is_comparison && is_parsed)
                 && kinds.iter().any(|it| matches!(it, Json | List | Other)) =>
             {
                 let failure = fail(
