@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use datafusion::common::{DFSchema, DataFusionError, Result, ScalarValue, TableReference};
 use datafusion::logical_expr::{Expr, ExprSchemable as _, LogicalPlan};
+use serde::de::IgnoredAny;
 
 use super::documents::{each_expression, json_parts, takes_json};
 use super::input_schema;
@@ -22,11 +23,14 @@ const LENGTH: &str = "character_length";
 /// The functions that convert a value like a cast.
 const CONVERSIONS: &str = "as_text arrow_cast arrow_try_cast cast_to_type try_cast_to_type";
 
+const MEASURED: &str = "is only sometimes a list, so length counts its characters; cast it to TEXT, or count its items with cardinality";
+const COMPARED: &str = "is compared as text with a parameter that looks like an array; to compare lists, cast the parameter, as in $1::TEXT[]";
+
 #[derive(Default)]
 pub(crate) struct TextParts {
     tables: BTreeMap<TableReference, (RecordTable, BTreeSet<Vec<Selector>>)>,
-    /// The parts that are an argument of `length`.
-    measured: BTreeSet<Vec<Selector>>,
+    /// The warnings for the uses that may have been meant for a list.
+    pub(crate) warnings: Vec<String>,
 }
 
 impl TextParts {
@@ -39,13 +43,17 @@ impl TextParts {
         parameters: &[ScalarValue],
     ) -> Result<Option<Self>> {
         let (mut found, measured) = (json_parts(plan)?, measured_parts(plan)?);
-        found.extend(compared_parts(plan, parameters)?);
+        let compared = compared_parts(plan, parameters)?;
         for plan in [Some(plan), analyzed].into_iter().flatten() {
             found.extend(converted_parts(plan)?);
         }
-        let paths = measured.iter().map(|it| it.path.clone());
-        let mut parts = Self { measured: paths.collect(), ..Self::default() };
-        for part in found.into_iter().chain(measured) {
+        let warnings = [
+            warning(&measured, MEASURED),
+            warning(&compared, COMPARED).filter(|_| parameters.iter().any(is_array_text)),
+        ];
+        let mut parts =
+            Self { warnings: warnings.into_iter().flatten().collect(), ..Self::default() };
+        for part in found.into_iter().chain(measured).chain(compared) {
             if part.is_in_view {
                 return Err(external(StructureConflict { parts: names([&part.path]) }));
             }
@@ -77,12 +85,18 @@ impl TextParts {
     pub(crate) fn conflict(&self) -> DataFusionError {
         external(StructureConflict { parts: names(self.tables.values().flat_map(|it| &it.1)) })
     }
+}
 
-    /// Returns the warning for a `length` that may have been meant to count items.
-    pub(crate) fn warning(&self) -> Option<String> {
-        let text = "is only sometimes a list, so length counts its characters; cast it to TEXT, or count its items with cardinality";
-        (!self.measured.is_empty()).then(|| format!("{} {text}", names(&self.measured)))
-    }
+fn warning(parts: &[Origin], text: &str) -> Option<String> {
+    let paths: BTreeSet<_> = parts.iter().map(|it| &it.path).collect();
+    (!paths.is_empty()).then(|| format!("{} {text}", names(paths)))
+}
+
+/// Returns whether a value is text such as `{a,b}`, which some drivers send without a type for a list.
+fn is_array_text(value: &ScalarValue) -> bool {
+    value.try_as_str().flatten().is_some_and(|it| {
+        it.starts_with('{') && it.ends_with('}') && serde_json::from_str::<IgnoredAny>(it).is_err()
+    })
 }
 
 /// Returns whether an expression is a conversion whose result is not a struct or a list.
@@ -119,6 +133,7 @@ fn compares_with_scalar(expr: &Expr, parameters: &[ScalarValue]) -> bool {
             it.op.negate().is_some() && (is_scalar(&it.left) || is_scalar(&it.right))
         }
         Expr::Between(it) => is_scalar(&it.low) || is_scalar(&it.high),
+        Expr::Like(it) | Expr::SimilarTo(it) => is_scalar(&it.pattern),
         Expr::InList(it) => it.list.iter().any(is_scalar),
         _ => false,
     }

@@ -94,8 +94,8 @@ impl Session {
             self.context.deregister_table(name.clone())?;
             self.context.register_table(name.clone(), Arc::new(table))?;
         }
-        if let Some(warning) = parts.warning() {
-            self.warn(warning);
+        for warning in &parts.warnings {
+            self.warn(warning.clone());
         }
         match Box::pin(self.plan_fields(state.clone(), statement, rewrite)).await {
             Ok(changed) if !accepts_structure || self.analyze(&state, &changed).is_ok() => {

@@ -5,6 +5,7 @@ mod control;
 mod database;
 mod fields;
 mod hints;
+mod json_parameters;
 mod parameters;
 mod portal;
 mod startup;

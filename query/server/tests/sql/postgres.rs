@@ -103,6 +103,27 @@ fn a_jsonb_parameter_is_compared_with_a_part_of_a_record_by_value() {
 }
 
 #[test]
+fn a_json_parameter_is_not_compared_as_text() {
+    connected(&[r#"{"e":"keep"}"#, r#"{"e":{"a":1}}"#], async |client| {
+        let create = "CREATE TABLE t (s TEXT); INSERT INTO t VALUES ('keep')";
+        client.batch_execute(create).await.unwrap();
+        let (value, list) = (serde_json::json!("keep"), vec![serde_json::json!("keep")]);
+        for (condition, parameter) in [
+            ("<> $1", (&value as _, Type::JSON)),
+            ("NOT IN ($1)", (&value as _, Type::JSON)),
+            ("NOT IN (SELECT $1)", (&value as _, Type::JSONB)),
+            ("<> ALL($1)", (&list as _, Type::JSONB_ARRAY)),
+            ("<> ALL($1)", (&list as _, Type::JSON_ARRAY)),
+        ] {
+            let sql = format!("DELETE FROM t WHERE s {condition}");
+            assert!(client.query_typed(&sql, &[parameter]).await.is_err(), "{condition}");
+        }
+        let sql = "SELECT 1 FROM access WHERE e = ANY($1)";
+        assert_eq!(client.query_typed(sql, &[(&list, Type::JSONB_ARRAY)]).await.unwrap().len(), 1);
+    });
+}
+
+#[test]
 fn a_parameter_beside_a_field_that_is_sometimes_a_list_is_compared_as_a_number() {
     connected(&[r#"{"c":5}"#, r#"{"c":[1,2]}"#, r#"{"c":7}"#, r#"{"c":10}"#], async |client| {
         let rows = client.query("SELECT c FROM access WHERE c > $1", &[&"6"]).await.unwrap();

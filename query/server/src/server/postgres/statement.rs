@@ -11,11 +11,11 @@ use datafusion::sql::sqlparser::ast::{
 };
 use datafusion::sql::sqlparser::dialect::PostgreSqlDialect;
 use datafusion::sql::sqlparser::tokenizer::{Location, Token, Tokenizer};
-use pyralog_engine::builds_json;
-use pyralog_engine::walk::{visit_expressions, visit_relations};
+use pyralog_engine::walk::visit_relations;
 
 use super::database::PointStatement;
 use super::fields::Fields;
+use super::json_parameters::cast_json_parameters;
 use crate::arguments::{index, placeholder_index};
 use crate::output::postgres::StatedColumn;
 use crate::output::postgres::oid::{self, array_of, type_named};
@@ -258,81 +258,12 @@ pub(super) fn translate(statement: &mut Statement, types: &[u32]) {
     // Without its schema, a table could be taken for a `WITH` query.
     pyralog_engine::free_names(statement, &qualified);
     visit(statement, &mut Translator(types));
-    let find = |it: &Expr| {
-        if needs_json_types(it, types) { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
-    };
-    if let Statement::Statement(sql) = &*statement
-        && visit_expressions(sql, find).is_break()
-    {
-        visit(statement, &mut JsonParameters(types));
-    }
+    cast_json_parameters(statement, types);
 }
 
-/// Returns whether an expression may convert a JSON parameter of these types to JSON, or compare it.
-///
-/// A parameter that is compared with a struct or a list is also inferred as `json`, but it may be any text.
-fn needs_json_types(expr: &Expr, types: &[u32]) -> bool {
-    let is_jsonb = |it: &Expr| stated_type(it, types) == Some(oid::JSONB);
-    let needs_type = |it: &Expr, other: &Expr| {
-        is_jsonb(it) || stated_type(it, types) == Some(oid::JSON) && is_selection(other)
-    };
-    match expr {
-        Expr::Function(it) => builds_json(&it.name.to_string().to_lowercase()),
-        Expr::BinaryOp { op: BinaryOperator::Arrow, .. } => {
-            types.iter().any(|it| *it == oid::JSONB || Some(*it) == array_of(oid::JSONB))
-        }
-        Expr::BinaryOp { left, right, .. }
-        | Expr::IsDistinctFrom(left, right)
-        | Expr::IsNotDistinctFrom(left, right) => {
-            needs_type(left, right) || needs_type(right, left)
-        }
-        Expr::InList { expr, list, .. } => list.iter().any(|it| needs_type(it, expr)),
-        _ => false,
-    }
-}
-
-/// Returns whether an expression is the operator `->`.
-fn is_selection(expr: &Expr) -> bool {
-    match expr {
-        Expr::Nested(inner) => is_selection(inner),
-        other => matches!(other, Expr::BinaryOp { op: BinaryOperator::Arrow, .. }),
-    }
-}
-
-fn cast(value: &mut Expr, data_type: DataType) {
+pub(super) fn cast(value: &mut Expr, data_type: DataType) {
     let (kind, expr) = (CastKind::Cast, Box::new(value.clone()));
     *value = Expr::Cast { kind, expr, data_type, array: false, format: None };
-}
-
-/// Casts the JSON parameters of these types. They are bound as text, which `to_json` or a comparison would take for a string.
-struct JsonParameters<'a>(&'a [u32]);
-
-impl VisitorMut for JsonParameters<'_> {
-    type Break = ();
-
-    fn post_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
-        // Such an array is expanded into its elements, which get the type of the other operand.
-        if let Expr::AnyOp { left, right, .. } | Expr::AllOp { left, right, .. } = expr
-            && let Expr::Cast { expr: array, data_type: DataType::Array(_), .. } = &**right
-            && placeholder_index(array).and_then(|it| self.0.get(it)).copied()
-                == array_of(oid::JSONB)
-        {
-            **right = (**array).clone();
-            // On a log, the result of this operator is text.
-            if is_selection(left) {
-                cast(left, DataType::JSONB);
-            }
-        }
-        let own = placeholder_index(expr).and_then(|it| self.0.get(it)).copied();
-        for (scalar, to) in [(oid::JSON, DataType::JSON), (oid::JSONB, DataType::JSONB)] {
-            if own == Some(scalar) {
-                cast(expr, to);
-            } else if own.is_some() && own == array_of(scalar) {
-                cast(expr, DataType::Array(ArrayElemTypeDef::SquareBracket(to.into(), None)));
-            }
-        }
-        ControlFlow::Continue(())
-    }
 }
 
 struct Translator<'a>(&'a [u32]);
