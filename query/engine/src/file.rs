@@ -13,6 +13,7 @@ mod options;
 mod reference;
 mod rows;
 mod safetensors;
+mod spelling;
 mod statistics;
 mod text;
 mod values;
@@ -149,8 +150,13 @@ impl Files {
     ) -> Result<RecordSchema> {
         // The limit counts records, so it requires that no row is skipped.
         let needs = if records_max == u64::MAX { Needs::Types } else { Needs::TypesOfRows };
-        let tasks = self.reading(needs).tasks(&ScanBounds::default(), streams).await?;
+        let (files, bounds) = (self.reading(needs), ScanBounds::default());
+        let tasks = files.tasks(&bounds, streams).await?;
         let mut schema = infer(tasks, records_max, Progress::default()).await?;
+        if self.options.note_mixed_columns(&schema) {
+            let tasks = files.tasks(&bounds, streams).await?;
+            schema = infer(tasks, records_max, Progress::default()).await?;
+        }
         // A header without rows yields no record.
         if schema == RecordSchema::default() {
             let (location, options) = (self.locations[0].clone(), self.options.clone());

@@ -30,6 +30,8 @@ pub(super) struct ColumnFormat {
     /// Whether the cells are numbers without formatting, and placeholders.
     pub(super) is_numeric: bool,
     pub(super) notation: Option<Notation>,
+    /// A cell that is a number only in some notation, or in a column of numbers.
+    pub(super) formatted: Option<String>,
     /// The reason why the column may not have the type or the values that the user expects.
     pub(super) warning: Option<String>,
 }
@@ -125,7 +127,10 @@ pub(super) fn detect(rows: &[Row<'_>], width: usize, delimiter: u8) -> Vec<Colum
             _ => text_warning(cells).filter(|_| !is_numeric),
         };
         let warning = warning.or_else(|| version_warning(cells));
-        ColumnFormat { is_numeric, notation, warning }
+        let is_formatted =
+            |it: &&&str| !is_plain_number(it) && (lenient_number(it).is_some() || is_number(it));
+        let formatted = cells.iter().find(is_formatted).map(|it| (*it).to_owned());
+        ColumnFormat { is_numeric, notation, formatted, warning }
     };
     columns.iter().zip(marks).map(format).collect()
 }

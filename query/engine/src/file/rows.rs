@@ -7,6 +7,7 @@ use super::cells::{NO_DELIMITER, Row, is_plain_number, lenient_number, quote_err
 use super::dialect::{Dialect, has_number};
 use super::notation::{ColumnFormat, Notation};
 use super::options::{Needs, ReadOptions};
+use super::spelling::Spelling;
 use super::text::{SyntaxError, Window, write_string};
 use crate::json::{Digits, Kind, as_json, free_name};
 use crate::limits::READ_BYTES;
@@ -51,10 +52,12 @@ struct Column {
     /// Whether the statement parses the column itself, and its points may not be decimal points.
     is_text: bool,
     is_needed: bool,
-    /// The types of the cells so far, for [`Needs::Types`].
+    /// The types of the cells so far, during inference.
     kinds: Vec<Kind>,
-    /// The digits of the cells so far, for [`Needs::Types`].
+    /// The digits of the cells so far, during inference.
     digits: Digits,
+    /// The spelling of the cells so far, during inference.
+    spelling: Spelling,
 }
 
 impl RowParser {
@@ -86,8 +89,12 @@ impl RowParser {
     pub(super) fn warnings(&self) -> Vec<String> {
         let is_scan = matches!(self.options.needs, Needs::Columns(_));
         let columns = self.columns.iter().filter(|column| is_scan && column.is_needed);
-        let columns = columns
-            .filter_map(|it| Some(format!("column `{}` {}", it.name, it.format.warning.as_ref()?)));
+        let columns = columns.filter_map(|Column { name, format, .. }| {
+            let ReadOptions { parses_text, text_columns, .. } = &self.options;
+            let may_be_parsed = *parses_text && !text_columns.contains(&name.to_lowercase());
+            let converted = || self.options.spelling(name).warning(may_be_parsed);
+            Some(format!("column `{name}` {}", format.warning.clone().or_else(converted)?))
+        });
         let total = self.total.as_ref().map(|label| format!("the last row begins with {label:?} and is read as data; if it has totals, exclude it with WHERE"));
         let repeated = self
             .has_repeated_header
@@ -187,10 +194,13 @@ impl RowParser {
         let is_text = is_text
             && (format.notation.take() == Some(Notation::DecimalComma))
                 | format.warning.take().is_some();
+        format.notation.take_if(|it| {
+            *it == Notation::Boolean && self.options.spelling(&name).keeps_booleans()
+        });
         let is_needed =
             !matches!(&self.options.needs, Needs::Columns(names) if !names.contains(&name));
         self.taken_names.insert(name.clone());
-        self.columns.push(Column {
+        let mut column = Column {
             name,
             key,
             format,
@@ -198,7 +208,11 @@ impl RowParser {
             is_needed,
             kinds: Vec::new(),
             digits: Digits::default(),
-        });
+            spelling: Spelling::default(),
+        };
+        column.spelling.unconverted =
+            column.format.formatted.clone().filter(|it| column.token(it).is_none());
+        self.columns.push(column);
     }
 
     fn write(&mut self, row: &Row<'_>, records: &mut Lines) {
@@ -209,9 +223,15 @@ impl RowParser {
         // The first record lists all columns, which fixes their order.
         let is_first = !std::mem::replace(&mut self.has_records, true);
         let is_for_types = matches!(self.options.needs, Needs::Types | Needs::TypesOfRows);
-        if matches!(self.options.needs, Needs::Types) {
+        if is_for_types {
             let cells = self.columns.iter_mut().zip(&row.cells);
-            if !cells.fold(is_first, |is_new, (column, cell)| column.observe(cell) | is_new) {
+            if cells.fold(is_first, |is_new, (column, cell)| column.observe(cell) | is_new) {
+                self.options.spellings.change(|all| {
+                    for Column { name, spelling, .. } in &self.columns {
+                        all.entry(name.clone()).or_default().add(spelling);
+                    }
+                });
+            } else if matches!(self.options.needs, Needs::Types) {
                 return;
             }
         }
@@ -258,11 +278,35 @@ impl Column {
         })
     }
 
-    /// Records the type of a cell. Returns whether it adds to the types of the earlier cells.
+    /// Records how a cell differs from its token. Returns whether that is a new finding.
+    fn observe_spelling(&mut self, cell: &str, token: &str) -> bool {
+        let (spelling, notation) = (&mut self.spelling, self.format.notation);
+        if token == cell.trim() || token == "null" {
+            let is_new = notation == Some(Notation::DecimalComma)
+                && spelling.stray_point.is_none()
+                && token.contains('.');
+            if is_new {
+                spelling.stray_point = Some(token.to_owned());
+            }
+            return is_new;
+        }
+        if notation == Some(Notation::Boolean) {
+            return !std::mem::replace(&mut spelling.has_capitals, true);
+        }
+        let is_new = spelling.converted.is_none();
+        spelling.converted.get_or_insert_with(|| (cell.to_owned(), token.to_owned()));
+        is_new
+    }
+
+    /// Records the type and the spelling of a cell. Returns whether it adds to those of the earlier cells.
     fn observe(&mut self, cell: &str) -> bool {
-        let digits = self.digits;
+        let (digits, mut has_new_spelling) = (self.digits, false);
         let kind = match self.token(cell) {
             Some(token) => {
+                // Any other cell is its own token.
+                if self.format.notation.is_some() || matches!(token, Cow::Owned(_)) {
+                    has_new_spelling = self.observe_spelling(cell, &token);
+                }
                 let kind = Kind::of_token(token.as_bytes());
                 if kind == Kind::Float {
                     self.digits = self.digits.widened(Digits::of(token.as_bytes()));
@@ -281,7 +325,7 @@ impl Column {
         };
         let is_new = !self.kinds.contains(&kind);
         self.kinds.extend(is_new.then_some(kind));
-        is_new || self.digits != digits
+        is_new || has_new_spelling || self.digits != digits
     }
 }
 
