@@ -114,6 +114,11 @@ pub(super) fn is_plain_number(cell: &str) -> bool {
             || cell[1..].contains(['.', '+', '-']))
 }
 
+/// Returns whether a cell that is not read as a number has the form of one, like `02134` and `+49`.
+pub(super) fn is_code(cell: &str) -> bool {
+    cell.ends_with(|last: char| last.is_ascii_digit()) && cell.parse::<f64>().is_ok()
+}
+
 /// Returns a cell of a numeric column as a JSON number. It accepts padding, `.5`, `5.`, `1e5`, `NaN` and `inf`.
 pub(super) fn lenient_number(cell: &str) -> Option<Cow<'_, str>> {
     let cell = cell.trim();

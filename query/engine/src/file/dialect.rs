@@ -3,14 +3,19 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
-use super::cells::{NO_DELIMITER, Row, RowSyntax};
-use super::notation::{self, ColumnFormat, is_number};
+use super::cells::{NO_DELIMITER, Row, RowSyntax, is_code};
+use super::notation::{self, ColumnFormat, Notation, is_number};
 use super::text::Window;
 use crate::limits::{SNIFFED_ROWS, TITLE_ROWS_MAX};
 use crate::mixed::is_timestamp;
 
+/// The length of the longest code that may be a name above numbers, such as the month `01` or the day `001`.
+const NUMBERED_NAME_BYTES_MAX: usize = 3;
+
 const SECOND_HEADER: &str = "the row after the header has no numbers and is read as data; if it is a second header or has units, keep only one header";
 const TITLE: &str = "the lines above the header are skipped as a title; if they are data, move them to another file";
+const CODE_IN_HEADER: &str =
+    "the first row has a code such as 007, and is read as the header; if it is data, add a header";
 const UNNAMED_NUMBERS: &str = "the first row is read as the header, but does not name a column of numbers; if it is data, add a header";
 
 /// The layout of a file of delimited text.
@@ -70,7 +75,7 @@ impl Dialect {
             (best, first) = (sample(NO_DELIMITER, best.syntax.has_backslash_escapes), 0);
         }
         let has_header = best.rows.get(first).is_some_and(|row| !has_number(row))
-            && !starts_with_times(&best.rows[first..]);
+            && !starts_with_values(&best.rows[first..]);
         let (skipped, data) = best.rows.split_at(first + usize::from(has_header));
         let cells = best.rows.get(first).map_or(&[][..], |row| &row.cells);
         let is_padded = cells.len() > 1 && cells[1..].iter().all(|cell| cell.starts_with(' '));
@@ -98,6 +103,7 @@ impl Dialect {
             (has_header && is_second_header(data), SECOND_HEADER),
             (best.rows[..first].iter().any(may_be_table), TITLE),
             (lacks_name, UNNAMED_NUMBERS),
+            (dialect.header.iter().any(|it| is_code(it)), CODE_IN_HEADER),
         ];
         dialect.doubts.extend(doubts.into_iter().filter(|it| it.0).map(|it| it.1));
         let is_delimited = matches!(extension, "csv" | "tsv" | "tab") || declared.is_some();
@@ -212,15 +218,19 @@ fn is_comment(row: &Row<'_>) -> bool {
     row.cells[0].starts_with("# ")
 }
 
-/// Returns whether the first two rows have a date or a time in the same column. A date above other values is a name.
-fn starts_with_times(rows: &[Row<'_>]) -> bool {
+/// Returns whether the first two rows have times, booleans or long codes in the same column. Above other values, these are names.
+fn starts_with_values(rows: &[Row<'_>]) -> bool {
     let [first, second, ..] = rows else { return false };
     let is_time = |it: &str| {
         is_timestamp(it.as_bytes())
             || it.contains(':') && is_timestamp(format!("2000-01-01T{it}").as_bytes())
     };
-    let mut columns = first.cells.iter().zip(&second.cells);
-    columns.any(|(a, b)| is_time(a) && is_time(b))
+    let is_boolean = |it: &str| Notation::Boolean.token(it).is_some();
+    first.cells.iter().zip(&second.cells).any(|(a, b)| {
+        is_time(a) && is_time(b)
+            || is_boolean(a) && is_boolean(b)
+            || is_code(a) && a.len() > NUMBERED_NAME_BYTES_MAX && (is_code(b) || is_number(b))
+    })
 }
 
 /// Skips leading blank lines and Excel's `sep=;` line. Returns the declared delimiter and the offset of the rest.

@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 use std::collections::HashSet;
 
-use super::cells::{NO_DELIMITER, Row, is_plain_number, lenient_number, quote_error};
+use super::cells::{NO_DELIMITER, Row, is_code, is_plain_number, lenient_number, quote_error};
 use super::dialect::{Dialect, has_number};
 use super::notation::{ColumnFormat, Notation};
 use super::options::{Needs, ReadOptions};
@@ -327,9 +327,4 @@ impl Column {
         self.kinds.extend(is_new.then_some(kind));
         is_new || has_new_spelling || self.digits != digits
     }
-}
-
-/// Returns whether a cell that is not read as a number has the form of one, like `02134` and `+49`.
-fn is_code(cell: &str) -> bool {
-    cell.ends_with(|last: char| last.is_ascii_digit()) && cell.parse::<f64>().is_ok()
 }

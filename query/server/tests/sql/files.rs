@@ -249,6 +249,9 @@ fn a_doubtful_column_or_row_is_kept_with_a_warning() {
         ("a,b\nx,1.5\ny,1.25\nz,2.0\n", "sum(b)", "4.75", ""),
         ("a,b\nx,\"101,102,103\"\ny,104\n", "min(b)", "104", "column `b` is text"),
         ("a,b\nx,\"101,102,103\"\ny,14\n", "max(b)", "101102103", ""),
+        ("02134,Boston\n10001,NYC\n", "count(*)", "2", ""),
+        ("True,x\nFalse,y\n", "count(*)", "2", ""),
+        ("a,01,02\nx,15,23\n", "count(*)", "1", "is read as the header"),
         ("b,B\n1,2\n", "sum(b)", "1", "`b` and `B` are different columns"),
         ("b,B\n1,2\n", "sum(\"B\")", "2", ""),
     ] {
