@@ -48,10 +48,10 @@ impl Node {
 }
 
 /// Connects an id source to both nodes.
-fn source(nodes: [&Node; 2]) -> IdSource {
+fn source(nodes: [&Node; 2]) -> Result<IdSource, ClientError> {
     let addresses = nodes.map(|node| node.server.as_ref().expect("it runs").address());
     let config = IdConfig { block: LEASE, low_water: LEASE, wait: WAIT, ..IdConfig::default() };
-    IdSource::connect(addresses, config).unwrap()
+    IdSource::connect(addresses, config)
 }
 
 fn mint(ids: &mut IdSource, oracle: &mut Oracle, leases: u32) {
@@ -72,7 +72,7 @@ fn two_nodes_stand_in_for_each_other_and_blocks_for_both() {
     let ports = Ports::reserve();
     let mut one = Node::new(ports, "0-511");
     let mut other = Node::new(ports.reserve_another(), "512-1023");
-    let mut ids = source([&one, &other]);
+    let mut ids = source([&one, &other]).unwrap();
     let mut oracle = Oracle::default();
     mint(&mut ids, &mut oracle, 20);
     one.kill();
@@ -107,10 +107,16 @@ fn two_nodes_stand_in_for_each_other_and_blocks_for_both() {
 fn two_nodes_with_one_slot_are_found_out_by_whoever_asks_both() {
     let ports = Ports::reserve();
     let (one, other) = (Node::new(ports, "7"), Node::new(ports.reserve_another(), "7"));
-    let mut ids = source([&one, &other]);
-    let error = (0..10_000).find_map(|_| ids.next_many(LEASE).err()).expect("both are asked");
+    let error = match source([&one, &other]) {
+        // Both nodes replied before `connect` returned.
+        Err(error) => error,
+        Ok(mut ids) => {
+            let error = (0..10_000).find_map(|_| ids.next_many(LEASE).err());
+            assert_eq!(ids.try_next(), None, "the source issues no more ids");
+            error.expect("the source sends requests to both nodes")
+        }
+    };
     assert!(matches!(error, ClientError::SlotConflict { slot: 7, .. }), "{error:?}");
-    assert_eq!(ids.try_next(), None, "nothing more");
 }
 
 /// Takes numbers from a counter until a request fails, and returns the error.
