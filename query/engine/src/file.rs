@@ -45,6 +45,8 @@ use location::{FileLocation, is_pattern};
 pub use options::Warnings;
 use options::{Needs, ReadOptions};
 pub use reference::{FileReference, ReferencedFiles, check_file_root};
+pub(crate) use rows::text_field;
+pub(crate) use spelling::Spelling;
 pub(crate) use statistics::RemoveUnreliableFacts;
 pub use statistics::without_float_statistics;
 use text::TextFile;
@@ -90,16 +92,11 @@ pub(crate) fn is_file(name: &str, statement: &Statement) -> bool {
 }
 
 impl Files {
-    /// Finds the files that a path, URL, directory or pattern in `statement` refers to, sorted by name.
+    /// Finds the files that a path, URL, directory or pattern refers to, sorted by name.
     ///
     /// # Errors
     /// Fails if there is no such file, or if the directory cannot be listed.
-    pub(crate) async fn find(
-        name: &str,
-        statement: &Statement,
-        runtime: &RuntimeEnv,
-        warnings: Warnings,
-    ) -> Result<Self> {
+    pub(crate) async fn find(name: &str, runtime: &RuntimeEnv, warnings: Warnings) -> Result<Self> {
         let mut locations = location::find(name, runtime).await?;
         let is_table = |file: &FileLocation| {
             let extension = format_extension(&file.to_string());
@@ -120,7 +117,7 @@ impl Files {
         Ok(Self {
             name: name.to_owned(),
             locations,
-            options: ReadOptions::new(statement, warnings),
+            options: ReadOptions { warnings, ..ReadOptions::default() },
         })
     }
 
@@ -153,7 +150,7 @@ impl Files {
         let (files, bounds) = (self.reading(needs), ScanBounds::default());
         let tasks = files.tasks(&bounds, streams).await?;
         let mut schema = infer(tasks, records_max, Progress::default()).await?;
-        if self.options.note_mixed_columns(&schema) {
+        if self.options.revise_formats(&schema) {
             let tasks = files.tasks(&bounds, streams).await?;
             schema = infer(tasks, records_max, Progress::default()).await?;
         }
@@ -170,6 +167,11 @@ impl Files {
         Ok(schema)
     }
 
+    /// Returns whether inference has read delimited text.
+    pub(crate) fn has_cells(&self) -> bool {
+        self.options.spellings.read(|all| !all.is_empty())
+    }
+
     fn reading(&self, needs: Needs) -> Self {
         Self { options: ReadOptions { needs, ..self.options.clone() }, ..self.clone() }
     }
@@ -179,6 +181,10 @@ impl Files {
 impl RecordSource for Files {
     fn name(&self) -> &str {
         &self.name
+    }
+
+    fn spelling(&self, column: &str) -> Option<Spelling> {
+        self.options.spelling(column)
     }
 
     fn projected(&self, columns: &[TableColumn]) -> Option<Arc<dyn RecordSource>> {

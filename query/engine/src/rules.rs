@@ -10,6 +10,7 @@ mod bytes;
 mod calls;
 mod carried;
 mod casts;
+mod cell_text;
 mod chains;
 mod classes;
 mod clauses;
@@ -125,6 +126,7 @@ pub(crate) use asof::ASOF_MARKER;
 pub use bytes::parse_bytea;
 pub(crate) use calls::separate_items;
 pub(crate) use casts::contains;
+pub(crate) use cell_text::{CellText, MarkTextOperands, use_cell_text};
 pub(crate) use chains::BalanceChains;
 pub(crate) use classes::{
     is_work_table, mark_table, mark_table_columns, misread_columns, result_classes,
@@ -139,7 +141,7 @@ pub(crate) use documents::{function_warnings, json_warnings, storage_warnings};
 pub(crate) use equal_quotients::{looks_up_quotients, searches_quotients};
 pub(crate) use facts::{OpaqueExec, join_type};
 pub(crate) use field_names::needs_field_names;
-pub(crate) use final_types::{FinalTypes, UnifyUnions};
+pub(crate) use final_types::{FinalTypes, IMPLICIT, UnifyUnions};
 pub use final_types::{is_of_doubles, mark_unions, unify_results, unify_unions};
 pub use frames::{QUOTED_OFFSET, range_offsets};
 pub(crate) use keys::Keyless;

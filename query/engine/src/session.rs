@@ -378,7 +378,7 @@ impl Session {
     /// Registers the tables, with some of their parts as text, and plans a statement on them. Also returns the format of a `COPY`.
     async fn plan_on(
         &self,
-        (mut statement, state): (Statement, SessionState),
+        (mut statement, mut state): (Statement, SessionState),
         (tables, text): (&Tables, &[Part]),
         may_write: bool,
     ) -> Result<(LogicalPlan, Option<ExportFormat>), Stopped> {
@@ -408,6 +408,9 @@ impl Session {
                 |(_, found)| matches!(found, ResolvedTable::Log(_, schema) if schema.fields_cover_values()),
             )
         });
+        if tables.values().any(|it| matches!(it, ResolvedTable::Files(it, _) if it.has_cells())) {
+            state.config_mut().set_extension(Arc::new(rules::CellText::default()));
+        }
         let format = ExportFormat::prepare(&mut statement)?;
         let rewrite = self.context.state_ref().read().config().get_extension();
         let plan = Box::pin(self.plan(state, statement, rewrite.as_deref())).await?;

@@ -13,6 +13,7 @@ use datafusion::physical_plan::ExecutionPlan;
 
 use crate::bounds::ScanBounds;
 use crate::condition::Condition;
+use crate::file::{Spelling, text_field};
 use crate::json::{IrregularPart, Kind, ObservedFields, Selector};
 use crate::log::Log;
 use crate::records::ScanTask;
@@ -28,6 +29,11 @@ pub(crate) trait RecordSource: Debug + Send + Sync {
 
     /// Returns the log, if the records have partitions, offsets and times.
     fn as_log(&self) -> Option<&Log> {
+        None
+    }
+
+    /// Returns how the cells of a column are written, if they come from delimited text.
+    fn spelling(&self, _column: &str) -> Option<Spelling> {
         None
     }
 
@@ -93,6 +99,24 @@ impl RecordTable {
         }
         self.irregular_parts.retain(|part| !paths.iter().any(|it| part.path.starts_with(it)));
         Self { irregular_parts: self.irregular_parts, ..Self::new(self.origin, self.columns) }
+    }
+
+    /// See [`RecordSource::spelling`].
+    pub(crate) fn spelling(&self, column: &str) -> Option<Spelling> {
+        self.origin.spelling(column)
+    }
+
+    /// Adds a column with the cells of another as they are written, unless the table has it. Also returns its name.
+    pub(crate) fn with_cell_text(mut self, column: &str) -> (Self, String) {
+        let name = text_field(column);
+        if self.schema.index_of(&name).is_err() {
+            let source = Source::Field(vec![name.clone()], Kind::Text);
+            self.columns.push(TableColumn { source, field: Kind::Text.field(&name) });
+        }
+        (
+            Self { irregular_parts: self.irregular_parts, ..Self::new(self.origin, self.columns) },
+            name,
+        )
     }
 
     pub(crate) fn is_log(&self) -> bool {

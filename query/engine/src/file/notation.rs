@@ -16,7 +16,7 @@ const GROUP_SEPARATORS: [char; 5] = [' ', '\u{a0}', '\u{202f}', '\'', '’'];
 const UNITS: [char; 7] = ['$', '€', '£', '¥', '%', ' ', '\u{a0}'];
 
 /// The way in which a column writes its values.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Notation {
     DecimalPoint,
     DecimalComma,
@@ -30,8 +30,8 @@ pub(super) struct ColumnFormat {
     /// Whether the cells are numbers without formatting, and placeholders.
     pub(super) is_numeric: bool,
     pub(super) notation: Option<Notation>,
-    /// A cell that is a number only in some notation, or in a column of numbers.
-    pub(super) formatted: Option<String>,
+    /// Whether a number has a point or a comma.
+    pub(super) has_marks: bool,
     /// The reason why the column may not have the type or the values that the user expects.
     pub(super) warning: Option<String>,
 }
@@ -127,10 +127,7 @@ pub(super) fn detect(rows: &[Row<'_>], width: usize, delimiter: u8) -> Vec<Colum
             _ => text_warning(cells).filter(|_| !is_numeric),
         };
         let warning = warning.or_else(|| version_warning(cells));
-        let is_formatted =
-            |it: &&&str| !is_plain_number(it) && (lenient_number(it).is_some() || is_number(it));
-        let formatted = cells.iter().find(is_formatted).map(|it| (*it).to_owned());
-        ColumnFormat { is_numeric, notation, formatted, warning }
+        ColumnFormat { is_numeric, notation, has_marks: ambiguous.is_some(), warning }
     };
     columns.iter().zip(marks).map(format).collect()
 }

@@ -46,11 +46,10 @@ pub(super) struct RowParser {
 struct Column {
     /// The name, which is unique.
     name: String,
-    /// The name as a JSON string, followed by a colon.
     key: Vec<u8>,
     format: ColumnFormat,
-    /// Whether the statement parses the column itself, and its points may not be decimal points.
-    is_text: bool,
+    /// The key of the field for the cells as they are written, if a scan needs it.
+    text_key: Option<Vec<u8>>,
     is_needed: bool,
     /// The types of the cells so far, during inference.
     kinds: Vec<Kind>,
@@ -88,12 +87,11 @@ impl RowParser {
     /// Returns the warnings about the rows that have been parsed, and about the columns that a scan needs.
     pub(super) fn warnings(&self) -> Vec<String> {
         let is_scan = matches!(self.options.needs, Needs::Columns(_));
-        let columns = self.columns.iter().filter(|column| is_scan && column.is_needed);
+        let columns = self.columns.iter().filter(|it| is_scan && it.is_needed);
+        // The warning for a column of text advises to parse it.
+        let columns = columns.filter(|it| it.format.is_numeric || it.text_key.is_none());
         let columns = columns.filter_map(|Column { name, format, .. }| {
-            let ReadOptions { parses_text, text_columns, .. } = &self.options;
-            let may_be_parsed = *parses_text && !text_columns.contains(&name.to_lowercase());
-            let converted = || self.options.spelling(name).warning(may_be_parsed);
-            Some(format!("column `{name}` {}", format.warning.clone().or_else(converted)?))
+            Some(format!("column `{name}` {}", format.warning.as_ref()?))
         });
         let total = self.total.as_ref().map(|label| format!("the last row begins with {label:?} and is read as data; if it has totals, exclude it with WHERE"));
         let repeated = self
@@ -185,34 +183,34 @@ impl RowParser {
         let numbered = format!("column{}", self.columns.len() + 1);
         let name = if name.is_empty() { &numbered } else { name };
         let name = free_name(name, |name| self.taken_names.contains(name));
-        let mut key = Vec::new();
-        write_string(&name, &mut key);
-        key.push(b':');
         let mut format = self.dialect.columns.get(self.columns.len()).cloned().unwrap_or_default();
-        let is_text = self.options.text_columns.contains(&name.to_lowercase());
-        // As numbers, the cells of such a column would lose their trailing zeros, as in `1.200` and `1.10`.
-        let is_text = is_text
-            && (format.notation.take() == Some(Notation::DecimalComma))
-                | format.warning.take().is_some();
-        format.notation.take_if(|it| {
-            *it == Notation::Boolean && self.options.spelling(&name).keeps_booleans()
-        });
-        let is_needed =
-            !matches!(&self.options.needs, Needs::Columns(names) if !names.contains(&name));
+        let delimiter = self.dialect.syntax.delimiter;
+        self.options
+            .revisions
+            .read(|all| all.get(&name).map(|it| it.apply(&mut format, delimiter)));
+        let (is_needed, text_key) = match &self.options.needs {
+            Needs::Columns(names) => {
+                (names.contains(&name), names.get(&text_field(&name)).map(|it| key(it)))
+            }
+            _ => (true, None),
+        };
+        let spelling = Spelling {
+            is_doubtful: format.warning.is_some()
+                || format.notation == Some(Notation::DecimalComma),
+            lacks_notation: format.notation.is_none(),
+            ..Spelling::default()
+        };
         self.taken_names.insert(name.clone());
-        let mut column = Column {
+        self.columns.push(Column {
+            key: key(&name),
             name,
-            key,
             format,
-            is_text,
+            text_key,
             is_needed,
             kinds: Vec::new(),
             digits: Digits::default(),
-            spelling: Spelling::default(),
-        };
-        column.spelling.unconverted =
-            column.format.formatted.clone().filter(|it| column.token(it).is_none());
-        self.columns.push(column);
+            spelling,
+        });
     }
 
     fn write(&mut self, row: &Row<'_>, records: &mut Lines) {
@@ -224,8 +222,11 @@ impl RowParser {
         let is_first = !std::mem::replace(&mut self.has_records, true);
         let is_for_types = matches!(self.options.needs, Needs::Types | Needs::TypesOfRows);
         if is_for_types {
-            let cells = self.columns.iter_mut().zip(&row.cells);
-            if cells.fold(is_first, |is_new, (column, cell)| column.observe(cell) | is_new) {
+            let (cells, delimiter) =
+                (self.columns.iter_mut().zip(&row.cells), self.dialect.syntax.delimiter);
+            if cells
+                .fold(is_first, |is_new, (column, cell)| column.observe(cell, delimiter) | is_new)
+            {
                 self.options.spellings.change(|all| {
                     for Column { name, spelling, .. } in &self.columns {
                         all.entry(name.clone()).or_default().add(spelling);
@@ -239,10 +240,16 @@ impl RowParser {
         json.push(b'{');
         let columns =
             self.columns.iter().enumerate().take(if is_first { usize::MAX } else { filled });
-        for (index, column) in columns.filter(|(_, column)| column.is_needed) {
+        for (index, column) in columns.filter(|(_, it)| it.is_needed || it.text_key.is_some()) {
             let cell = row.cells.get(index).map_or("", |cell| cell);
             let token = column.token(cell);
-            if is_first || token.as_deref() != Some("null") {
+            let is_null = token.as_deref() == Some("null");
+            if let Some(key) = column.text_key.as_ref().filter(|_| !is_null) {
+                json.extend_from_slice(key);
+                write_string(cell, json);
+                json.push(b',');
+            }
+            if is_first || !is_null {
                 json.extend_from_slice(&column.key);
                 match token {
                     Some(token) => json.extend_from_slice(token.as_bytes()),
@@ -258,15 +265,25 @@ impl RowParser {
     }
 }
 
+/// Returns the name of the field that has the cells of a column as they are written. Only a scan that needs it gets this field.
+pub(crate) fn text_field(column: &str) -> String {
+    format!("$text of {column}")
+}
+
+/// Returns a name as a JSON string, followed by a colon.
+fn key(name: &str) -> Vec<u8> {
+    let mut key = Vec::new();
+    write_string(name, &mut key);
+    key.push(b':');
+    key
+}
+
 impl Column {
     /// Returns the JSON token for a cell, or `None` if the cell is a string.
     fn token<'a>(&self, cell: &'a str) -> Option<Cow<'a, str>> {
         let ColumnFormat { is_numeric, notation, .. } = self.format;
         if cell.is_empty() || (is_numeric || notation.is_some()) && cell.trim().is_empty() {
             return Some("null".into());
-        }
-        if self.is_text && cell.contains('.') {
-            return None;
         }
         let is_plain = is_plain_number(cell) || matches!(cell, "true" | "false");
         let is_final =
@@ -278,36 +295,41 @@ impl Column {
         })
     }
 
-    /// Records how a cell differs from its token. Returns whether that is a new finding.
-    fn observe_spelling(&mut self, cell: &str, token: &str) -> bool {
+    /// Records how a cell differs from the text of its value. Returns whether that is a new finding.
+    fn observe_spelling(
+        &mut self,
+        cell: &str,
+        (token, kind): (&str, &Kind),
+        delimiter: u8,
+    ) -> bool {
         let (spelling, notation) = (&mut self.spelling, self.format.notation);
-        if token == cell.trim() || token == "null" {
-            let is_new = notation == Some(Notation::DecimalComma)
-                && spelling.stray_point.is_none()
-                && token.contains('.');
-            if is_new {
-                spelling.stray_point = Some(token.to_owned());
+        if token != cell && *kind != Kind::Null {
+            spelling.is_converted = true;
+            if token != cell.trim() || spelling.conversions.is_empty() {
+                return spelling.conversions.insert((delimiter, notation));
             }
-            return is_new;
         }
-        if notation == Some(Notation::Boolean) {
-            return !std::mem::replace(&mut spelling.has_capitals, true);
+        if *kind != Kind::Float {
+            return false;
         }
-        let is_new = spelling.converted.is_none();
-        spelling.converted.get_or_insert_with(|| (cell.to_owned(), token.to_owned()));
-        is_new
+        if token.bytes().any(|it| it.eq_ignore_ascii_case(&b'e')) && !is_plain_number(token) {
+            return !std::mem::replace(&mut spelling.is_converted, true);
+        }
+        let example = match notation {
+            Some(Notation::DecimalComma) if token.contains('.') => &mut spelling.stray_point,
+            _ if token.ends_with('0') && !token.ends_with(".0") => &mut spelling.trailing_zero,
+            _ => return false,
+        };
+        example.is_none() && example.replace(token.to_owned()).is_none()
     }
 
     /// Records the type and the spelling of a cell. Returns whether it adds to those of the earlier cells.
-    fn observe(&mut self, cell: &str) -> bool {
+    fn observe(&mut self, cell: &str, delimiter: u8) -> bool {
         let (digits, mut has_new_spelling) = (self.digits, false);
         let kind = match self.token(cell) {
             Some(token) => {
-                // Any other cell is its own token.
-                if self.format.notation.is_some() || matches!(token, Cow::Owned(_)) {
-                    has_new_spelling = self.observe_spelling(cell, &token);
-                }
                 let kind = Kind::of_token(token.as_bytes());
+                has_new_spelling = self.observe_spelling(cell, (&token, &kind), delimiter);
                 if kind == Kind::Float {
                     self.digits = self.digits.widened(Digits::of(token.as_bytes()));
                 }

@@ -73,6 +73,7 @@ impl TextFile {
             let message = "the data is in a Markdown code block; remove the lines with ```";
             return Err(in_file(&name, &buffer.error(0, message)));
         }
+        options.has_json.change(|it| *it |= !matches!(format, TextFormat::Delimited(_)));
         let file = Self { name, buffer, format, options: options.clone() };
         file.report_warnings();
         Ok(file)

@@ -260,6 +260,7 @@ impl ExprPlanner for ExactArithmetic {
                 }
             }
             BinaryOperator::Plus | BinaryOperator::Minus => refine_time(&mut expr, schema),
+            BinaryOperator::Eq | BinaryOperator::NotEq => read_boolean(&mut expr, schema),
             BinaryOperator::BitwiseXor => check_xor(&expr, schema)?,
             _ => {}
         }
@@ -273,6 +274,19 @@ fn factor(value: Expr, places: i8) -> Expr {
         cast(Step::Unrounded.of(value), wide_decimal(FACTOR_FRACTION_DIGITS))
     } else {
         cast(value, wide_decimal(places))
+    }
+}
+
+/// Casts a string literal that is compared with a boolean. Without that, a select list finds no type for the comparison.
+fn read_boolean(comparison: &mut RawBinaryExpr, schema: &DFSchema) {
+    let (text, other) = match comparison.left {
+        Expr::Literal(..) => (&mut comparison.left, &comparison.right),
+        _ => (&mut comparison.right, &comparison.left),
+    };
+    if text.as_literal().is_some_and(|it| it.data_type().is_string())
+        && matches!(other.get_type(schema), Ok(DataType::Boolean))
+    {
+        *text = cast(std::mem::take(text), DataType::Boolean);
     }
 }
 

@@ -28,7 +28,7 @@ use crate::mixed::{Classes, KeyConversion, TextClass};
 use crate::origin::{comes_from, source};
 
 /// The functions that return their arguments or elements of them, apart from those whose names start with `array_`.
-const PASS_THROUGH: &str = "coalesce nvl nvl2 nullif greatest least min max any_value first_value last_value \
+pub(super) const PASS_THROUGH: &str = "coalesce nvl nvl2 nullif greatest least min max any_value first_value last_value \
                             nth_value lag lead make_array flatten nullable";
 
 /// The functions whose result is JSON text, or a list of it, without the type `json`.

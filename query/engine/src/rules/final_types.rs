@@ -52,7 +52,7 @@ const OF_DOUBLES: &str = "acos acosh asin asinh atan atan2 atanh cbrt cos cosh c
 
 /// The name of the field of an implicit cast. Unlike an explicit one, it leaves mixed values mixed, keeps the exact value
 /// of a number, and reads a local time in the session's zone.
-pub(super) const IMPLICIT: &str = "$implicit";
+pub(crate) const IMPLICIT: &str = "$implicit";
 
 /// Marks and plans `CASE`, choices, parameters, sums, functions of doubles, casts to `BYTEA` and `AT TIME ZONE`.
 #[derive(Clone, Debug)]
@@ -414,8 +414,12 @@ fn needs_cast(from: &DataType, to: &DataType) -> bool {
 }
 
 fn implicit_cast(value: Expr, from: &DataType, to: &DataType) -> Expr {
-    if from.is_string() && *to == DataType::Date32 && value.as_literal().is_none() {
-        return whole_days(value);
+    if from.is_string() && *to == DataType::Date32 {
+        // A literal may lose its time of day, as in PostgreSQL and DuckDB.
+        return match value.as_literal() {
+            Some(_) => implicit(value, to.clone()),
+            None => whole_days(value),
+        };
     }
     if (from.is_string() || from.is_nested()) && value.as_literal().is_none()
         || from.is_numeric() && element(to).is_floating()

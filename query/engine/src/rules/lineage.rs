@@ -1,4 +1,4 @@
-//! Traces a struct or a list back through a plan to the parts of logs and text files that it may consist of.
+//! Traces a value back through a plan to the parts of logs and text files that it may consist of.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -10,7 +10,9 @@ use datafusion::common::{Column, DFSchema, Result, TableReference};
 use datafusion::datasource::source_as_provider;
 use datafusion::logical_expr::{Distinct, Expr, ExprSchemable as _, LogicalPlan, TableScan};
 
-use super::{input_schema, is_work_table};
+use super::classes::PASS_THROUGH;
+use super::{IMPLICIT, input_schema, is_work_table};
+use crate::file::Spelling;
 use crate::json::{IrregularPart, Selector};
 use crate::materialized::ViewResult;
 use crate::origin::{call, source};
@@ -40,6 +42,12 @@ impl Origin {
     /// Returns whether this part is a struct or a list that also stands for other values.
     pub(super) fn is_varying(&self) -> bool {
         self.table().varying_parts().any(|it| *it == self.path)
+    }
+
+    /// Returns the name and the spelling of the column, if it has cells of delimited text.
+    pub(super) fn spelling(&self) -> Option<(&str, Spelling)> {
+        let Selector::Field(name) = &self.path[0] else { return None };
+        Some((name, self.table().spelling(name)?))
     }
 
     /// Returns another part of the same table.
@@ -72,16 +80,60 @@ pub(super) fn origins(
     (value, node): (&Expr, &LogicalPlan),
     path: &[Selector],
 ) -> Result<Vec<Origin>> {
-    let mut trace = Trace { plan, visited: BTreeSet::new(), found: Vec::new() };
+    let mut trace = Trace::new(plan, false);
     trace.value(value, node, path)?;
     Ok(trace.found)
 }
 
 /// Works like [`origins`] for a whole column of a query.
 pub(super) fn column_origins(query: &LogicalPlan, index: usize) -> Result<Vec<Origin>> {
-    let mut trace = Trace { plan: query, visited: BTreeSet::new(), found: Vec::new() };
+    let mut trace = Trace::new(query, false);
     trace.column(query, index, &[])?;
     Ok(trace.found)
+}
+
+/// Returns the columns of tables whose values an expression of any type may return or contain.
+pub(super) fn sources(
+    plan: &LogicalPlan,
+    (value, node): (&Expr, &LogicalPlan),
+) -> Result<Vec<Origin>> {
+    let mut trace = Trace::new(plan, true);
+    trace.value(value, node, &[])?;
+    Ok(trace.found)
+}
+
+/// Works like [`sources`] for a column of a node.
+pub(super) fn column_sources(
+    plan: &LogicalPlan,
+    node: &LogicalPlan,
+    index: usize,
+) -> Result<Vec<Origin>> {
+    let mut trace = Trace::new(plan, true);
+    trace.column(node, index, &[])?;
+    Ok(trace.found)
+}
+
+/// Returns the operands whose values an expression may return or contain.
+fn passed_operands<'e>(expr: &'e Expr, node: &LogicalPlan) -> Vec<&'e Expr> {
+    match (expr, call(expr)) {
+        (Expr::Alias(it), _) => vec![&it.expr],
+        (Expr::Cast(it), _) if it.field.name() == IMPLICIT => vec![&it.expr],
+        (Expr::GroupingSet(it), _) => it.distinct_expr(),
+        (Expr::Case(it), _) => {
+            it.when_then_expr.iter().map(|it| &*it.1).chain(it.else_expr.as_deref()).collect()
+        }
+        (_, ("", _)) => Vec::new(),
+        (_, (name, arguments))
+            if PASS_THROUGH
+                .split(' ')
+                .chain(["array_element", "get_field"])
+                .any(|it| it == name)
+                || expr.get_type(&input_schema(node)).is_ok_and(|it| it.is_nested()) =>
+        {
+            arguments.iter().collect()
+        }
+        _ => Vec::new(),
+    }
 }
 
 /// Returns the operands of an expression that are structs, lists or maps, with their types.
@@ -102,9 +154,15 @@ struct Trace<'p> {
     /// The columns that have been traced, by the address of their node. Without this, a chain of queries takes exponential time.
     visited: BTreeSet<(usize, usize, Vec<Selector>)>,
     found: Vec<Origin>,
+    /// Whether values of all types are traced, instead of only structs and lists.
+    has_scalars: bool,
 }
 
-impl Trace<'_> {
+impl<'p> Trace<'p> {
+    fn new(plan: &'p LogicalPlan, has_scalars: bool) -> Self {
+        Self { plan, visited: BTreeSet::new(), found: Vec::new(), has_scalars }
+    }
+
     fn value(&mut self, value: &Expr, node: &LogicalPlan, path: &[Selector]) -> Result<()> {
         match value {
             Expr::Column(column) => {
@@ -114,6 +172,9 @@ impl Trace<'_> {
                 outer.inputs().into_iter().try_for_each(|input| trace.named(input, column, path))
             }),
             Expr::ScalarSubquery(it) => self.column(&it.subquery, 0, path),
+            _ if self.has_scalars => passed_operands(value, node)
+                .into_iter()
+                .try_for_each(|it| self.value(it, node, path)),
             _ => {
                 let schema = input_schema(node);
                 let Ok(own) = value.get_type(&schema) else { return Ok(()) };
@@ -131,7 +192,7 @@ impl Trace<'_> {
 
     fn column(&mut self, node: &LogicalPlan, index: usize, path: &[Selector]) -> Result<()> {
         let (column, own) = (node.schema().qualified_field(index), node.schema().field(index));
-        if !own.data_type().is_nested()
+        if !(self.has_scalars || own.data_type().is_nested())
             || !self.visited.insert((std::ptr::from_ref(node).addr(), index, path.to_vec()))
         {
             return Ok(());
@@ -171,8 +232,7 @@ impl Trace<'_> {
         let Ok(provider) = source_as_provider(&scan.source) else { return Ok(()) };
         if let Some(view) = provider.downcast_ref::<ViewResult>() {
             let index = scan.projection.as_ref().map_or(index, |it| it[index]);
-            let mut trace =
-                Trace { plan: view.query(), visited: BTreeSet::new(), found: Vec::new() };
+            let mut trace = Trace::new(view.query(), self.has_scalars);
             trace.column(view.query(), index, path)?;
             self.found.extend(trace.found.into_iter().map(|it| Origin { is_in_view: true, ..it }));
         } else if provider.is::<RecordTable>() {

@@ -12,6 +12,7 @@ use super::documents::each_expression;
 use super::input_schema;
 use super::lineage::{origins, reads_irregular_parts};
 use super::text_parts::names;
+use crate::origin::call;
 
 /// Returns the warning for a plan, if it needs one.
 pub(crate) fn equality_warning(plan: &LogicalPlan) -> Result<Option<String>> {
@@ -65,6 +66,11 @@ fn compared(expr: &Expr) -> Vec<&Expr> {
         }) => vec![left, right],
         Expr::InList(it) => vec![&it.expr],
         Expr::InSubquery(it) => vec![&it.expr],
+        Expr::SetComparison(it) => vec![&it.expr],
+        Expr::Case(it) => it.expr.as_deref().into_iter().collect(),
+        _ if let ("nullif" | "approx_distinct", arguments) = call(expr) => {
+            arguments.iter().collect()
+        }
         Expr::AggregateFunction(it) if it.params.distinct => it.params.args.iter().collect(),
         Expr::WindowFunction(it) => {
             let distinct = it.params.args.iter().filter(|_| it.params.distinct);

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 
-use chrono::DateTime;
+use chrono::{DateTime, NaiveTime};
 use datafusion::arrow::array::timezone::Tz;
 use datafusion::arrow::datatypes::{DataType, Fields};
 use datafusion::common::tree_node::{TreeNode as _, TreeNodeRecursion};
@@ -15,9 +15,12 @@ use datafusion::logical_expr::{
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{self, BinaryOperator, Value, VisitorMut};
 
+use crate::mixed::parse_timestamp;
 use crate::origin::{self, comes_from, is_computed_from};
 use crate::padded;
-use crate::rules::{is_integral_quotient, looks_up_quotients, misread_columns, searches_quotients};
+use crate::rules::{
+    IMPLICIT, is_integral_quotient, looks_up_quotients, misread_columns, searches_quotients,
+};
 use crate::statement::visit;
 use crate::time_text::{to_rfc_3339, with_offset};
 use crate::walk::visit_expressions;
@@ -28,6 +31,7 @@ const TWO_DIVISIONS: &str = "one `/` of this sum drops its remainder, and the ot
 const QUOTIENTS: &str = "a quotient or an average of decimals is rounded differently from one of doubles, so equal values may not match: round both, or compute them in the same way";
 const FIRST_MATCH: &str = "array_remove and array_replace change only the first match: append _all to the name, or _n and give a count";
 const OFFSET: &str = "a TIMESTAMP or DATE literal with an offset is converted to the session's time zone: write TIMESTAMPTZ, or omit the offset";
+const TIME_OF_DAY: &str = "a string that shares a result with a date is read as a date, and loses its time of day: cast the string to DATE, or the date to TIMESTAMP";
 const SPACESHIP: &str = "`<=>` without a vector is IS NOT DISTINCT FROM";
 const SPACESHIP_HINT: &str = "for the cosine distance, write embedding::vector <=> '[1,0]'";
 const UNORDERED: &str = "the ORDER BY of a subquery does not order an aggregate: write it in the call, as in array_agg(x ORDER BY y)";
@@ -247,6 +251,13 @@ impl<'a> Pitfalls<'a> {
             }
             Expr::ScalarFunction(it) => {
                 matches!(it.name(), "array_remove" | "array_replace").then_some(FIRST_MATCH)
+            }
+            Expr::Cast(it)
+                if it.field.name() == IMPLICIT && *it.field.data_type() == DataType::Date32 =>
+            {
+                let time =
+                    parse_timestamp(it.expr.as_literal()?.try_as_str()??, "+00:00".parse().ok()?)?;
+                (time.time() != NaiveTime::MIN).then_some(TIME_OF_DAY)
             }
             _ => searches_quotients(expr, node).then_some(QUOTIENTS),
         }

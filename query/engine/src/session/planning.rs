@@ -37,7 +37,7 @@ impl Session {
         let zone = Some(self.time_zone()).filter(|_| !is_on_tables);
         let pitfalls = Pitfalls::of(&mut statement, &self.parameters, zone);
         let defaults = Defaults::of(&statement);
-        let plan = Box::pin(self.plan_in(state, statement, rewrite)).await;
+        let plan = Box::pin(self.plan_with_cells(state, statement, rewrite)).await;
         // The limit may have failed a step whose errors are ignored or reworded.
         check_time_limit()?;
         let mut plan = rules::ConvertedTables(self.explicit_time_zone()).convert_copied(plan?)?;
@@ -68,6 +68,25 @@ impl Session {
             matches!(field.data_type(), DataType::Timestamp(_, Some(it)) if &**it == IMPLIED_ZONE)
         });
         Ok(has_zone.then_some(plan))
+    }
+
+    /// Plans a statement, and gives its text operations the [cells of delimited text](rules::CellText) if it reads any.
+    async fn plan_with_cells(
+        &self,
+        mut state: SessionState,
+        statement: Statement,
+        rewrite: Option<&StatementRewrite>,
+    ) -> Result<LogicalPlan> {
+        if state.config().get_extension::<rules::CellText>().is_none() {
+            return Box::pin(self.plan_in(state, statement, rewrite)).await;
+        }
+        let marked = Box::pin(self.plan_in(state.clone(), statement.clone(), rewrite)).await?;
+        let (marks, warnings) = rules::CellText::needed_by(marked)?;
+        for warning in warnings {
+            self.warn(warning);
+        }
+        state.config_mut().set_extension(Arc::new(marks));
+        rules::use_cell_text(Box::pin(self.plan_in(state, statement, rewrite)).await?)
     }
 
     /// Plans a statement, and again with other types if it needs [parts of tables as text](rules::TextParts).
@@ -211,6 +230,10 @@ impl Session {
         if let Some(mut zoned) = zone.map(rules::ZonedStrings::new) {
             visit(&mut statement, &mut zoned);
             state.register_expr_planner(Arc::new(zoned))?;
+        }
+        if let Some(planner) = state.config().get_extension::<rules::CellText>() {
+            visit(&mut statement, &mut rules::MarkTextOperands);
+            state.register_expr_planner(planner)?;
         }
         if let Some(rewrites) = rewrites {
             (rewrites.statement)(self, &mut statement);

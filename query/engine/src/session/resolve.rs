@@ -46,11 +46,9 @@ impl Session {
             }
             let found = match moment::split(&name) {
                 (log, moment @ Some(_)) => self.find_log(log, moment).await?,
-                _ if is_file(&name, statement) => self
-                    .find_file(&name, statement)
-                    .await
-                    .map(Some)
-                    .map_err(|error| explain(&error))?,
+                _ if is_file(&name, statement) => {
+                    self.find_file(&name).await.map(Some).map_err(|error| explain(&error))?
+                }
                 _ => self.find_log(&name, None).await?,
             };
             if found.is_some() {
@@ -111,7 +109,7 @@ impl Session {
         std::mem::take(&mut self.warnings).read(Clone::clone)
     }
 
-    async fn find_file(&mut self, name: &str, statement: &Statement) -> Result<ResolvedTable> {
+    async fn find_file(&mut self, name: &str) -> Result<ResolvedTable> {
         if !self.settings.files {
             let text = "this server does not read files: use `pyralog sql` to query them";
             return Err(DataFusionError::Plan(text.to_owned()));
@@ -122,9 +120,7 @@ impl Session {
                 .map(ResolvedTable::Binary)
                 .map_err(external);
         }
-        let files =
-            Files::find(name, statement, &self.context.runtime_env(), self.warnings.clone())
-                .await?;
+        let files = Files::find(name, &self.context.runtime_env(), self.warnings.clone()).await?;
         if let Some(table) = files.binary_table(&self.context.state()).await? {
             return Ok(ResolvedTable::Binary(table));
         }

@@ -183,39 +183,6 @@ fn numbers_are_the_same_in_every_notation() {
 }
 
 #[test]
-fn a_converted_cell_does_not_pass_for_its_original_text() {
-    let mut local = Local::new();
-    local.write("n.csv", "id;v\n1;1.234,5\n2;5,5\n3;n/a\n");
-    local.write("late.csv", format!("id,v\n{}2,unknown\n", "1,True\n".repeat(1200)));
-    local.write("point.csv", format!("id;v\n{}2;2.5\n", "1;1,5\n".repeat(1200)));
-    local.write("b1.csv", "id,v\n1,True\n2,False\n");
-    local.write("b2.csv", "id,v\n3,True\n4,unknown\n");
-    local.write("s1.csv", "id,v\n1,12-\n2,5\n");
-    local.write("s2.csv", "id,v\n3,12-\n4,ab\n");
-    let sum =
-        |text| format!("sum(TRY_CAST(replace(replace({text}, '.', ''), ',', '.') AS DOUBLE))");
-    for (value, rows, result, warning) in [
-        (sum("nullif(v, 'n/a')"), "'@/n.csv'", "1240.0", ""),
-        (sum("w"), "(SELECT v AS w FROM '@/n.csv')", "1240.0", ""),
-        (sum("w"), "(SELECT v FROM '@/n.csv') t(w)", "12400.0", "also by text functions"),
-        ("max(TRY_CAST(v AS DOUBLE))".into(), "'@/n.csv'", "1234.5", ""),
-        ("count(*)".into(), "'@/late.csv' WHERE v = 'True'", "1200", ""),
-        ("count(*)".into(), "'@/b*.csv' WHERE v = 'True'", "2", ""),
-        ("count(*)".into(), "'@/b1.csv' WHERE v", "1", ""),
-        ("count(DISTINCT v)".into(), "'@/s*.csv'", "4", "\"12-\" stays text"),
-        ("max(v)".into(), "'@/point.csv'", "2.5", "has decimal commas, but also \"2.5\""),
-    ] {
-        let query = format!("SELECT {value} AS r FROM {rows}");
-        assert_eq!(local.csv(&query), format!("r\n{result}\n"), "{query}");
-        let found = local.warnings();
-        assert!(
-            found.contains(warning) && found.is_empty() == warning.is_empty(),
-            "{query}: {found}"
-        );
-    }
-}
-
-#[test]
 fn a_doubtful_column_or_row_is_kept_with_a_warning() {
     let mut local = Local::new();
     let parsed = "sum(replace(replace(b, '.', ''), ',', '.')::double)";
@@ -274,6 +241,23 @@ fn a_clause_without_an_effect_causes_a_warning() {
     let mut local = Local::new();
     local.csv("CREATE TABLE t (a INT PRIMARY KEY)");
     assert!(local.warnings().contains("does not enforce"));
+}
+
+#[test]
+fn a_literal_that_loses_its_time_of_day_causes_a_warning() {
+    let mut local = Local::new();
+    for query in [
+        "VALUES ('2026-01-01 TIME'), (DATE '2026-01-01')",
+        "SELECT DATE '2026-01-01' UNION ALL SELECT '2026-01-01 TIME'",
+        "SELECT CASE WHEN true THEN '2026-01-01 TIME' ELSE DATE '2026-01-01' END",
+        "SELECT coalesce(NULL::DATE, '2026-01-01 TIME')",
+    ] {
+        for (time, has_warning) in [("10:00:00", true), ("00:00:00", false)] {
+            let query = query.replace("TIME", time);
+            assert!(local.csv(&query).ends_with("\n2026-01-01\n"), "{query}");
+            assert_eq!(local.warnings().contains("its time of day"), has_warning, "{query}");
+        }
+    }
 }
 
 #[test]

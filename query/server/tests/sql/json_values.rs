@@ -142,6 +142,9 @@ fn the_equality_of_lists_of_one_causes_a_warning() {
         ("SELECT 1 FROM t a JOIN t b ON a.w = b.w", true),
         ("SELECT 1 FROM t a JOIN t b USING (w)", true),
         ("SELECT count(*) OVER (PARTITION BY w) FROM t", true),
+        ("SELECT 1 FROM t WHERE w = ANY (SELECT w FROM t)", true),
+        ("SELECT CASE w WHEN w THEN 1 END FROM t", true),
+        ("SELECT nullif(w, w) FROM t", true),
         ("SELECT count(DISTINCT w::TEXT), count(DISTINCT v) FROM t", false),
         ("SELECT count(w) FROM t WHERE w[1] = 3 GROUP BY cardinality(w)", false),
     ] {

@@ -12,7 +12,6 @@ use super::{file_schema, is_text, list, null_regex};
 use crate::file::location::FileLocation;
 use crate::file::options::ReadOptions;
 use crate::file::{Files, is_json_number};
-use crate::limits::SNIFFED_ROWS;
 use crate::mixed::TextClass;
 
 /// The columns of a table.
@@ -48,7 +47,7 @@ impl Columns {
         } else if !files.is_empty() {
             all.find_undeclared_partitions(&files);
             let found = match &*options.format.get_ext() {
-                "json" => own_columns(&files, ReadOptions::default(), u64::MAX, state).await.ok(),
+                "json" => own_columns(&files, ReadOptions::default(), state).await.ok(),
                 "parquet" => parquet_columns(table, state).await.ok(),
                 _ => None,
             };
@@ -87,7 +86,8 @@ impl Columns {
         if files.is_empty() {
             return Ok(());
         }
-        let own = own_columns(&files, ReadOptions::default(), u64::MAX, state).await?;
+        let options = ReadOptions::default();
+        let own = own_columns(&files, options.clone(), state).await?;
         for (at, column) in self.stored.iter_mut().enumerate() {
             // The readers name the columns of a file without a header differently.
             let unnamed =
@@ -97,11 +97,8 @@ impl Columns {
             }
         }
         let numbers = self.stored.iter().filter(|it| is_csv && it.data_type().is_floating());
-        let names = numbers.clone().map(|it| it.name().to_lowercase()).collect();
-        let options = ReadOptions { text_columns: Arc::new(names), ..ReadOptions::default() };
-        let texts = own_columns(&files, options, SNIFFED_ROWS as u64, state).await?;
         for name in numbers.map(|it| it.name()) {
-            if named(&texts, name).is_some_and(|it| it.data_type().is_string()) {
+            if options.spelling(name).is_some_and(|it| it.is_doubtful) {
                 self.warnings.push(format!(
                     "`{name}` has cells such as 1.10, which are read as numbers; if they are versions or codes, declare the column as TEXT"
                 ));
@@ -222,11 +219,10 @@ async fn parquet_columns(table: &ListingTable, state: &dyn Session) -> Result<Ve
 async fn own_columns(
     files: &[FileLocation],
     options: ReadOptions,
-    records_max: u64,
     state: &dyn Session,
 ) -> Result<Vec<FieldRef>> {
     let files = Files { name: String::new(), locations: files.to_vec(), options };
-    let schema = files.infer_schema(state.config().target_partitions(), records_max).await?;
+    let schema = files.infer_schema(state.config().target_partitions(), u64::MAX).await?;
     Ok(schema.file_columns(&|_| false).into_iter().map(|it| it.field).collect())
 }
 

@@ -1,0 +1,96 @@
+//! Reads a string that is compared with a column of formatted numbers in the notation of that column, so that `'12,00'` matches
+//! the cells that are written like it.
+
+use std::sync::Arc;
+
+use datafusion::arrow::array::{AsArray as _, StringViewArray};
+use datafusion::arrow::datatypes::DataType;
+use datafusion::common::Result;
+use datafusion::common::tree_node::Transformed;
+use datafusion::logical_expr::{Expr, ExprSchemable as _, LogicalPlan, cast, lit};
+
+use crate::file::Spelling;
+use crate::function::conversion;
+use crate::mixed::TextClass;
+use crate::rules::classes::Scope;
+use crate::rules::lineage::sources;
+use crate::rules::{compared_operands, project_rows, rewrite_expressions};
+
+pub(super) fn read_strings(plan: LogicalPlan) -> Result<LogicalPlan> {
+    let whole = plan.clone();
+    let read = plan.transform_up_with_subqueries(|node| {
+        let context = (&whole, &node.clone());
+        let mut node = rewrite_expressions(node, |mut expr| {
+            if let Expr::InSubquery(it) = &mut expr {
+                let mut rows = Expr::ScalarSubquery(it.subquery.clone());
+                if let Some(spelling) = read_operands(vec![&mut it.expr, &mut rows], context)?
+                    && !matches!(rows, Expr::ScalarSubquery(_))
+                {
+                    let column = it.subquery.subquery.schema().qualified_field(0).into();
+                    project_rows(&mut it.subquery, read(Expr::Column(column), spelling))?;
+                }
+            }
+            read_operands(operands(&mut expr), context)?;
+            Ok(expr)
+        })?;
+        if let LogicalPlan::Join(join) = &mut node {
+            for (left, right) in &mut join.on {
+                read_operands(vec![left, right], context)?;
+            }
+        }
+        Ok(Transformed::yes(node))
+    });
+    Ok(read?.data)
+}
+
+/// Returns the values that an expression compares with each other.
+fn operands(expr: &mut Expr) -> Vec<&mut Expr> {
+    let is_nullif = matches!(expr, Expr::ScalarFunction(it) if it.name() == "nullif");
+    match expr {
+        Expr::Case(it) => {
+            let Some(value) = &mut it.expr else { return Vec::new() };
+            it.when_then_expr.iter_mut().map(|it| &mut *it.0).chain([&mut **value]).collect()
+        }
+        Expr::ScalarFunction(it) => it.args.iter_mut().filter(|_| is_nullif).collect(),
+        other => compared_operands(other),
+    }
+}
+
+/// Reads the plain text among operands, if one of them has converted cells. Returns their spelling.
+fn read_operands(
+    operands: Vec<&mut Expr>,
+    (plan, node): (&LogicalPlan, &LogicalPlan),
+) -> Result<Option<Spelling>> {
+    let mut found = Vec::new();
+    for operand in &operands {
+        found.extend(sources(plan, (operand, node))?);
+    }
+    let Some((_, spelling)) =
+        found.iter().find_map(|it| it.spelling().filter(|it| it.1.is_converted))
+    else {
+        return Ok(None);
+    };
+    let scope = Scope::new(node.inputs());
+    for operand in operands {
+        if operand.get_type(&scope.schema).is_ok_and(|it| it.is_string())
+            && scope.classes(operand).own() == TextClass::Plain
+        {
+            *operand = read(std::mem::take(operand), spelling.clone());
+        }
+    }
+    Ok(Some(spelling))
+}
+
+fn read(text: Expr, spelling: Spelling) -> Expr {
+    if let Some(literal) = text.as_literal() {
+        return literal.try_as_str().flatten().and_then(|it| spelling.number(it)).map_or(text, lit);
+    }
+    let name = format!("number_in_{}", spelling.notation_name());
+    let convert = conversion(&name, [DataType::Utf8View, DataType::Utf8View], move |texts| {
+        let read = |it: &str| spelling.number(it).unwrap_or_else(|| it.to_owned());
+        Ok(Arc::new(
+            texts.as_string_view().iter().map(|it| it.map(read)).collect::<StringViewArray>(),
+        ))
+    });
+    convert.call(vec![cast(text, DataType::Utf8View)])
+}
