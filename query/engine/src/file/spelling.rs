@@ -57,6 +57,10 @@ impl Spelling {
         numeric.next().filter(|first| numeric.all(|it| it == *first))
     }
 
+    pub(crate) fn has_decimal_commas(&self) -> bool {
+        self.notation() == Some(Notation::DecimalComma)
+    }
+
     /// Returns a name that identifies the results of [`Self::number`].
     pub(crate) fn notation_name(&self) -> &'static str {
         match self.notation() {

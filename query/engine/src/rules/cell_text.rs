@@ -5,6 +5,7 @@
 //! keep the value, so one statement can use a column in both ways.
 
 mod compared;
+mod inputs;
 mod trace;
 
 use std::collections::BTreeSet;
@@ -15,13 +16,14 @@ use datafusion::common::tree_node::Transformed;
 use datafusion::common::{DFSchema, Result};
 use datafusion::logical_expr::planner::{ExprPlanner, PlannerResult, RawBinaryExpr};
 use datafusion::logical_expr::{Cast, Expr, ExprSchemable as _, LogicalPlan, cast};
-use datafusion::sql::sqlparser::ast::{self, BinaryOperator, Value, VisitorMut};
+use datafusion::sql::sqlparser::ast::{self, BinaryOperator, VisitorMut};
 
 use super::arithmetic::{is_text, mark};
 use super::rewrite_expressions;
 use crate::statement::arguments_mut;
 use crate::walk::visit_expressions;
-use trace::{Inputs, Purpose, Trace};
+use inputs::Inputs;
+use trace::{Purpose, Trace};
 
 /// The operator that marks an operand of a text function or a pattern, and the name of its cast.
 const PARSED: &str = "$parsed";
@@ -44,7 +46,6 @@ impl VisitorMut for MarkTextOperands {
 
     fn post_visit_expr(&mut self, expr: &mut ast::Expr) -> ControlFlow<()> {
         use BinaryOperator::{PGRegexIMatch, PGRegexMatch, PGRegexNotIMatch, PGRegexNotMatch};
-        keep_compared_zeros(expr);
         let (operands, marker) = match expr {
             ast::Expr::Cast { expr, data_type, .. } if is_text(data_type) => {
                 (vec![&mut **expr], CONVERTED)
@@ -92,39 +93,6 @@ fn has_column(operand: &ast::Expr) -> bool {
     visit_expressions(operand, find).is_break()
 }
 
-/// Makes a cast to text keep the zeros of a cell, if it is compared with a string such as `'3.10'`, which no double has as its text.
-fn keep_compared_zeros(comparison: &mut ast::Expr) {
-    let operands: Vec<&mut ast::Expr> = match comparison {
-        ast::Expr::BinaryOp { left, op: BinaryOperator::Eq | BinaryOperator::NotEq, right }
-        | ast::Expr::Like { expr: left, pattern: right, .. }
-        | ast::Expr::IsDistinctFrom(left, right)
-        | ast::Expr::IsNotDistinctFrom(left, right) => vec![left, right],
-        ast::Expr::InList { expr, list, .. } => list.iter_mut().chain([&mut **expr]).collect(),
-        ast::Expr::Case { operand: Some(operand), conditions, .. } => {
-            conditions.iter_mut().map(|it| &mut it.condition).chain([&mut **operand]).collect()
-        }
-        _ => return,
-    };
-    let has_zero = |it: &ast::Expr| {
-        let ast::Expr::Value(literal) = it else { return false };
-        let Value::SingleQuotedString(text) = &literal.value else { return false };
-        text.trim_end_matches('%')
-            .split_once('.')
-            .is_some_and(|it| it.1.len() > 1 && it.1.ends_with('0'))
-    };
-    if !operands.iter().any(|it| has_zero(it)) {
-        return;
-    }
-    for operand in operands {
-        if let ast::Expr::Cast { expr, .. } = operand
-            && let ast::Expr::BinaryOp { op: BinaryOperator::Custom(marker), .. } = &mut **expr
-            && marker == CONVERTED
-        {
-            PARSED.clone_into(marker);
-        }
-    }
-}
-
 /// Plans the marked operands. As an extension of a session's configuration, it shows that the statement reads delimited text.
 ///
 /// A statement is planned twice: with all marks, and then with only the [needed](Self::needed_by) ones, so that the other operands keep their
@@ -149,6 +117,7 @@ impl CellText {
     /// Casts an operand to text under the name `marker`, if it can be the value of a cell.
     fn marked(&self, operand: Expr, marker: &str, schema: &DFSchema) -> Expr {
         if matches!(operand, Expr::BinaryExpr(_) | Expr::Literal(..) | Expr::Placeholder(_))
+            || matches!(&operand, Expr::Cast(it) if it.field.data_type().is_string())
             || self.needed.as_ref().is_some_and(|it| !it.contains(&name(&operand, marker)))
         {
             return operand;
@@ -194,7 +163,7 @@ fn name(operand: &Expr, marker: &str) -> String {
 /// Fails like [`CellText::needed_by`].
 pub(crate) fn use_cell_text(plan: LogicalPlan) -> Result<LogicalPlan> {
     let mut trace = Trace::new(&plan);
-    replace_marks(compared::read_strings(plan)?, &mut trace)
+    compared::read_strings(replace_marks(plan, &mut trace)?)
 }
 
 fn replace_marks(plan: LogicalPlan, trace: &mut Trace) -> Result<LogicalPlan> {
@@ -205,7 +174,9 @@ fn replace_marks(plan: LogicalPlan, trace: &mut Trace) -> Result<LogicalPlan> {
     });
     let plan = plan?.data.transform_up_with_subqueries(|node| {
         let mut inputs = Inputs::of(&node, trace);
-        let node = rewrite_expressions(node, |it| replace_mark(it, &mut inputs, false))?;
+        let node = rewrite_expressions(node, |expr| {
+            compared::match_cells(replace_mark(expr, &mut inputs, false)?, &mut inputs)
+        })?;
         inputs.install(node).map(Transformed::yes)
     });
     Ok(plan?.data)

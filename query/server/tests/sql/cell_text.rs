@@ -1,5 +1,7 @@
 //! Text operations get the cells of delimited text as they are written, and all other expressions get their values.
 
+use pyralog_engine::limits::STACK_BYTES;
+
 use crate::databases::Shop;
 use crate::files::Local;
 
@@ -51,6 +53,17 @@ fn a_text_function_gets_the_cell_by_any_route() {
             assert_eq!(local.warnings(), "", "{file}: {query}");
         }
     }
+}
+
+#[test]
+fn a_chain_of_queries_passes_each_text_once() {
+    let mut rows = "(SELECT v AS a, v AS b FROM t WHERE id = 1)".to_owned();
+    for _ in 0..15 {
+        rows = format!("(SELECT coalesce(a, b) AS a, coalesce(b, a) AS b FROM {rows})");
+    }
+    let run = move || values(&mut amounts(), "numbers", &format!("SELECT a::TEXT FROM {rows}"));
+    let thread = std::thread::Builder::new().stack_size(STACK_BYTES).spawn(run);
+    assert_eq!(thread.unwrap().join().unwrap(), "1.234,5");
 }
 
 #[test]
@@ -131,12 +144,18 @@ fn a_statement_can_use_both_the_text_and_the_value() {
         ("numbers", "SELECT string_agg(v, '/' ORDER BY v), max(v) FROM t", "5,5/1.234,5,1234.5"),
         ("numbers", "SELECT [0] || id, substr(v, 1, 3) FROM t LIMIT 1", "[0,1],1.2"),
         ("mixed", "SELECT max(TRY_CAST(v AS DOUBLE)), min(lower(v)) FROM t", "1234.5,1.234,5"),
+        ("numbers", "SELECT coalesce(v, '0,5') FROM t", "1234.5 5.5 0.5"),
+        ("numbers", "SELECT replace(coalesce(v, '0,5'), '.', '') FROM t", "1234,5 5,5 0,5"),
+        ("numbers", "SELECT replace(coalesce(v, 0.5), '.', '') FROM t", "1234,5 5,5 0,5"),
+        ("numbers", "SELECT min(trim(v)) FROM (SELECT v FROM t UNION ALL SELECT 0.5)", "0,5"),
+        (
+            "numbers",
+            "SELECT string_agg(DISTINCT v::TEXT, '/' ORDER BY v::TEXT) FROM t",
+            "1.234,5/5,5",
+        ),
         ("mixed", "SELECT id FROM t WHERE v <> '5,5' AND v <> 'n/a'", "1"),
         ("plain", "SELECT split_part(v, '.', 2), v * 2 FROM t LIMIT 1", "10,6.2"),
         ("plain", "SELECT id FROM t WHERE code::TEXT = '1E5' AND b", "1"),
-        ("plain", "SELECT * FROM t WHERE v::TEXT = '3.10'", "1,3.1,100000.0,true"),
-        ("plain", "SELECT id FROM t WHERE v::TEXT NOT IN ('3.10', '3.11')", "3"),
-        ("plain", "SELECT id FROM t WHERE v::TEXT LIKE '%.10'", "1"),
         ("plain", "SELECT b = 'TRUE' FROM t", "true false true"),
         ("plain", "SELECT b || '!', length(v) FROM t LIMIT 1", "True!,4"),
     ] {
@@ -144,8 +163,18 @@ fn a_statement_can_use_both_the_text_and_the_value() {
         assert_eq!(local.warnings(), "", "{query}");
     }
     // A plain number has the same text as in any other source.
-    assert_eq!(values(&mut local, "plain", "SELECT v::TEXT FROM t"), "3.1 3.11 12.5");
-    assert!(local.warnings().contains("loses its trailing zeros"));
+    for (query, expected) in [
+        ("SELECT v::TEXT FROM t", "3.1 3.11 12.5"),
+        ("SELECT * FROM t WHERE v::TEXT = '3.10'", "1,3.1,100000.0,true"),
+        ("SELECT id FROM t WHERE v::TEXT IN ('3.10', '12.5')", "1 3"),
+        ("SELECT id FROM t WHERE v::TEXT NOT IN ('3.10', '12.5')", "2"),
+        ("SELECT id FROM t WHERE v::TEXT LIKE '%.10'", "1"),
+        ("SELECT id FROM (SELECT id, v::TEXT AS w FROM t) WHERE w = '12.50'", "3"),
+        ("SELECT count(*) FROM t WHERE v::TEXT = '3.110'", "0"),
+    ] {
+        assert_eq!(values(&mut local, "plain", query), expected, "{query}");
+        assert!(local.warnings().contains("loses its trailing zeros"), "{query}");
+    }
     local.write("versions.csv", "id,v\n1,1.1\n2,1.10\n");
     assert_eq!(values(&mut local, "versions", "SELECT v::TEXT FROM t GROUP BY v"), "1.1");
     assert!(local.warnings().contains("are compared as numbers"));

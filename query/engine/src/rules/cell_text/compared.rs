@@ -1,5 +1,4 @@
-//! Reads a string that is compared with a column of formatted numbers in the notation of that column, so that `'12,00'` matches
-//! the cells that are written like it.
+//! Makes a string such as `'12,00'` or `'3.10'` match the cells that are written like it.
 
 use std::sync::Arc;
 
@@ -7,8 +6,10 @@ use datafusion::arrow::array::{AsArray as _, StringViewArray};
 use datafusion::arrow::datatypes::DataType;
 use datafusion::common::Result;
 use datafusion::common::tree_node::Transformed;
-use datafusion::logical_expr::{Expr, ExprSchemable as _, LogicalPlan, cast, lit};
+use datafusion::logical_expr::{Expr, ExprSchemable as _, LogicalPlan, cast, lit, when};
 
+use super::inputs::Inputs;
+use super::trace::Purpose;
 use crate::file::Spelling;
 use crate::function::conversion;
 use crate::mixed::TextClass;
@@ -16,6 +17,47 @@ use crate::rules::classes::Scope;
 use crate::rules::lineage::sources;
 use crate::rules::{compared_operands, project_rows, rewrite_expressions};
 
+/// Gives a comparison the text of a cell instead of that of its number, wherever that text matches a constant string.
+pub(super) fn match_cells(mut expr: Expr, inputs: &mut Inputs<'_>) -> Result<Expr> {
+    let is_pattern = matches!(expr, Expr::Like(_));
+    let compared = match &mut expr {
+        Expr::Like(it) => vec![&mut *it.expr, &mut it.pattern],
+        other => operands(other),
+    };
+    let (mut values, strings): (Vec<_>, Vec<_>) =
+        compared.into_iter().partition(|it| it.any_column_refs());
+    let [value] = &mut values[..] else { return Ok(expr) };
+    let is_string = |it: &Expr| it.get_type(&inputs.schema()).is_ok_and(|it| it.is_string());
+    let strings = strings.into_iter().filter(|it| may_be_spelled(it) && is_string(it));
+    let strings: Vec<_> = strings.map(|it| it.clone()).collect();
+    if !strings.is_empty()
+        && is_string(value)
+        && let Some(text) = inputs.text(value, Purpose::Comparison)?
+    {
+        let is_match = match &strings[..] {
+            [pattern] if is_pattern => text.clone().like(pattern.clone()),
+            _ => text.clone().in_list(strings, false),
+        };
+        let text = cast(text, value.get_type(&inputs.schema())?);
+        **value = when(is_match, text).otherwise(value.clone())?;
+    }
+    Ok(expr)
+}
+
+/// Returns whether a string, or a pattern, may have a number that is not written as a double is.
+fn may_be_spelled(string: &Expr) -> bool {
+    match string {
+        Expr::Cast(it) => may_be_spelled(&it.expr),
+        Expr::Literal(value, _) => value.try_as_str().flatten().is_some_and(|text| {
+            let number = text.trim_matches('%');
+            number.parse::<f64>().is_ok_and(|it| format!("{it:?}") != number)
+                && (number == text || number.contains('.') && number.ends_with('0'))
+        }),
+        other => matches!(other, Expr::Placeholder(_)),
+    }
+}
+
+/// Reads the strings that are compared with formatted numbers, or that are their defaults, in the notation of these numbers.
 pub(super) fn read_strings(plan: LogicalPlan) -> Result<LogicalPlan> {
     let whole = plan.clone();
     let read = plan.transform_up_with_subqueries(|node| {
@@ -29,6 +71,13 @@ pub(super) fn read_strings(plan: LogicalPlan) -> Result<LogicalPlan> {
                     let column = it.subquery.subquery.schema().qualified_field(0).into();
                     project_rows(&mut it.subquery, read(Expr::Column(column), spelling))?;
                 }
+            }
+            if let Expr::ScalarFunction(it) = &mut expr
+                && matches!(it.name(), "coalesce" | "greatest" | "least" | "nvl")
+                && let [first, rest @ ..] = &mut it.args[..]
+            {
+                let literals = rest.iter_mut().filter(|it| it.as_literal().is_some());
+                read_operands(literals.chain([first]).collect(), context)?;
             }
             read_operands(operands(&mut expr), context)?;
             Ok(expr)
