@@ -150,7 +150,8 @@ impl Files {
         let (files, bounds) = (self.reading(needs), ScanBounds::default());
         let tasks = files.tasks(&bounds, streams).await?;
         let mut schema = infer(tasks, records_max, Progress::default()).await?;
-        if self.options.revise_formats(&schema) {
+        // The findings only grow, and the columns have few of them.
+        while self.options.revise_formats(&schema) {
             let tasks = files.tasks(&bounds, streams).await?;
             schema = infer(tasks, records_max, Progress::default()).await?;
         }

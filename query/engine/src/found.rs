@@ -27,6 +27,11 @@ pub(crate) enum ResolvedTable {
 }
 
 impl ResolvedTable {
+    /// Returns whether the table has delimited text.
+    pub(crate) fn has_cells(&self) -> bool {
+        matches!(self, Self::Files(files, _) if files.has_cells())
+    }
+
     /// Returns the table of a log or of text files. A field that is only sometimes an object or a list is a struct or a list in it.
     /// A log also gets the `declared` fields that none of its records has.
     pub(crate) fn records(&self, declared: &[String], time_zone: &str) -> Option<RecordTable> {

@@ -126,7 +126,7 @@ pub(crate) use asof::ASOF_MARKER;
 pub use bytes::parse_bytea;
 pub(crate) use calls::separate_items;
 pub(crate) use casts::contains;
-pub(crate) use cell_text::{CellText, MarkTextOperands, use_cell_text};
+pub(crate) use cell_text::{CellText, MarkTextOperands, StoredCells, use_cell_text};
 pub(crate) use chains::BalanceChains;
 pub(crate) use classes::{
     is_work_table, mark_table, mark_table_columns, misread_columns, result_classes,

@@ -123,6 +123,7 @@ pub struct Session {
     pub(crate) cache: QueryCache,
     views: Views,
     prepared: prepared::PreparedQueries,
+    stored_cells: bridge::SharedCell<rules::StoredCells>,
     warnings: Warnings,
 }
 
@@ -182,6 +183,7 @@ impl Session {
             cache,
             views: Views::default(),
             prepared: prepared::PreparedQueries::default(),
+            stored_cells: bridge::SharedCell::default(),
             warnings: bridge::SharedCell::default(),
         })
     }
@@ -408,7 +410,9 @@ impl Session {
                 |(_, found)| matches!(found, ResolvedTable::Log(_, schema) if schema.fields_cover_values()),
             )
         });
-        if tables.values().any(|it| matches!(it, ResolvedTable::Files(it, _) if it.has_cells())) {
+        if tables.values().any(ResolvedTable::has_cells)
+            || !self.stored_cells.read(rules::StoredCells::is_empty)
+        {
             state.config_mut().set_extension(Arc::new(rules::CellText::default()));
         }
         let format = ExportFormat::prepare(&mut statement)?;
@@ -431,6 +435,7 @@ impl Session {
             return Ok(0);
         }
         sink.planned(&plan);
+        let stored_cells = self.stored_cells.read(|it| it.after(&plan))?;
         let losses = rules::storage_warnings(&plan, false)?;
         let mut plan = rules::mark_table_columns(plan.with_param_values(self.parameters.clone())?)?;
         let export = format.map(|format| format.stage(&mut plan, &self.context.state()));
@@ -443,10 +448,12 @@ impl Session {
             Box::pin(export.finish(read.is_ok())).await.map_err(Stopped::Execution)?;
         }
         // After a failure, the statement may run again with other types.
-        for warning in losses.into_iter().filter(|_| read.is_ok()) {
+        let read = read?;
+        self.stored_cells.change(|it| *it = stored_cells);
+        for warning in losses {
             self.warn(warning);
         }
-        read
+        Ok(read)
     }
 
     /// Executes a plan and writes its result to `sink`. Returns the number of records that were read from logs.

@@ -43,8 +43,10 @@ impl ReadOptions {
     /// Revises the formats of the columns after a pass of inference. Returns whether this changes how cells are read.
     pub(super) fn revise_formats(&self, schema: &RecordSchema) -> bool {
         let revise = |(name, kind): (String, Kind)| {
-            let revision =
-                self.spelling(&name)?.revise(matches!(kind, Kind::Mixed | Kind::Ambiguous));
+            // An earlier revision may be the reason why the column is no longer mixed.
+            let is_mixed = matches!(kind, Kind::Mixed | Kind::Ambiguous)
+                || self.revisions.read(|all| all.contains_key(&name));
+            let revision = self.spelling(&name)?.revise(is_mixed);
             (revision != Revision::default()).then_some((name, revision))
         };
         let columns = schema.fields.types(&|_| true).named.into_iter();

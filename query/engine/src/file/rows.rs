@@ -323,10 +323,25 @@ impl Column {
         example.is_none() && example.replace(token.to_owned()).is_none()
     }
 
+    /// Records the notation of a formatted number that follows plain ones. Returns whether that is a new finding.
+    fn observe_notation(&mut self, cell: &str, delimiter: u8) -> bool {
+        if !self.format.is_numeric || self.format.notation.is_some() || !cell.contains(',') {
+            return false;
+        }
+        let notation =
+            match [Notation::DecimalPoint, Notation::DecimalComma].map(|it| it.token(cell)) {
+                [Some(_), None] => Notation::DecimalPoint,
+                [None, Some(_)] if delimiter == b';' => Notation::DecimalComma,
+                _ => return false,
+            };
+        self.spelling.conversions.insert((delimiter, Some(notation)))
+    }
+
     /// Records the type and the spelling of a cell. Returns whether it adds to those of the earlier cells.
     fn observe(&mut self, cell: &str, delimiter: u8) -> bool {
-        let (digits, mut has_new_spelling) = (self.digits, false);
-        let kind = match self.token(cell) {
+        let (digits, token) = (self.digits, self.token(cell));
+        let mut has_new_spelling = token.is_none() && self.observe_notation(cell, delimiter);
+        let kind = match token {
             Some(token) => {
                 let kind = Kind::of_token(token.as_bytes());
                 has_new_spelling = self.observe_spelling(cell, (&token, &kind), delimiter);
@@ -341,7 +356,7 @@ impl Column {
                 Kind::Ambiguous
             }
             // The strings of a column need to include only one timestamp.
-            None if self.kinds.contains(&Kind::Time) => return false,
+            None if self.kinds.contains(&Kind::Time) => return has_new_spelling,
             None if is_timestamp(cell.as_bytes()) => Kind::Time,
             None => Kind::Text,
         };

@@ -40,6 +40,12 @@ pub(super) struct Revision {
 }
 
 impl Spelling {
+    /// Returns the spelling of a column whose cells all have decimal commas.
+    pub(crate) fn with_decimal_commas() -> Self {
+        let conversions = [(b';', Some(Notation::DecimalComma))].into();
+        Self { is_converted: true, conversions, ..Self::default() }
+    }
+
     /// Adds the findings for other rows. The examples do not depend on the order of the calls.
     pub(super) fn add(&mut self, other: &Self) {
         self.is_converted |= other.is_converted;

@@ -6,6 +6,7 @@
 
 mod compared;
 mod inputs;
+mod stored;
 mod trace;
 
 use std::collections::BTreeSet;
@@ -23,6 +24,7 @@ use super::rewrite_expressions;
 use crate::statement::arguments_mut;
 use crate::walk::visit_expressions;
 use inputs::Inputs;
+pub(crate) use stored::StoredCells;
 use trace::{Purpose, Trace};
 
 /// The operator that marks an operand of a text function or a pattern, and the name of its cast.
@@ -108,8 +110,11 @@ impl CellText {
     ///
     /// # Errors
     /// Fails if a converted cell is used as text after a computation that cannot pass its text.
-    pub(crate) fn needed_by(first: LogicalPlan) -> Result<(Self, Vec<String>)> {
-        let mut trace = Trace::new(&first);
+    pub(crate) fn needed_by(
+        first: LogicalPlan,
+        stored: &StoredCells,
+    ) -> Result<(Self, Vec<String>)> {
+        let mut trace = Trace::new(&first, stored);
         replace_marks(first, &mut trace)?;
         Ok((Self { needed: Some(trace.replaced) }, trace.warnings))
     }
@@ -161,9 +166,10 @@ fn name(operand: &Expr, marker: &str) -> String {
 ///
 /// # Errors
 /// Fails like [`CellText::needed_by`].
-pub(crate) fn use_cell_text(plan: LogicalPlan) -> Result<LogicalPlan> {
-    let mut trace = Trace::new(&plan);
-    compared::read_strings(replace_marks(plan, &mut trace)?)
+pub(crate) fn use_cell_text(plan: LogicalPlan, stored: &StoredCells) -> Result<LogicalPlan> {
+    let mut trace = Trace::new(&plan, stored);
+    let plan = stored::mark_inserted_cells(plan, &trace)?;
+    compared::read_strings(replace_marks(plan, &mut trace)?, &trace)
 }
 
 fn replace_marks(plan: LogicalPlan, trace: &mut Trace) -> Result<LogicalPlan> {

@@ -184,6 +184,7 @@ impl ExprPlanner for FinalTypes {
         };
         match planned {
             Expr::Case(case) => {
+                read_boolean_conditions(case, schema);
                 let results = case.when_then_expr.iter_mut().map(|it| &mut *it.1);
                 read_literals(results.chain(case.else_expr.as_deref_mut()).collect(), schema);
                 let results = case.when_then_expr.iter().map(|it| &it.1).chain(&case.else_expr);
@@ -290,6 +291,16 @@ fn read_literals(results: Vec<&mut Expr>, schema: &DFSchema) {
                 _ => implicit(text.clone(), to.clone()),
             };
         }
+    }
+}
+
+/// Reads the strings of `CASE flag WHEN 'true'` as booleans.
+fn read_boolean_conditions(case: &mut Case, schema: &DFSchema) {
+    if let Some(flag) = &mut case.expr
+        && matches!(flag.get_type(schema), Ok(DataType::Boolean))
+    {
+        let conditions = case.when_then_expr.iter_mut().map(|it| &mut *it.0);
+        read_literals(conditions.chain([&mut **flag]).collect(), schema);
     }
 }
 

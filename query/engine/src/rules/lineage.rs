@@ -31,7 +31,7 @@ pub(super) struct Origin {
 
 impl Origin {
     pub(super) fn table(&self) -> &RecordTable {
-        self.provider.downcast_ref().expect("only these tables are origins")
+        self.provider.downcast_ref().expect("only these tables are origins of parts")
     }
 
     /// Returns the irregular parts within this part, including itself.
@@ -44,10 +44,9 @@ impl Origin {
         self.table().varying_parts().any(|it| *it == self.path)
     }
 
-    /// Returns the name and the spelling of the column, if it has cells of delimited text.
-    pub(super) fn spelling(&self) -> Option<(&str, Spelling)> {
-        let Selector::Field(name) = &self.path[0] else { return None };
-        Some((name, self.table().spelling(name)?))
+    /// Returns the spelling of a column, if it has cells of delimited text.
+    pub(super) fn spelling(&self, column: &str) -> Option<Spelling> {
+        self.provider.downcast_ref::<RecordTable>()?.spelling(column)
     }
 
     /// Returns another part of the same table.
@@ -235,7 +234,7 @@ impl<'p> Trace<'p> {
             let mut trace = Trace::new(view.query(), self.has_scalars);
             trace.column(view.query(), index, path)?;
             self.found.extend(trace.found.into_iter().map(|it| Origin { is_in_view: true, ..it }));
-        } else if provider.is::<RecordTable>() {
+        } else if self.has_scalars || provider.is::<RecordTable>() {
             let column = Selector::Field(scan.projected_schema.field(index).name().clone());
             let path = [&[column], path].concat();
             self.found.push(Origin {

@@ -81,12 +81,13 @@ impl Session {
             return Box::pin(self.plan_in(state, statement, rewrite)).await;
         }
         let marked = Box::pin(self.plan_in(state.clone(), statement.clone(), rewrite)).await?;
-        let (marks, warnings) = rules::CellText::needed_by(marked)?;
+        let stored = self.stored_cells.read(Clone::clone);
+        let (marks, warnings) = rules::CellText::needed_by(marked, &stored)?;
         for warning in warnings {
             self.warn(warning);
         }
         state.config_mut().set_extension(Arc::new(marks));
-        rules::use_cell_text(Box::pin(self.plan_in(state, statement, rewrite)).await?)
+        rules::use_cell_text(Box::pin(self.plan_in(state, statement, rewrite)).await?, &stored)
     }
 
     /// Plans a statement, and again with other types if it needs [parts of tables as text](rules::TextParts).

@@ -56,6 +56,29 @@ fn a_text_function_gets_the_cell_by_any_route() {
 }
 
 #[test]
+fn a_query_can_parse_the_cells_in_a_temporary_table() {
+    let sum = "SELECT sum(TRY_CAST(replace(replace(v, '.', ''), ',', '.') AS DOUBLE)) AS r FROM u";
+    for script in [
+        "CREATE TABLE u AS SELECT * FROM FILE",
+        "CREATE TABLE s AS SELECT v AS w FROM FILE; CREATE TABLE u AS SELECT w AS v FROM s",
+        "CREATE TABLE u AS SELECT v::TEXT AS v FROM FILE",
+        "CREATE TABLE u (id INT, v TEXT); INSERT INTO u SELECT * FROM FILE",
+    ] {
+        for file in ["'@/numbers.csv'", "'@/mixed.csv'"] {
+            let (mut local, script) = (amounts(), script.replace("FILE", file));
+            assert_eq!(local.csv(&format!("{script}; {sum}")), "r\n1240.0\n", "{script}");
+            assert_eq!(
+                local.csv("SELECT count(*) AS r FROM u WHERE v = '1.234,5'"),
+                "r\n1\n",
+                "{script}"
+            );
+            let other = "CREATE OR REPLACE TABLE u AS SELECT 1.5 AS v; SELECT v::TEXT AS r FROM u";
+            assert_eq!(local.csv(other), "r\n1.5\n", "{script}");
+        }
+    }
+}
+
+#[test]
 fn a_chain_of_queries_passes_each_text_once() {
     let mut rows = "(SELECT v AS a, v AS b FROM t WHERE id = 1)".to_owned();
     for _ in 0..15 {
@@ -93,6 +116,8 @@ fn a_compared_string_has_the_notation_of_the_column() {
     for rows in [
         "t WHERE v = '1.200'",
         "t WHERE v IN ('1.200', '8', '1,5')",
+        "t WHERE v BETWEEN '900,5' AND '10.000,5'",
+        "t WHERE v > '900,5'",
         "t WHERE v IS NOT DISTINCT FROM '1.200'",
         "t WHERE CASE v WHEN '1.200' THEN true END",
         "t WHERE nullif(v, '1.200') IS NULL",
@@ -156,6 +181,7 @@ fn a_statement_can_use_both_the_text_and_the_value() {
         ("mixed", "SELECT id FROM t WHERE v <> '5,5' AND v <> 'n/a'", "1"),
         ("plain", "SELECT split_part(v, '.', 2), v * 2 FROM t LIMIT 1", "10,6.2"),
         ("plain", "SELECT id FROM t WHERE code::TEXT = '1E5' AND b", "1"),
+        ("plain", "SELECT CASE b WHEN 'True' THEN 1 ELSE 0 END FROM t", "1 0 1"),
         ("plain", "SELECT b = 'TRUE' FROM t", "true false true"),
         ("plain", "SELECT b || '!', length(v) FROM t LIMIT 1", "True!,4"),
     ] {
@@ -206,6 +232,13 @@ fn a_cell_has_the_same_value_in_all_rows_and_files() {
     assert_eq!(values(&mut local, "b*", "SELECT sum(v) FROM t"), "2434.5");
     local.write("late.csv", format!("id,v\n{}2,unknown\n", "1,True\n".repeat(1200)));
     assert_eq!(values(&mut local, "late", "SELECT count(*) FROM t WHERE v = 'True'"), "1200");
+    for (last, expected) in [("1.234\n3;12,50", "2446.5"), ("1,234.5\n3;1.5", "2436.0")] {
+        local.write("late.csv", format!("id;v\n{}2;{last}\n", "1;1\n".repeat(1200)));
+        assert_eq!(values(&mut local, "late", "SELECT sum(v) FROM t"), expected);
+    }
+    local.write("late.csv", format!("id;v\n{}2;2.5\n3;1,5\n", "1;1\n".repeat(1200)));
+    assert_eq!(values(&mut local, "late", "SELECT v FROM t WHERE id = 3"), "1,5");
+    assert!(local.warnings().contains("has decimal commas, but also"));
     local.write("point.csv", format!("id;v\n{}2;2.5\n", "1;1,5\n".repeat(1200)));
     assert_eq!(values(&mut local, "point", "SELECT v FROM t LIMIT 1"), "1,5");
     assert!(local.warnings().contains("has decimal commas, but also \"2.5\""));

@@ -6,15 +6,14 @@ use datafusion::arrow::array::{AsArray as _, StringViewArray};
 use datafusion::arrow::datatypes::DataType;
 use datafusion::common::Result;
 use datafusion::common::tree_node::Transformed;
-use datafusion::logical_expr::{Expr, ExprSchemable as _, LogicalPlan, cast, lit, when};
+use datafusion::logical_expr::{Expr, ExprSchemable as _, LogicalPlan, Operator, cast, lit, when};
 
 use super::inputs::Inputs;
-use super::trace::Purpose;
+use super::trace::{Purpose, Trace};
 use crate::file::Spelling;
 use crate::function::conversion;
 use crate::mixed::TextClass;
 use crate::rules::classes::Scope;
-use crate::rules::lineage::sources;
 use crate::rules::{compared_operands, project_rows, rewrite_expressions};
 
 /// Gives a comparison the text of a cell instead of that of its number, wherever that text matches a constant string.
@@ -58,10 +57,9 @@ fn may_be_spelled(string: &Expr) -> bool {
 }
 
 /// Reads the strings that are compared with formatted numbers, or that are their defaults, in the notation of these numbers.
-pub(super) fn read_strings(plan: LogicalPlan) -> Result<LogicalPlan> {
-    let whole = plan.clone();
+pub(super) fn read_strings(plan: LogicalPlan, trace: &Trace) -> Result<LogicalPlan> {
     let read = plan.transform_up_with_subqueries(|node| {
-        let context = (&whole, &node.clone());
+        let context = (trace, &node.clone());
         let mut node = rewrite_expressions(node, |mut expr| {
             if let Expr::InSubquery(it) = &mut expr {
                 let mut rows = Expr::ScalarSubquery(it.subquery.clone());
@@ -79,7 +77,9 @@ pub(super) fn read_strings(plan: LogicalPlan) -> Result<LogicalPlan> {
                 let literals = rest.iter_mut().filter(|it| it.as_literal().is_some());
                 read_operands(literals.chain([first]).collect(), context)?;
             }
-            read_operands(operands(&mut expr), context)?;
+            if read_operands(operands(&mut expr), context)?.is_some() {
+                read_bounds(&mut expr);
+            }
             Ok(expr)
         })?;
         if let LogicalPlan::Join(join) = &mut node {
@@ -90,6 +90,21 @@ pub(super) fn read_strings(plan: LogicalPlan) -> Result<LogicalPlan> {
         Ok(Transformed::yes(node))
     });
     Ok(read?.data)
+}
+
+/// Makes the literals of `<`, `>` or `BETWEEN` numbers if they all are, because a mixed column is compared with text as text.
+fn read_bounds(comparison: &mut Expr) {
+    use Operator::{Gt, GtEq, Lt, LtEq};
+    if matches!(comparison, Expr::Between(_))
+        || matches!(comparison, Expr::BinaryExpr(it) if matches!(it.op, Gt | GtEq | Lt | LtEq))
+    {
+        let number = |it: &Expr| it.as_literal()?.try_as_str()??.parse::<f64>().ok();
+        let mut bounds = compared_operands(comparison);
+        bounds.retain(|it| it.as_literal().is_some());
+        if let Some(numbers) = bounds.iter().map(|it| number(it)).collect::<Option<Vec<_>>>() {
+            bounds.into_iter().zip(numbers).for_each(|(bound, number)| *bound = lit(number));
+        }
+    }
 }
 
 /// Returns the values that an expression compares with each other.
@@ -108,15 +123,13 @@ fn operands(expr: &mut Expr) -> Vec<&mut Expr> {
 /// Reads the plain text among operands, if one of them has converted cells. Returns their spelling.
 fn read_operands(
     operands: Vec<&mut Expr>,
-    (plan, node): (&LogicalPlan, &LogicalPlan),
+    (trace, node): (&Trace, &LogicalPlan),
 ) -> Result<Option<Spelling>> {
     let mut found = Vec::new();
     for operand in &operands {
-        found.extend(sources(plan, (operand, node))?);
+        found.extend(trace.cells(operand, node)?);
     }
-    let Some((_, spelling)) =
-        found.iter().find_map(|it| it.spelling().filter(|it| it.1.is_converted))
-    else {
+    let Some((_, spelling)) = found.into_iter().find(|it| it.1.is_converted) else {
         return Ok(None);
     };
     let scope = Scope::new(node.inputs());

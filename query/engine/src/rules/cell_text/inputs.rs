@@ -15,7 +15,6 @@ use super::trace::{
     ADDED, Purpose, Trace, check_untraced, columns, project, text_beside, with_inputs,
 };
 use crate::origin::call;
-use crate::rules::lineage::sources;
 use crate::rules::{IMPLICIT, call_parts, rewrite_expressions};
 
 /// The aggregate and window functions that select a row by its position.
@@ -165,16 +164,15 @@ impl<'t> Inputs<'t> {
                 let values = [first].into_iter().chain(rest.get_mut(1)).collect();
                 Ok(self.replace(values, purpose)?.then_some(selection))
             }
-            _ => check_untraced(&sources(&self.trace.plan, (value, &self.node))?, purpose)
-                .map(|()| None),
+            _ => check_untraced(&self.trace.cells(value, &self.node)?, purpose).map(|()| None),
         }
     }
 
     /// Replaces alternative values with their texts. Returns whether any of them comes from a cell.
     fn replace(&mut self, values: Vec<&mut Expr>, purpose: Purpose) -> Result<bool> {
-        let (mut origins, mut others, count) = (Vec::new(), Vec::new(), values.len());
+        let (mut cells, mut others, count) = (Vec::new(), Vec::new(), values.len());
         for value in values {
-            origins.extend(sources(&self.trace.plan, (value, &self.node))?);
+            cells.extend(self.trace.cells(value, &self.node)?);
             match self.text(value, purpose)? {
                 Some(text) => *value = text,
                 None => others.push(value),
@@ -184,7 +182,7 @@ impl<'t> Inputs<'t> {
             return Ok(false);
         }
         for value in others {
-            *value = text_beside(&origins, value.clone(), &value.get_type(&self.schema())?);
+            *value = text_beside(&cells, value.clone(), &value.get_type(&self.schema())?);
         }
         Ok(true)
     }

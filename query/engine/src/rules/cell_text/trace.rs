@@ -8,19 +8,21 @@ use datafusion::common::tree_node::{Transformed, TreeNode as _};
 use datafusion::common::{Column, Result, plan_err};
 use datafusion::datasource::{provider_as_source, source_as_provider};
 use datafusion::functions::core::expr_fn::coalesce;
-use datafusion::functions::string::expr_fn::replace;
 use datafusion::functions_aggregate::expr_fn::min;
 use datafusion::logical_expr::utils::grouping_set_to_exprlist;
 use datafusion::logical_expr::{
     Aggregate, Distinct, DistinctOn, Expr, LogicalPlan, LogicalPlanBuilder, Projection, TableScan,
-    Union, Window, cast, lit, when,
+    Union, Window, cast, when,
 };
 
 use super::inputs::Inputs;
+use super::stored::{StoredCells, with_decimal_comma};
 use crate::bridge::check_time_limit;
+use crate::file::Spelling;
+use crate::json::Selector;
 use crate::origin::source;
 use crate::rules::is_work_table;
-use crate::rules::lineage::{Origin, column_sources};
+use crate::rules::lineage::{Origin, column_sources, sources};
 use crate::rules::sets::is_set_operation;
 use crate::table::RecordTable;
 
@@ -40,7 +42,8 @@ pub(super) enum Purpose {
 
 /// The state for one plan.
 pub(super) struct Trace {
-    pub(super) plan: LogicalPlan,
+    plan: LogicalPlan,
+    stored: StoredCells,
     added_columns: usize,
     /// The column whose text each column that was added to a select list has. Without this, a chain of queries takes exponential time.
     selected: HashMap<String, (Column, Purpose)>,
@@ -49,18 +52,42 @@ pub(super) struct Trace {
     pub(super) warnings: Vec<String>,
 }
 
+/// The names and the spellings of the columns that a value may come from.
+pub(super) type Cells = Vec<(String, Spelling)>;
+
 /// A node with an additional column, and that column.
 type Extended = Option<(LogicalPlan, Column)>;
 
 impl Trace {
-    pub(super) fn new(plan: &LogicalPlan) -> Self {
+    pub(super) fn new(plan: &LogicalPlan, stored: &StoredCells) -> Self {
         Self {
             plan: plan.clone(),
+            stored: stored.clone(),
             added_columns: 0,
             selected: HashMap::new(),
             replaced: BTreeSet::new(),
             warnings: Vec::new(),
         }
+    }
+
+    /// Returns the columns of cells whose values an expression of a node may have.
+    pub(super) fn cells(&self, value: &Expr, node: &LogicalPlan) -> Result<Cells> {
+        Ok(self.with_spellings(&sources(&self.plan, (value, node))?))
+    }
+
+    /// Works like [`Self::cells`] for a column of a node.
+    pub(super) fn column_cells(&self, node: &LogicalPlan, index: usize) -> Result<Cells> {
+        Ok(self.with_spellings(&column_sources(&self.plan, node, index)?))
+    }
+
+    fn with_spellings(&self, columns: &[Origin]) -> Cells {
+        let spelled = columns.iter().filter_map(|it| {
+            let Selector::Field(name) = &it.path[0] else { return None };
+            let stored =
+                || self.stored.contains(it.name.table(), name).then(Spelling::with_decimal_commas);
+            Some((name.clone(), it.spelling(name).or_else(stored)?))
+        });
+        spelled.collect()
     }
 
     fn new_name(&mut self) -> String {
@@ -103,7 +130,7 @@ impl Trace {
             | LogicalPlan::Subquery(_)
             | LogicalPlan::SubqueryAlias(_)
             | LogicalPlan::Window(_) => self.pass(node, index, purpose),
-            _ => check_untraced(&column_sources(&self.plan, node, index)?, purpose).map(|()| None),
+            _ => check_untraced(&self.column_cells(node, index)?, purpose).map(|()| None),
         }
     }
 
@@ -172,17 +199,16 @@ impl Trace {
 
     fn union(&mut self, union: &Union, index: usize, purpose: Purpose) -> Result<Extended> {
         let (name, mut is_found, mut branches) = (self.new_name(), false, Vec::new());
-        let origins = column_sources(&self.plan, &LogicalPlan::Union(union.clone()), index)?;
+        let cells = self.column_cells(&LogicalPlan::Union(union.clone()), index)?;
         for branch in &union.inputs {
             let mut columns = columns(branch);
             let extended = self.extend(branch, index, purpose)?;
             is_found |= extended.is_some();
-            let (branch, text) = match extended {
-                Some((branch, text)) => (branch, Expr::Column(text)),
-                None => {
-                    let own = branch.schema().field(index).data_type();
-                    ((**branch).clone(), text_beside(&origins, columns[index].clone(), own))
-                }
+            let (branch, text) = if let Some((branch, text)) = extended {
+                (branch, Expr::Column(text))
+            } else {
+                let own = branch.schema().field(index).data_type();
+                ((**branch).clone(), text_beside(&cells, columns[index].clone(), own))
             };
             columns.push(text.alias(&name));
             branches.push(Arc::new(project(branch, columns)?));
@@ -197,6 +223,14 @@ impl Trace {
 
     fn scan(&mut self, scan: &TableScan, index: usize, purpose: Purpose) -> Result<Extended> {
         let field = scan.projected_schema.field(index);
+        if self.stored.contains(scan.table_name.table(), field.name())
+            && purpose != Purpose::Comparison
+        {
+            let rows = LogicalPlan::TableScan(scan.clone());
+            let columns = columns(&rows);
+            let text = with_decimal_comma(columns[index].clone());
+            return self.append(rows, columns, text);
+        }
         let provider = source_as_provider(&scan.source).ok();
         let table = provider.as_ref().and_then(|it| it.downcast_ref::<RecordTable>());
         let Some(table) = table else { return Ok(None) };
@@ -230,19 +264,16 @@ impl Trace {
 }
 
 /// Returns the text of a value that is an alternative to cells. A number gets their decimal mark, so that it can be parsed like them.
-pub(super) fn text_beside(cells: &[Origin], value: Expr, own: &DataType) -> Expr {
-    let text = cast(value, DataType::Utf8View);
-    if own.is_numeric()
-        && cells.iter().filter_map(Origin::spelling).any(|it| it.1.has_decimal_commas())
-    {
-        return cast(replace(text, lit("."), lit(",")), DataType::Utf8View);
+pub(super) fn text_beside(cells: &Cells, value: Expr, own: &DataType) -> Expr {
+    if own.is_numeric() && cells.iter().any(|it| it.1.has_decimal_commas()) {
+        return with_decimal_comma(value);
     }
-    text
+    cast(value, DataType::Utf8View)
 }
 
 /// Fails if a value may be a converted cell, although its text cannot be passed.
-pub(super) fn check_untraced(sources: &[Origin], purpose: Purpose) -> Result<()> {
-    let converted = sources.iter().find_map(|it| it.spelling().filter(|it| it.1.is_converted));
+pub(super) fn check_untraced(cells: &Cells, purpose: Purpose) -> Result<()> {
+    let converted = cells.iter().find(|it| it.1.is_converted);
     match converted.filter(|_| purpose != Purpose::Comparison) {
         None => Ok(()),
         Some((name, _)) => plan_err!(
