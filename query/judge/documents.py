@@ -93,19 +93,12 @@ def main(program: str, count: int = 12, seed: int = 1) -> int:
         found = (json.loads(it).get("j") for it in done.stdout.splitlines())
         for sql, expected in asked:
             ours = [without_nulls(json.loads(it or "null")) for it in iter(found.__next__, END)]
-            # A column with strings that look like other values is written as strings, with a warning.
-            is_warned = "all values as strings" in done.stderr and all(isinstance(it, str) for it in flat(ours))
             total += 1
-            if ours != expected and not is_warned:
+            if ours != expected:
                 differences += 1
                 print(f"{lines}{sql}\n  ours:   {ours}\n  Python: {expected}\n")
     print(f"{total} queries on JSON values: {differences} differ from Python")
     return min(differences, 1)
-
-
-def flat(values: list[Json]) -> list[Json]:
-    """Replace each list with its items."""
-    return [item for it in values for item in (it if isinstance(it, list) else [it])]
 
 
 if __name__ == "__main__":

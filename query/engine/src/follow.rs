@@ -148,7 +148,7 @@ impl Session {
                 }
             }
             let mut round = CollectedRows::default();
-            self.run_on(statement, &mut tables, &mut check, &mut round).await?;
+            self.run_on(statement, &mut tables, &mut |it| check(it), &mut round).await?;
             let Some(schema) = round.schema else { return Ok(()) };
             // A record with new fields may have changed the columns.
             if shown.as_ref().is_none_or(|shown| columns(shown).ne(columns(&schema))) {

@@ -86,7 +86,7 @@ impl BatchBuilder {
                 StringBuilder::new(),
             )),
             Source::Field(path, kind) => {
-                let known = fields.iter().position(|(known, _)| known == path);
+                let known = fields.iter().position(|it: &(_, _)| (&it.0, &it.1) == (path, kind));
                 Slot::Field(known.unwrap_or_else(|| {
                     fields.push((path.clone(), kind.clone()));
                     fields.len() - 1

@@ -33,7 +33,7 @@ use crate::failure::{Failure, explain};
 use crate::json;
 use crate::mixed::Classes;
 use crate::padded::{self, Form};
-use crate::rules::{json_warnings, result_classes};
+use crate::rules::{json_warnings, result_classes, with_json_types};
 use crate::schema::{SYSTEM, headers_type};
 use crate::session::{Session, Sink};
 use crate::statement::dotted;
@@ -176,8 +176,12 @@ impl Session {
         let mut rows = Spool::new(self.disk());
         let mut tables = self.find_tables(&insert.query).await?;
         let mut query = LogicalPlan::default();
-        let mut inspect = |plan: &LogicalPlan| {
-            query = plan.clone();
+        let is_field = |index: usize, name: &str| {
+            !SYSTEM.contains(&insert.columns.get(index).map_or(name, |it| it))
+        };
+        let mut inspect = |plan: &mut LogicalPlan| {
+            query = with_json_types(plan.clone(), is_field).map_err(|error| explain(&error))?;
+            plan.clone_from(&query);
             Ok(true)
         };
         self.run_on(&insert.query, &mut tables, &mut inspect, &mut rows).await?;

@@ -10,7 +10,6 @@ mod bytes;
 mod calls;
 mod carried;
 mod casts;
-mod cell_text;
 mod chains;
 mod classes;
 mod clauses;
@@ -75,6 +74,8 @@ mod sets;
 mod simplifier;
 mod sliding;
 mod sort_keys;
+mod sorted_input;
+mod source_text;
 mod spelling;
 mod statistics;
 mod stored_values;
@@ -126,7 +127,6 @@ pub(crate) use asof::ASOF_MARKER;
 pub use bytes::parse_bytea;
 pub(crate) use calls::separate_items;
 pub(crate) use casts::contains;
-pub(crate) use cell_text::{CellText, MarkTextOperands, StoredCells, use_cell_text};
 pub(crate) use chains::BalanceChains;
 pub(crate) use classes::{
     is_work_table, mark_table, mark_table_columns, misread_columns, result_classes,
@@ -168,6 +168,9 @@ pub use rows::{ExpandRowComparisons, elements as row_elements};
 pub use series::series_rows;
 pub(crate) use set_operands::NameMatchedItems;
 pub(crate) use sets::correct_set_operations;
+pub(crate) use source_text::{
+    CellText, MarkTextOperands, StoredCells, use_cell_text, use_json_types, with_json_types,
+};
 pub(crate) use spelling::{SpelledLiterals, exact_texts};
 pub(crate) use statistics::statistics;
 pub(crate) use stored_values::{convert_stored, mark_inserted};
@@ -221,6 +224,7 @@ pub(crate) fn all() -> Vec<Arc<dyn AnalyzerRule + Send + Sync>> {
     vec![
         // The collection of a call is planned separately, so it must not have passed the other rules.
         Arc::new(Rule("bind_collections", crate::search::text::bind_collections)),
+        Arc::new(Rule("order_like_input", sorted_input::rewrite)),
         Arc::new(zones::CheckTruncatedStrings),
         Arc::new(Rule("values_as_union", values::rewrite)),
         Arc::new(Rule("drop_remainders", unsigned::rewrite)),
@@ -325,6 +329,21 @@ fn rewrite_each(
         expr => rewrite(expr),
     });
     Ok(rewritten?.data)
+}
+
+/// Replaces the inputs of a node with plans that may have further columns.
+fn with_inputs(node: LogicalPlan, inputs: Vec<LogicalPlan>) -> Result<LogicalPlan> {
+    let mut inputs = inputs.into_iter();
+    let node = node.map_children(|own| Ok(Transformed::yes(inputs.next().unwrap_or(own))));
+    node?.data.recompute_schema()
+}
+
+fn columns(node: &LogicalPlan) -> Vec<Expr> {
+    node.schema().columns().into_iter().map(Expr::Column).collect()
+}
+
+fn project(input: LogicalPlan, values: Vec<Expr>) -> Result<LogicalPlan> {
+    Projection::try_new(values, Arc::new(input)).map(LogicalPlan::Projection)
 }
 
 /// Adds a projection that converts the columns of some types, if the node has any.

@@ -127,8 +127,8 @@ pub struct Session {
     warnings: Warnings,
 }
 
-/// A callback that inspects a plan before it runs. It returns an error to reject the plan, or `false` to skip it.
-pub(crate) type Inspect<'a> = dyn FnMut(&LogicalPlan) -> Result<bool, Failure> + 'a;
+/// A callback that inspects or changes a plan before it runs. It returns an error to reject the plan, or `false` to skip it.
+pub(crate) type Inspect<'a> = dyn FnMut(&mut LogicalPlan) -> Result<bool, Failure> + 'a;
 
 /// The parameter types and result columns of a statement.
 #[derive(Debug)]
@@ -279,7 +279,7 @@ impl Session {
         let statement = self.with_views(listing.as_ref().unwrap_or(statement))?;
         let mut tables = self.find_tables(&statement).await?;
         let mut described = None;
-        let mut inspect = |plan: &LogicalPlan| {
+        let mut inspect = |plan: &mut LogicalPlan| {
             let mut arguments = rules::parameter_fields(plan).map_err(|error| explain(&error))?;
             for name in limits(plan) {
                 arguments.insert(name, Some(Arc::new(Field::new("", DataType::Int64, true))));
@@ -430,8 +430,8 @@ impl Session {
     ) -> Result<usize, Stopped> {
         let may_write = !matches!(statement, Statement::Explain(_));
         let planned = self.plan_on((statement, self.state_for(sink)?), (tables, text), may_write);
-        let (plan, format) = Box::pin(planned).await?;
-        if !inspect(&plan)? {
+        let (mut plan, format) = Box::pin(planned).await?;
+        if !inspect(&mut plan)? {
             return Ok(0);
         }
         sink.planned(&plan);

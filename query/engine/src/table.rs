@@ -119,6 +119,21 @@ impl RecordTable {
         )
     }
 
+    /// Adds the column `name`, which is `column` with JSON text for its ambiguous parts. Cells of delimited text have no JSON types.
+    pub(crate) fn with_json_types(mut self, column: &str, name: &str) -> Option<Self> {
+        let own = self.columns.iter().find(|it| it.field.name() == column);
+        let own = own.filter(|_| self.spelling(column).is_none())?;
+        let Source::Field(path, mut kind) = own.source.clone() else { return None };
+        kind.keep_json_types();
+        self.columns
+            .push(TableColumn { field: kind.field(name), source: Source::Field(path, kind) });
+        let mut added = self.irregular_parts.clone();
+        added.retain(|it| it.is_varying && it.path[0] == Selector::Field(column.to_owned()));
+        added.iter_mut().for_each(|it| it.path[0] = Selector::Field(name.to_owned()));
+        let irregular_parts = [self.irregular_parts, added].concat();
+        Some(Self { irregular_parts, ..Self::new(self.origin, self.columns) })
+    }
+
     pub(crate) fn is_log(&self) -> bool {
         self.origin.as_log().is_some()
     }

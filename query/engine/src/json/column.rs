@@ -11,6 +11,7 @@ use datafusion::arrow::datatypes::{FieldRef, Fields as ArrowFields};
 
 use super::cursor::{Cursor, Malformed, text_of};
 use super::kind::{Kind, integer, parse};
+use super::literal::mixed_document;
 use crate::mixed::scaled_digits;
 
 /// The reason why a value could not be added to its column.
@@ -43,6 +44,8 @@ pub(crate) enum Column {
     Text(StringViewBuilder),
     /// The content of strings, and the JSON text of all other values.
     Mixed(StringViewBuilder),
+    /// The JSON text of all values.
+    Json(StringViewBuilder),
     Object(Box<ObjectColumn>),
     List(Box<ListColumn>),
 }
@@ -80,6 +83,7 @@ impl Column {
             Kind::Float => Self::Float(Float64Builder::new()),
             Kind::Text | Kind::Time => Self::Text(StringViewBuilder::new()),
             Kind::Mixed | Kind::Ambiguous => Self::Mixed(StringViewBuilder::new()),
+            Kind::Json => Self::Json(StringViewBuilder::new()),
             Kind::Object(fields) => {
                 let parts = fields.parts();
                 Self::Object(Box::new(ObjectColumn {
@@ -102,7 +106,9 @@ impl Column {
     pub(crate) fn len(&self) -> usize {
         use datafusion::arrow::array::ArrayBuilder as _;
         match self {
-            Self::Nothing(texts) | Self::Text(texts) | Self::Mixed(texts) => texts.len(),
+            Self::Nothing(texts) | Self::Text(texts) | Self::Mixed(texts) | Self::Json(texts) => {
+                texts.len()
+            }
             Self::Bool(bools) => bools.len(),
             Self::Int(numbers) => numbers.len(),
             Self::Decimal(numbers, _) => numbers.len(),
@@ -115,7 +121,7 @@ impl Column {
     /// Appends a null.
     pub(crate) fn push_null(&mut self) {
         match self {
-            Self::Nothing(texts) | Self::Text(texts) | Self::Mixed(texts) => {
+            Self::Nothing(texts) | Self::Text(texts) | Self::Mixed(texts) | Self::Json(texts) => {
                 texts.append_null();
             }
             Self::Bool(bools) => bools.append_null(),
@@ -153,6 +159,10 @@ impl Column {
                 texts.append_value(cursor.text()?.decoded());
                 Ok(())
             }
+            Self::Json(texts) => {
+                texts.append_value(serde_json::Value::from(cursor.text()?.decoded()).to_string());
+                Ok(())
+            }
             Self::List(lists) => lists.push_one(|items| items.push_text(cursor)),
             Self::Object(objects) => objects.push_other(|other| other.push_text(cursor)),
             _ => Err(mismatch(cursor)),
@@ -166,6 +176,10 @@ impl Column {
             Self::Object(objects) if cursor.peek() == b'{' => objects.push(cursor),
             Self::Mixed(texts) => {
                 texts.append_value(text_of(cursor.raw()?));
+                Ok(())
+            }
+            Self::Json(texts) => {
+                texts.append_value(mixed_document(&text_of(cursor.raw()?)));
                 Ok(())
             }
             _ => Err(mismatch(cursor)),
@@ -182,6 +196,7 @@ impl Column {
                 numbers.append_value(integer(token).ok_or(ValueError::TypeMismatch)?);
             }
             Self::Mixed(texts) => texts.append_value(text_of(token)),
+            Self::Json(texts) => texts.append_value(mixed_document(&text_of(token))),
             column => match (column, Kind::of_token(token)) {
                 (Self::Bool(bools), Kind::Bool) => bools.append_value(token == b"true"),
                 (Self::Float(numbers), Kind::Small | Kind::Float) => {
@@ -206,7 +221,7 @@ impl Column {
     /// Returns the array and resets the column.
     pub(crate) fn finish(&mut self) -> ArrayRef {
         match self {
-            Self::Nothing(texts) | Self::Text(texts) | Self::Mixed(texts) => {
+            Self::Nothing(texts) | Self::Text(texts) | Self::Mixed(texts) | Self::Json(texts) => {
                 Arc::new(texts.finish())
             }
             Self::Bool(bools) => Arc::new(bools.finish()),

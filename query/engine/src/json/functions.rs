@@ -34,7 +34,7 @@ enum Output {
     Json,
     /// The content of a string, or the JSON text of another value.
     Text,
-    /// The same as `Text`, but compared like a field. The path consists of plain names.
+    /// The same as `Text`, but compared like a field.
     Field,
     /// The same as `Text`, but null for an object or a list.
     Scalar,
@@ -79,6 +79,11 @@ fn call(name: &str, document: Expr, step: Expr) -> Expr {
     ScalarUDF::from(JsonFunction::new(name, output)).call(vec![document, step])
 }
 
+/// Returns the JSON text of the value that `json_get` selects with these arguments.
+pub(crate) fn selected_json(arguments: Vec<Expr>) -> Expr {
+    ScalarUDF::from(JsonFunction::new("$json_get", Output::Json)).call(arguments)
+}
+
 /// A step of a path.
 #[derive(Debug, PartialEq, Eq)]
 enum Step<'p> {
@@ -118,7 +123,7 @@ pub(crate) fn selected_names(
         return (Vec::new(), false);
     };
     let steps = path.try_as_str().flatten().and_then(|path| match path.split_at_checked(1)? {
-        ("$", rest) if function.output != Output::Field => parse_path(rest),
+        ("$", rest) if function.has_paths() => parse_path(rest),
         ("/", _) => None,
         _ => Some(vec![Step::Name(path)]),
     });
@@ -231,9 +236,14 @@ impl JsonFunction {
         Self { name, output, has_pointers: false, signature }
     }
 
+    /// Returns whether an argument that starts with `$` is a path instead of a name.
+    fn has_paths(&self) -> bool {
+        !self.name.ends_with("json_get")
+    }
+
     /// Follows one argument of the path.
     fn follow<'v>(&self, value: &'v [u8], part: &str, is_index: bool) -> Result<Option<&'v [u8]>> {
-        let steps = match part.strip_prefix('$').filter(|_| self.output != Output::Field) {
+        let steps = match part.strip_prefix('$').filter(|_| self.has_paths()) {
             Some(path) => parse_path(path).ok_or_else(|| {
                 exec_datafusion_err!(
                     "invalid JSON path {part}\na path has names and positions, as in $.a.\"b.c\"[0]"

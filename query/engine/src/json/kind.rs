@@ -40,6 +40,8 @@ pub(crate) enum Kind {
     Object(Fields),
     /// Lists. Any other value is read as a list with one element.
     List(Box<Kind>),
+    /// Values of any type, as JSON text. Inference never gives this type.
+    Json,
 }
 
 /// The type of a struct column.
@@ -142,6 +144,19 @@ impl Kind {
         })
     }
 
+    /// Makes the ambiguous parts JSON text.
+    pub(crate) fn keep_json_types(&mut self) {
+        match self {
+            Self::Ambiguous => *self = Self::Json,
+            Self::List(items) => items.keep_json_types(),
+            Self::Object(fields) => {
+                fields.named.iter_mut().for_each(|it| it.1.keep_json_types());
+                fields.other.keep_json_types();
+            }
+            _ => {}
+        }
+    }
+
     pub(crate) fn data_type(&self) -> DataType {
         match self {
             Self::Bool => DataType::Boolean,
@@ -149,7 +164,7 @@ impl Kind {
             Self::Whole => DataType::Decimal128(38, 0),
             Self::Decimal(places) => DataType::Decimal128(38, places.cast_signed()),
             Self::Float => DataType::Float64,
-            Self::Null | Self::Text | Self::Time | Self::Mixed | Self::Ambiguous => {
+            Self::Null | Self::Text | Self::Time | Self::Mixed | Self::Ambiguous | Self::Json => {
                 DataType::Utf8View
             }
             Self::Object(fields) => {
@@ -174,6 +189,7 @@ impl Kind {
             Self::Time => TextClass::Times,
             Self::Mixed => TextClass::Mixed,
             Self::Ambiguous => TextClass::Ambiguous,
+            Self::Json => TextClass::Json,
             Self::List(items) => items.class(),
             _ => TextClass::Plain,
         }

@@ -53,12 +53,14 @@ struct RequestedField {
     name: String,
     /// The index of the column for the whole value, if it is requested.
     column: Option<usize>,
+    /// The indexes of further columns, which have other types.
+    others: Vec<usize>,
     /// The requested nested fields.
     inner: Object,
 }
 
 impl Reader {
-    /// Creates a reader with one column for each of `fields`, whose paths must be distinct.
+    /// Creates a reader with one column for each of `fields`.
     pub(crate) fn new(fields: &[(Path, Kind)]) -> Self {
         let mut requested = Object::default();
         for (column, (path, _)) in fields.iter().enumerate() {
@@ -104,7 +106,8 @@ fn request(object: &mut Object, path: &[String], column: usize) {
         fields.len() - 1
     });
     if rest.is_empty() {
-        fields[index].column = Some(column);
+        let RequestedField { column: first, others, .. } = &mut fields[index];
+        others.extend(first.replace(column));
     } else {
         request(&mut fields[index].inner, rest, column);
     }
@@ -180,8 +183,14 @@ impl Pass {
         }
         match column {
             Some(column) => {
+                for other in &requested.others {
+                    // The last column also gets the valid prefix of a malformed value.
+                    if columns[*other].push(&mut cursor.clone()) == Err(ValueError::TypeMismatch) {
+                        return Err(ValueError::TypeMismatch);
+                    }
+                }
                 columns[column].push(cursor)?;
-                self.left -= 1;
+                self.left -= 1 + requested.others.len();
             }
             None => {
                 cursor.raw()?;

@@ -96,6 +96,12 @@ impl Classes {
         self.0.values().any(|class| *class == TextClass::Ambiguous)
     }
 
+    /// Returns whether every ambiguous part is JSON text in `other`.
+    pub(crate) fn is_resolved_by(&self, other: &Self) -> bool {
+        let mut ambiguous = self.0.iter().filter(|it| *it.1 == TextClass::Ambiguous);
+        ambiguous.all(|it| other.0.get(it.0) == Some(&TextClass::Json))
+    }
+
     /// Returns the classes that remain true if the column also gets values with `other` classes, which had the type `source`.
     /// Text of another class may look like any JSON value.
     pub(crate) fn beside(self, other: &Self, source: &DataType) -> Self {

@@ -11,7 +11,7 @@ use datafusion::logical_expr::expr::{
 use datafusion::logical_expr::planner::{
     ExprPlanner, PlannerResult, RawAggregateExpr, RawWindowExpr,
 };
-use datafusion::logical_expr::{Expr, ExprSchemable as _, cast};
+use datafusion::logical_expr::{Expr, ExprSchemable as _, cast, lit};
 
 use super::arithmetic::Step;
 use super::sliding::plain;
@@ -77,6 +77,14 @@ pub(super) fn correct_arguments(expr: &mut Expr, schema: &DFSchema) -> Result<()
         && constant(separator).is_some_and(|it| it.size() > SEPARATOR_BYTES_MAX)
     {
         return plan_err!("the separator of string_agg exceeds {} KiB", SEPARATOR_BYTES_MAX >> 10);
+    }
+    // Without an order, each list or struct would count with the size of its whole batch.
+    if let Expr::AggregateFunction(AggregateFunction { func, params }) = expr
+        && matches!(func.name(), "any_value" | "first_value")
+        && params.order_by.is_empty()
+        && params.args[0].get_type(schema).is_ok_and(|it| it.is_nested())
+    {
+        params.order_by.push(lit(true).sort(true, false));
     }
     match expr {
         Expr::AggregateFunction(AggregateFunction { func, params })

@@ -5,14 +5,14 @@
 
 use std::sync::Arc;
 
-use datafusion::common::tree_node::{Transformed, TreeNode as _, TreeNodeRecursion};
+use datafusion::common::tree_node::{TreeNode as _, TreeNodeRecursion};
 use datafusion::common::{Column, DFSchema, Result};
 use datafusion::logical_expr::{Cast, Expr, ExprSchemable as _, LogicalPlan, Operator, Projection};
 
 use super::operands::SHARED_SIZE_MIN;
 use super::quotients::{chosen, decimal_scale};
 use super::rational::Formula;
-use super::{input_schema, rewrite_expressions};
+use super::{input_schema, rewrite_expressions, with_inputs};
 use crate::limits::CARRIED_OPERANDS_MAX;
 use crate::repeated::ONCE;
 
@@ -167,11 +167,4 @@ fn is_repeatable(value: &Expr) -> Result<bool> {
         ))
     };
     Ok(!value.is_volatile() && !value.exists(is_nested)?)
-}
-
-fn with_inputs(node: LogicalPlan, inputs: Vec<LogicalPlan>) -> Result<LogicalPlan> {
-    let mut inputs = inputs.into_iter();
-    node.map_children(|own| Ok(Transformed::yes(inputs.next().unwrap_or(own))))?
-        .data
-        .recompute_schema()
 }

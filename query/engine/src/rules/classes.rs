@@ -113,9 +113,12 @@ impl<'p> Scope<'p> {
         Classes::common(&values)
     }
 
-    /// Returns the type of a value before it was cast. A literal has none, because its text stands for a value of the other operands.
-    fn source_type(&self, value: &Expr) -> DataType {
+    /// Returns the type of a value before it was implicitly cast. A literal has none, because its text stands for a value of the other operands.
+    pub(super) fn source_type(&self, value: &Expr) -> DataType {
         match value {
+            Expr::Cast(it) if it.field.name() != IMPLICIT && it.field.data_type().is_string() => {
+                it.field.data_type().clone()
+            }
             Expr::Alias(Alias { expr, .. }) | Expr::Cast(Cast { expr, .. }) => {
                 self.source_type(expr)
             }
@@ -176,7 +179,7 @@ impl<'p> Scope<'p> {
 }
 
 /// Returns the classes and the [source type](Scope::source_type) of a column of a node.
-fn output_value(node: &LogicalPlan, index: usize) -> (Classes, DataType) {
+pub(super) fn output_value(node: &LogicalPlan, index: usize) -> (Classes, DataType) {
     let source = match node {
         LogicalPlan::Projection(it) => Scope::new(vec![&it.input]).source_type(&it.expr[index]),
         other => other.schema().field(index).data_type().clone(),

@@ -11,6 +11,7 @@ use datafusion::logical_expr::{DdlStatement, Expr, ExprSchemable as _, LogicalPl
 
 use super::classes::{Scope, output_classes};
 use super::lineage::{Origin, column_origins, origins};
+use super::use_json_types;
 use crate::json::functions::selected_names;
 use crate::json::{IrregularPart, OTHER, Selector};
 use crate::mixed::Classes;
@@ -128,10 +129,13 @@ fn arguments(plan: &LogicalPlan) -> Result<Vec<Document>> {
 /// Returns the parts that must be text so that the JSON functions of a plan see the original values.
 pub(super) fn json_parts(plan: &LogicalPlan) -> Result<Vec<Origin>> {
     let mut parts = Vec::new();
+    let lacks_types =
+        arguments(&use_json_types(plan.clone())?)?.iter().any(|it| it.classes.is_ambiguous());
     for document in arguments(plan)? {
         for (origin, IrregularPart { path, is_varying, is_ambiguous, .. }) in document.parts() {
-            // Only the text of its parent shows whether a value was a string.
+            // The text of its parent also shows whether a value was a string.
             let needs_parent = *is_ambiguous
+                && lacks_types
                 && !origin.is_in_view
                 && path.len() > 1
                 && (*path != origin.path || document.is_typed_member);

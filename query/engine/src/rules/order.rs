@@ -106,6 +106,9 @@ impl<F: FnMut(usize, &Expr, &[Alias]) -> Option<Rewrite>> VisitorMut for Keys<F>
         for key in keys {
             let mut aliases = mentioned_aliases(&key.expr, select);
             aliases.extend(hiding_cast(&key.expr, select));
+            if aliases.is_empty() && is_hidden_by_unnest(&key.expr, select) {
+                aliases.push((Ident::new(""), key.expr.clone()));
+            }
             if aliases.is_empty() {
                 continue;
             }
@@ -196,6 +199,24 @@ fn mentioned_aliases(key: &Expr, select: &Select) -> Vec<Alias> {
         found.is_break()
     };
     aliases.filter(is_mentioned).map(|(alias, value)| (alias.clone(), value.clone())).collect()
+}
+
+/// Returns whether a key is not selected although the select list has `unnest`. The planner cannot add a column to such a list.
+fn is_hidden_by_unnest(key: &Expr, select: &Select) -> bool {
+    let find = |it: &Expr| match it {
+        Expr::Function(call) if call.name.to_string().eq_ignore_ascii_case("unnest") => {
+            ControlFlow::Break(())
+        }
+        _ => Continue(()),
+    };
+    let is_key = |item: &SelectItem| match (item, key) {
+        (SelectItem::ExprWithAlias { alias, .. }, Expr::Identifier(name)) => is_same(alias, name),
+        (SelectItem::UnnamedExpr(expr), _) => expr == key,
+        _ => false,
+    };
+    !matches!(key, Expr::Value(_))
+        && visit_expressions(&select.projection, find).is_break()
+        && !select.projection.iter().any(is_key)
 }
 
 /// Returns an alias without a name for a selected cast of a part of the key. The planner names the cast like its operand.

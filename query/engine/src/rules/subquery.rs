@@ -132,7 +132,7 @@ fn join_filter(
 }
 
 /// Adds the columns that the subqueries of `ORDER BY` use to the select list, which the planner omits to do.
-fn with_outer_columns(mut sort: Sort) -> Result<LogicalPlan> {
+pub(super) fn with_outer_columns(mut sort: Sort) -> Result<LogicalPlan> {
     if let LogicalPlan::Projection(select) = &*sort.input {
         let mut outputs = select.expr.clone();
         LogicalPlan::Sort(sort.clone()).apply_subqueries(|rows| {

@@ -34,7 +34,7 @@ const OFFSET: &str = "a TIMESTAMP or DATE literal with an offset is converted to
 const TIME_OF_DAY: &str = "a string that shares a result with a date is read as a date, and loses its time of day: cast the string to DATE, or the date to TIMESTAMP";
 const SPACESHIP: &str = "`<=>` without a vector is IS NOT DISTINCT FROM";
 const SPACESHIP_HINT: &str = "for the cosine distance, write embedding::vector <=> '[1,0]'";
-const UNORDERED: &str = "the ORDER BY of a subquery does not order an aggregate: write it in the call, as in array_agg(x ORDER BY y)";
+const UNORDERED: &str = "the ORDER BY of a joined subquery does not order an aggregate: write it in the call, as in array_agg(x ORDER BY y)";
 const UNENFORCED: &str = "a temporary table does not enforce PRIMARY KEY or UNIQUE";
 
 /// The operators and names of a statement that its plan no longer shows.
@@ -62,7 +62,7 @@ fn ignored_clause(statement: &Statement) -> Option<&'static str> {
     (has_key || !table.constraints.is_empty()).then_some(UNENFORCED)
 }
 
-/// Returns whether a subquery has an `ORDER BY` that the planner removes, because no limit depends on it.
+/// Returns whether a subquery has an `ORDER BY` that no limit depends on.
 fn is_only_sorted(query: &ast::Query) -> bool {
     query.order_by.is_some() && query.limit_clause.is_none() && query.fetch.is_none()
 }
@@ -85,7 +85,9 @@ impl VisitorMut for Pitfalls<'_> {
         let find = |it: &ast::Expr| {
             if is_unordered(it) { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         };
-        if select.from.iter().any(is_sorted)
+        let has_join = select.from.len() > 1 || select.from.iter().any(|it| !it.joins.is_empty());
+        if has_join
+            && select.from.iter().any(is_sorted)
             && visit_expressions(&select.projection, find).is_break()
         {
             self.warnings.insert(UNORDERED);

@@ -130,7 +130,7 @@ fn json_keeps_codes_empty_objects_and_numeric_keys() {
     ] {
         assert_eq!(local.csv(&format!("COPY ({rows}) TO '@/out.jsonl'")), "count\n1\n");
         assert_eq!(fs::read_to_string(local.path("out.jsonl")).unwrap(), expected);
-        let is_ambiguous = expected.contains("zip") || expected.contains("id");
+        let is_ambiguous = expected.contains("zip");
         assert_eq!(local.warnings().contains("all values as strings"), is_ambiguous, "{rows}");
     }
 }
@@ -153,7 +153,7 @@ fn mixed_values_keep_their_json_types_or_cause_a_warning() {
         local.csv(&format!("COPY (SELECT * FROM '@/{file}' OFFSET 2) TO '@/out.jsonl'"));
         let expected = format!(r#"{{"a":"{first}","b":"{{\"c\":1}}"}}"#);
         assert_eq!(fs::read_to_string(local.path("out.jsonl")).unwrap().trim(), expected);
-        assert!(local.warnings().contains("`a`, `b` may have strings"), "{file}");
+        assert_eq!(local.warnings().contains("`a`, `b` may have strings"), file == "b.csv");
     }
 }
 

@@ -70,6 +70,7 @@ fn a_json_function_sees_the_original_values_by_any_route() {
         // The other fields keep their types.
         ("SELECT d.n + 1, json_type(d, 'l') FROM t", "2,number 3,array 4,array"),
         ("SELECT m.n + 1, m ->> 's' FROM t", "2,1 3,1 4,u"),
+        ("SELECT m.n + 1, json_type(m, 's') FROM t", "2,number 3,string 4,string"),
         ("SELECT d.a.b + 1 FROM t WHERE d ->> 'n' = '2'", "3"),
     ] {
         assert_eq!(values(&mut local, query), expected, "{query}");
@@ -88,7 +89,6 @@ fn a_part_cannot_be_both_json_and_a_structure() {
         ("SELECT json_type(coalesce(w, [0])) FROM t", "w"),
         ("SELECT unnest(w), json_type(w) FROM t", "w"),
         ("SELECT d.a._other, d -> 'a' FROM t", "d.a"),
-        ("SELECT m.n, json_type(m, 's') FROM t", "m"),
     ] {
         let found = values(&mut local, query);
         assert!(
@@ -216,7 +216,10 @@ fn json_that_cannot_be_restored_causes_a_warning() {
     for (statement, warning) in [
         ("CREATE TABLE kept AS SELECT d, m FROM '@/a.jsonl'", "`d` may have values"),
         ("COPY (SELECT id, w FROM '@/a.jsonl') TO '@/out.parquet'", "`w` may have values"),
-        ("SELECT json_type(s) FROM (SELECT m.s AS s FROM '@/a.jsonl')", "`s` may have strings"),
+        (
+            "SELECT json_array_length(s) FROM (SELECT m.s AS s FROM '@/a.jsonl')",
+            "`s` may have strings",
+        ),
         ("SELECT d ->> 'a' FROM kept", "`d` may have values"),
         ("SELECT m -> 's' FROM kept", "`m` may have strings"),
         (
@@ -240,8 +243,7 @@ fn an_encoded_document_beside_objects_is_read() {
     let mut local = Local::new();
     local.write("a.jsonl", [r#"{"v":{"a":1}}"#, r#"{"v":"{\"a\":2}"}"#].join("\n"));
     assert_eq!(values(&mut local, "SELECT e ->> 'a' FROM (SELECT v AS e FROM t)"), "1 2");
-    assert_eq!(values(&mut local, "SELECT json_type({'k': v}, 'k') FROM t"), "string string");
-    assert!(local.warnings().contains("all values as strings"));
+    assert_eq!(values(&mut local, "SELECT json_type({'k': v}, 'k') FROM t"), "object string");
 }
 
 #[test]
@@ -303,8 +305,8 @@ fn the_functions_of_postgresql_build_the_original_json() {
     }
     let output =
         shop.command("SELECT json_agg(m.s ORDER BY id)::TEXT AS j FROM l").output().unwrap();
-    assert!(String::from_utf8(output.stdout).unwrap().contains(r#"[""1"", ""1"", ""u""]"#));
-    assert!(String::from_utf8(output.stderr).unwrap().contains("all values as strings"));
+    assert!(String::from_utf8(output.stdout).unwrap().contains(r#"[1, ""1"", ""u""]"#));
+    assert_eq!(output.stderr, b"");
 }
 
 #[test]
@@ -360,17 +362,6 @@ fn structs_with_different_fields_lose_none() {
         let rows = found.lines().skip(usize::from(!found.starts_with("error")));
         let found = rows.collect::<Vec<_>>().join(" ").replace('"', "");
         assert!(found.ends_with(expected), "{query}: {found}");
-    }
-}
-
-#[test]
-fn an_aggregate_warns_that_it_ignores_the_order_of_a_subquery() {
-    let mut local = local();
-    for (call, is_ignored) in
-        [("array_agg(id)", true), ("array_agg(id ORDER BY id)", false), ("max(id)", false)]
-    {
-        values(&mut local, &format!("SELECT {call} FROM (SELECT id FROM t ORDER BY id DESC)"));
-        assert_eq!(local.warnings().contains("does not order an aggregate"), is_ignored, "{call}");
     }
 }
 

@@ -7,7 +7,7 @@ const TIMES: &str = "CREATE VIEW t AS SELECT * FROM (VALUES (TIMESTAMP '2024-01-
     (TIMESTAMP '2024-01-01 15:00:00', 10), (TIMESTAMP '2024-01-02 02:00:00', 50)) v(ts, n)";
 
 /// Runs `setup`, and then checks the rows of each query. They are separated by spaces.
-fn check(setup: &str, cases: &[(&str, &str)]) {
+pub(crate) fn check(setup: &str, cases: &[(&str, &str)]) {
     let mut local = Local::new();
     let done = local.csv(setup);
     assert!(!done.starts_with("error"), "{done}");

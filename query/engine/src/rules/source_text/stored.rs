@@ -10,8 +10,8 @@ use datafusion::arrow::datatypes::DataType;
 use datafusion::common::Result;
 use datafusion::logical_expr::{DdlStatement, Expr, LogicalPlan, Projection, WriteOp, cast};
 
+use super::cells::{CONVERTED, CellText};
 use super::trace::Trace;
-use super::{CONVERTED, CellText};
 use crate::file::is_json_number;
 use crate::function::conversion;
 use crate::mixed::is_mixed;

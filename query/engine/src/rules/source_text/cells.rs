@@ -1,13 +1,7 @@
 //! Gives text operations the cells of delimited text as they are written, such as `1.234,5`, instead of the text of their values.
 //!
 //! The operands are marked before planning, because a text function does not accept a number. In the plan, a marked operand is a
-//! cast with a special name. It is replaced with a hidden column, which is [passed up](trace) from the scan. All other expressions
-//! keep the value, so one statement can use a column in both ways.
-
-mod compared;
-mod inputs;
-mod stored;
-mod trace;
+//! cast with a special name. It is replaced with the hidden column.
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow::{self, Continue};
@@ -19,19 +13,19 @@ use datafusion::logical_expr::planner::{ExprPlanner, PlannerResult, RawBinaryExp
 use datafusion::logical_expr::{Cast, Expr, ExprSchemable as _, LogicalPlan, cast};
 use datafusion::sql::sqlparser::ast::{self, BinaryOperator, VisitorMut};
 
-use super::arithmetic::{is_text, mark};
-use super::rewrite_expressions;
+use super::inputs::Inputs;
+use super::trace::{Purpose, Trace};
+use super::{StoredCells, compared, stored};
+use crate::rules::arithmetic::{is_text, mark};
+use crate::rules::rewrite_expressions;
 use crate::statement::arguments_mut;
 use crate::walk::visit_expressions;
-use inputs::Inputs;
-pub(crate) use stored::StoredCells;
-use trace::{Purpose, Trace};
 
 /// The operator that marks an operand of a text function or a pattern, and the name of its cast.
 const PARSED: &str = "$parsed";
 
 /// The same for an operand that is converted to text, whatever its type.
-const CONVERTED: &str = "$converted";
+pub(super) const CONVERTED: &str = "$converted";
 
 /// The functions whose first argument is text.
 const OF_TEXT: &str = "ascii bit_length btrim char_length character_length contains digest ends_with find_in_set initcap instr \
@@ -120,7 +114,7 @@ impl CellText {
     }
 
     /// Casts an operand to text under the name `marker`, if it can be the value of a cell.
-    fn marked(&self, operand: Expr, marker: &str, schema: &DFSchema) -> Expr {
+    pub(super) fn marked(&self, operand: Expr, marker: &str, schema: &DFSchema) -> Expr {
         if matches!(operand, Expr::BinaryExpr(_) | Expr::Literal(..) | Expr::Placeholder(_))
             || matches!(&operand, Expr::Cast(it) if it.field.data_type().is_string())
             || self.needed.as_ref().is_some_and(|it| !it.contains(&name(&operand, marker)))

@@ -11,14 +11,22 @@ use datafusion::logical_expr::expr::{AggregateFunction, Alias};
 use datafusion::logical_expr::utils::merge_schema;
 use datafusion::logical_expr::{Expr, ExprSchemable as _, LogicalPlan, Subquery, when};
 
-use super::trace::{
-    ADDED, Purpose, Trace, check_untraced, columns, project, text_beside, with_inputs,
-};
+use super::json::beside_json;
+use super::trace::{ADDED, Purpose, Trace, check_untraced, text_beside};
+use crate::json::functions::selected_json;
 use crate::origin::call;
-use crate::rules::{IMPLICIT, call_parts, rewrite_expressions};
+use crate::rules::classes::Scope;
+use crate::rules::{
+    IMPLICIT, call_parts, columns, is_distinct, project, rewrite_expressions, with_inputs,
+};
 
 /// The aggregate and window functions that select a row by its position.
-const BY_POSITION: [&str; 5] = ["first_value", "last_value", "nth_value", "lag", "lead"];
+const BY_POSITION: [&str; 6] =
+    ["any_value", "first_value", "last_value", "nth_value", "lag", "lead"];
+
+/// The functions that build a struct or a list, or select from one, whatever values it has.
+const STRUCTURAL: &str =
+    "array_agg array_element array_reverse array_slice flatten get_field named_struct struct";
 
 /// The inputs of a node, with the columns that have been added to them.
 pub(super) struct Inputs<'t> {
@@ -36,6 +44,10 @@ impl<'t> Inputs<'t> {
 
     pub(super) fn schema(&self) -> DFSchema {
         merge_schema(&Vec::from_iter(&self.plans))
+    }
+
+    pub(super) fn scope(&self) -> Scope<'_> {
+        Scope::new(self.plans.iter().collect())
     }
 
     /// Gives the rewritten node these inputs, and hides the columns that they have added.
@@ -100,9 +112,25 @@ impl<'t> Inputs<'t> {
         Ok(Some(text?.data))
     }
 
-    /// Returns the text that a value has in its file, or `None` if it does not come from a cell that is needed for `purpose`.
+    /// Returns the text that a value has in its source, or `None` if that is unknown or not needed for `purpose`.
     pub(super) fn text(&mut self, value: &Expr, purpose: Purpose) -> Result<Option<Expr>> {
+        let is_json = purpose == Purpose::Json;
         match (value, call(value)) {
+            _ if is_json && !self.scope().classes(value).is_ambiguous() => Ok(None),
+            // The cast may add fields, or change their types.
+            (Expr::Cast(it), _) if is_json && it.field.data_type().is_nested() => Ok(None),
+            (_, ("json_get", arguments)) if is_json => {
+                let json = selected_json(arguments.to_vec());
+                when(value.clone().is_not_null(), json).end().map(Some)
+            }
+            (_, (name, _)) if is_json && STRUCTURAL.split(' ').any(|it| it == name) => {
+                self.replace_arguments(value)
+            }
+            (Expr::ScalarFunction(list), ("make_array", _)) if is_json => {
+                let mut list = list.clone();
+                let is_found = self.replace(list.args.iter_mut().collect(), purpose)?;
+                Ok(is_found.then_some(Expr::ScalarFunction(list)))
+            }
             (Expr::Column(column), _) if column.name.starts_with(ADDED) => Ok(None),
             (Expr::Column(column), _) => self.column_text(column, purpose),
             (Expr::Alias(Alias { expr, .. }), _) => self.text(expr, purpose),
@@ -168,7 +196,23 @@ impl<'t> Inputs<'t> {
         }
     }
 
-    /// Replaces alternative values with their texts. Returns whether any of them comes from a cell.
+    /// Returns a call whose ambiguous arguments are replaced.
+    fn replace_arguments(&mut self, value: &Expr) -> Result<Option<Expr>> {
+        let mut call = value.clone();
+        let arguments = match &mut call {
+            _ if is_distinct(value) => return Ok(None),
+            Expr::ScalarFunction(it) => &mut it.args[..],
+            other => call_parts(other).map(|it| it.1).unwrap_or_default(),
+        };
+        for argument in arguments {
+            if let Some(text) = self.text(argument, Purpose::Json)? {
+                *argument = text;
+            }
+        }
+        Ok(Some(call))
+    }
+
+    /// Replaces alternative values with their texts. Returns whether the result has the source text.
     fn replace(&mut self, values: Vec<&mut Expr>, purpose: Purpose) -> Result<bool> {
         let (mut cells, mut others, count) = (Vec::new(), Vec::new(), values.len());
         for value in values {
@@ -177,6 +221,18 @@ impl<'t> Inputs<'t> {
                 Some(text) => *value = text,
                 None => others.push(value),
             }
+        }
+        if purpose == Purpose::Json {
+            let scope = self.scope();
+            for value in others {
+                let own = value.get_type(&scope.schema)?;
+                if own.is_nested() {
+                    return Ok(false);
+                }
+                let source = (scope.classes(value), scope.source_type(value));
+                *value = beside_json(std::mem::take(value), &own, source);
+            }
+            return Ok(true);
         }
         if others.len() == count {
             return Ok(false);

@@ -1,0 +1,153 @@
+//! Passes the order of a sorted subquery to the aggregates, windows, `unnest` and `DISTINCT ON` that have none of their own.
+//!
+//! SQL leaves that order open, but `PostgreSQL` and `DuckDB` keep it, and queries such as `json_agg(t)` or `row_number() OVER ()` rely on it.
+
+use std::sync::Arc;
+
+use datafusion::common::{Column, Result};
+use datafusion::functions_window::expr_fn::row_number;
+use datafusion::logical_expr::{
+    Distinct, DistinctOn, Expr, LogicalPlan, LogicalPlanBuilder, Sort, SortExpr, WindowFrameUnits,
+};
+
+use super::subquery::with_outer_columns;
+use super::{columns, is_distinct, project, rewrite_expressions, with_inputs};
+use crate::origin::call;
+
+/// The aggregate and window functions whose results depend on the order of their rows.
+const POSITIONAL: &str =
+    "any_value array_agg first_value lag last_value lead nth_value ntile row_number string_agg";
+
+/// The window functions for which all rows without an order are equal.
+const RANKS: &str = "cume_dist dense_rank percent_rank rank";
+
+pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
+    let needs_order = |calls: &[Expr]| calls.iter().any(|it| lacks_order(&it.clone().unalias()));
+    let keeps_order = match &node {
+        LogicalPlan::Unnest(_) => true,
+        LogicalPlan::Window(it) if it.window_expr.iter().all(has_no_keys) => true,
+        LogicalPlan::Window(it) if needs_order(&it.window_expr) => false,
+        LogicalPlan::Aggregate(it) if needs_order(&it.aggr_expr) => false,
+        LogicalPlan::Distinct(Distinct::On(it)) => return distinct_on(it),
+        _ => return Ok(node),
+    };
+    let Some((input, mut keys)) = with_keys(node.inputs()[0])? else { return Ok(node) };
+    let visible = columns(&node);
+    let node = match node {
+        LogicalPlan::Unnest(_) => node,
+        _ => rewrite_expressions(node, |it| Ok(ordered(it, &keys)))?,
+    };
+    let mut rows = LogicalPlanBuilder::from(with_inputs(node, vec![input])?);
+    if let LogicalPlan::Unnest(_) = rows.plan() {
+        // The elements of one list arrive in order, and the sort is not stable.
+        let name = hidden_name(rows.schema().fields().len());
+        rows = rows.window([row_number().alias(&name)])?;
+        keys.push(Expr::Column(Column::from_name(name)).sort(true, false));
+    }
+    let mut rows = rows.build()?;
+    if keeps_order {
+        rows = LogicalPlan::Sort(Sort { expr: keys, input: Arc::new(rows), fetch: None });
+    }
+    project(rows, visible)
+}
+
+/// Makes the order of the input decide among the rows that the node's own order leaves equal.
+fn distinct_on(node: &DistinctOn) -> Result<LogicalPlan> {
+    let has_nested = node.schema.fields().iter().any(|it| it.data_type().is_nested());
+    let (input, keys) = match with_keys(&node.input)? {
+        Some((input, keys)) => (Arc::new(input), keys),
+        // Without an order, each list or struct would count with the size of its whole batch.
+        None if has_nested => (Arc::clone(&node.input), Vec::new()),
+        None => return Ok(LogicalPlan::Distinct(Distinct::On(node.clone()))),
+    };
+    let by_key = || node.on_expr.iter().map(|it| it.clone().sort(true, false)).collect();
+    let mut order = node.sort_expr.clone().unwrap_or_else(by_key);
+    for key in keys {
+        if !order.iter().any(|it| it.expr == key.expr) {
+            order.push(key);
+        }
+    }
+    let sort_expr = Some(order);
+    Ok(LogicalPlan::Distinct(Distinct::On(DistinctOn { sort_expr, input, ..node.clone() })))
+}
+
+fn has_no_keys(call: &Expr) -> bool {
+    matches!(call.clone().unalias(), Expr::WindowFunction(it) if it.params.partition_by.is_empty() && it.params.order_by.is_empty())
+}
+
+fn ordered(mut expr: Expr, keys: &[SortExpr]) -> Expr {
+    match (lacks_order(&expr), &mut expr) {
+        (true, Expr::AggregateFunction(it)) => it.params.order_by = keys.to_vec(),
+        (true, Expr::WindowFunction(it)) => it.params.order_by = keys.to_vec(),
+        _ => {}
+    }
+    expr
+}
+
+/// Returns whether an expression is a call that depends on the order of its rows, but has no `ORDER BY`.
+fn lacks_order(expr: &Expr) -> bool {
+    let is_among = |names: &str| names.split(' ').any(|it| it == call(expr).0);
+    match expr {
+        _ if is_distinct(expr) => false,
+        Expr::AggregateFunction(it) => it.params.order_by.is_empty() && is_among(POSITIONAL),
+        Expr::WindowFunction(it) => {
+            let frame = &it.params.window_frame;
+            let is_whole = frame.start_bound.is_unbounded() && frame.end_bound.is_unbounded();
+            it.params.order_by.is_empty()
+                && frame.units == WindowFrameUnits::Rows
+                && (is_among(POSITIONAL) || !is_whole && !is_among(RANKS))
+        }
+        _ => false,
+    }
+}
+
+/// Returns the sort keys of a node's rows, if they are sorted, and the node with the additional columns that these keys need.
+fn with_keys(node: &LogicalPlan) -> Result<Option<(LogicalPlan, Vec<SortExpr>)>> {
+    let input = match node {
+        LogicalPlan::Sort(it) => {
+            return Ok(Some((with_outer_columns(it.clone())?, it.expr.clone())));
+        }
+        LogicalPlan::Distinct(Distinct::On(it)) => {
+            let Some(order) = &it.sort_expr else { return Ok(None) };
+            let keys = &order[..it.on_expr.len()];
+            let (on, values) = (it.on_expr.clone(), with_hidden(it.select_expr.clone(), keys));
+            let first = DistinctOn::try_new(on, values, None, Arc::clone(&it.input))?;
+            let first = DistinctOn { sort_expr: Some(order.clone()), ..first };
+            return Ok(Some(by_last_columns(LogicalPlan::Distinct(Distinct::On(first)), keys)));
+        }
+        LogicalPlan::Filter(_)
+        | LogicalPlan::Limit(_)
+        | LogicalPlan::Projection(_)
+        | LogicalPlan::SubqueryAlias(_)
+        | LogicalPlan::Window(_) => node.inputs()[0],
+        _ => return Ok(None),
+    };
+    let Some((extended, keys)) = with_keys(input)? else { return Ok(None) };
+    Ok(Some(match node {
+        LogicalPlan::Projection(it) => {
+            by_last_columns(project(extended, with_hidden(it.expr.clone(), &keys))?, &keys)
+        }
+        LogicalPlan::SubqueryAlias(_) => {
+            let rows = project(extended, with_hidden(columns(input), &keys))?;
+            by_last_columns(with_inputs(node.clone(), vec![rows])?, &keys)
+        }
+        _ => (with_inputs(node.clone(), vec![extended])?, keys),
+    }))
+}
+
+fn with_hidden(mut values: Vec<Expr>, keys: &[SortExpr]) -> Vec<Expr> {
+    for key in keys {
+        values.push(key.expr.clone().alias(hidden_name(values.len())));
+    }
+    values
+}
+
+fn hidden_name(position: usize) -> String {
+    format!("$sorted{position}")
+}
+
+/// Returns a node whose last columns have the values of `keys`, and the same order by these columns.
+fn by_last_columns(node: LogicalPlan, keys: &[SortExpr]) -> (LogicalPlan, Vec<SortExpr>) {
+    let added = columns(&node).split_off(node.schema().fields().len() - keys.len());
+    (node, keys.iter().zip(added).map(|(key, column)| key.with_expr(column)).collect())
+}

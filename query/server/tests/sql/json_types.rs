@@ -1,0 +1,133 @@
+//! The number `500` and the string `"500"` stay distinct in JSON, although a mixed column shows both as the same text.
+
+use std::fs;
+
+use crate::databases::Shop;
+use crate::files::Local;
+
+const RECORDS: [&str; 4] = [
+    r#"{"id":1,"s":500,"m":{"s":true},"l":[7,"7"]}"#,
+    r#"{"id":2,"s":"500","m":{"s":"true"},"l":["x"]}"#,
+    r#"{"id":3,"s":"a\"b","m":{"s":"{}"},"l":[]}"#,
+    r#"{"id":4}"#,
+];
+
+fn local() -> Local {
+    let local = Local::new();
+    local.write("a.jsonl", RECORDS.join("\n"));
+    local
+}
+
+/// Returns the values of the only column `v` in a copy of a query on `t`, with spaces between them.
+fn copied(local: &mut Local, query: &str) -> String {
+    let count = local
+        .csv(&format!("COPY (WITH t AS (SELECT * FROM '@/a.jsonl') {query}) TO '@/out.jsonl'"));
+    assert!(count.starts_with("count"), "{query}: {count}");
+    let lines = fs::read_to_string(local.path("out.jsonl")).unwrap();
+    let values =
+        lines.lines().map(|it| it.strip_prefix(r#"{"v":"#).map_or("-", |it| &it[..it.len() - 1]));
+    values.collect::<Vec<_>>().join(" ")
+}
+
+#[test]
+fn a_copy_has_the_original_types_by_any_route() {
+    let mut local = local();
+    let all = r#"500 "500" "a\"b" -"#;
+    for (query, expected) in [
+        ("SELECT s AS v FROM t", all),
+        (
+            "SELECT b.s AS v FROM t a JOIN t b USING (id) WHERE a.s IS NOT DISTINCT FROM b.s ORDER BY id",
+            all,
+        ),
+        ("SELECT s AS v FROM t WHERE s = 500 ORDER BY id DESC LIMIT 2", r#""500" 500"#),
+        ("SELECT m.s AS v FROM t", r#"true "true" "{}" -"#),
+        ("SELECT m AS v FROM t", r#"{"s":true} {"s":"true"} {"s":"{}"} -"#),
+        ("SELECT l AS v FROM t", r#"[7,"7"] ["x"] [] -"#),
+        ("SELECT l[1] AS v FROM t", r#"7 "x" - -"#),
+        ("SELECT unnest(l) AS v FROM t", r#"7 "7" "x""#),
+        ("SELECT v FROM t, unnest(l) u(v)", r#"7 "7" "x""#),
+        ("SELECT s AS v FROM t, unnest(l) u(e)", r#"500 500 "500""#),
+        ("SELECT {'k': s, 'n': id} AS v FROM t WHERE id = 1", r#"{"k":500,"n":1}"#),
+        ("SELECT array_agg(s ORDER BY id) AS v FROM t", r#"[500,"500","a\"b",null]"#),
+        ("SELECT [s, 'x'] AS v FROM t WHERE id < 3", r#"[500,"x"] ["500","x"]"#),
+        ("SELECT coalesce(s, 'null') AS v FROM t", r#"500 "500" "a\"b" "null""#),
+        ("SELECT coalesce(s, trim('12')) AS v FROM t", r#"500 "500" "a\"b" "12""#),
+        ("SELECT coalesce(s, id::TEXT) AS v FROM t", r#"500 "500" "a\"b" "4""#),
+        ("SELECT any_value(s) AS v FROM t WHERE id = 1", "500"),
+        ("SELECT s AS v FROM t WHERE id = 1 GROUP BY ROLLUP (s) ORDER BY 1", "500 -"),
+        ("SELECT m -> 's' AS v FROM t WHERE m.s = 'true'", r#"true "true""#),
+        ("SELECT CASE WHEN id < 3 THEN s ELSE id END AS v FROM t", r#"500 "500" 3 4"#),
+        ("SELECT lead(s) OVER (ORDER BY id DESC) AS v FROM t", r#""a\"b" "500" 500 -"#),
+        ("SELECT min(s) AS v FROM t GROUP BY id ORDER BY id", all),
+        ("SELECT DISTINCT s AS v FROM t WHERE id <> 2 ORDER BY 1", r#"500 "a\"b" -"#),
+        ("SELECT (SELECT s FROM t WHERE id = 1) AS v", "500"),
+        (
+            "SELECT v FROM (SELECT id, s AS v FROM t WHERE id < 3 UNION ALL SELECT 3, 'all') ORDER BY id",
+            r#"500 "500" "all""#,
+        ),
+        (
+            "SELECT json_get(d, '$a') AS v FROM (VALUES ('{\"$a\":1}'), ('{\"$a\":\"1\"}'), ('{\"$a\":null}')) u(d)",
+            r#"1 "1" -"#,
+        ),
+        ("SELECT s::TEXT AS v FROM t WHERE id = 1", r#""500""#),
+    ] {
+        assert_eq!(copied(&mut local, query), expected, "{query}");
+        assert_eq!(local.warnings(), "", "{query}");
+    }
+}
+
+#[test]
+fn many_columns_keep_their_types_in_a_union() {
+    let mut local = Local::new();
+    let record = |value: &str| {
+        let fields: Vec<_> = (0..40).map(|it| format!(r#""c{it}":{value}"#)).collect();
+        format!("{{{}}}\n", fields.join(","))
+    };
+    let lines = record("1") + &record(r#""2""#);
+    local.write("a.jsonl", &lines);
+    local.csv("COPY (SELECT * FROM '@/a.jsonl' UNION SELECT * FROM '@/a.jsonl' ORDER BY 1) TO '@/out.jsonl'");
+    assert_eq!(fs::read_to_string(local.path("out.jsonl")).unwrap(), lines);
+}
+
+#[test]
+fn a_value_without_a_known_type_is_a_string_with_a_warning() {
+    let mut local = local();
+    assert_eq!(copied(&mut local, "SELECT array_sort(l) AS v FROM t WHERE id = 1"), r#"["7","7"]"#);
+    assert!(local.warnings().contains("all values as strings"));
+}
+
+#[test]
+fn json_type_distinguishes_a_number_from_its_text() {
+    let mut local = local();
+    let groups = "SELECT s, json_type(s) AS t, count(*) AS n FROM '@/a.jsonl' WHERE s = 500 GROUP BY 1, 2 ORDER BY 2";
+    assert_eq!(local.csv(groups), "s,t,n\n500,number,1\n500,string,1\n");
+    assert_eq!(local.csv("SELECT id FROM '@/a.jsonl' WHERE json_type(m.s) = 'boolean'"), "id\n1\n");
+    assert_eq!(local.warnings(), "");
+}
+
+#[test]
+fn a_repeated_or_truncated_field_has_the_value_of_its_column() {
+    let mut local = Local::new();
+    let lines =
+        [r#"{"s":1,"s":"1"}"#, r#"{"s":"2"}"#, r#"{"s":None}"#, r#"{"s":"\u00e9"}"#, r#"{"s":"cu"#];
+    local.write("a.jsonl", lines.join("\n"));
+    assert_eq!(
+        copied(&mut local, "SELECT s AS v FROM t WHERE s IS NULL OR s <> ''"),
+        r#"1 "2" "None" "é" -"#
+    );
+}
+
+#[test]
+fn a_log_is_copied_with_its_types_also_if_it_has_columnar_copies() {
+    let shop = Shop::new("USE shop");
+    shop.served.fill("l", 1, RECORDS);
+    for log in ["first", "second"] {
+        shop.served.fill(log, 1, []);
+        shop.run(&format!("INSERT INTO {log} SELECT s AS _key, id, s, m, l FROM l")).unwrap();
+        let equal = format!(
+            "SELECT count(*) AS n FROM l JOIN {log} c ON l.value = c.value AND c._key IS NOT DISTINCT FROM l.s"
+        );
+        shop.check(&equal, "n\n4\n");
+        shop.run("ANALYZE l").unwrap();
+    }
+}

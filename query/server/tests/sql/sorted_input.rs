@@ -1,0 +1,123 @@
+//! Operations without an `ORDER BY` use the order of a sorted subquery. The expected rows are those of `DuckDB` and `PostgreSQL`.
+
+use crate::databases::Shop;
+use crate::files::Local;
+use crate::optimizer::check;
+
+/// Its rows are 5, 4, 3, 2, 1 and 0, sorted by a key that it does not select.
+const SORTED: &str = "SET datafusion.execution.batch_size = 2;
+    CREATE VIEW s AS SELECT i, i % 2 AS k FROM range(6) r(i) ORDER BY -i * 2";
+
+#[test]
+fn an_aggregate_uses_the_order_of_its_input() {
+    check(
+        SORTED,
+        &[
+            (
+                "SELECT string_agg(i::TEXT, ''), first_value(i), last_value(i), sum(i) FROM s",
+                "543210,5,0,15",
+            ),
+            (
+                "SELECT k, array_agg(i) FROM s WHERE i > 0 GROUP BY k ORDER BY k",
+                r#"0,"[4,2]" 1,"[5,3,1]""#,
+            ),
+            ("SELECT string_agg(i::TEXT, '' ORDER BY i), any_value(i) FROM s", "012345,5"),
+            (
+                "SELECT string_agg(i::TEXT, '') FROM (SELECT i FROM s a ORDER BY (SELECT sum(i) FROM s WHERE k = a.k), i)",
+                "024135",
+            ),
+            ("SELECT first_value(n) FROM (SELECT i + 1 AS n FROM s LIMIT 3 OFFSET 1) t", "5"),
+            (
+                "WITH w AS (SELECT * FROM s ORDER BY k, i) SELECT string_agg(i::TEXT, '') FROM w",
+                "024135",
+            ),
+            (
+                "SELECT (SELECT string_agg(i::TEXT, '') FROM (SELECT i FROM range(4) r(i) WHERE i % 2 = j ORDER BY i DESC)) FROM range(2) o(j) ORDER BY j",
+                "20 31",
+            ),
+        ],
+    );
+}
+
+#[test]
+fn a_window_and_distinct_on_use_the_order_of_their_input() {
+    let window = |calls: &str| format!("SELECT {calls} FROM s ORDER BY i");
+    check(
+        SORTED,
+        &[
+            (&window("row_number() OVER (), rank() OVER ()"), "6,1 5,1 4,1 3,1 2,1 1,1"),
+            (
+                &window("lag(i) OVER (PARTITION BY k), row_number() OVER ()"),
+                "2,6 3,5 4,4 5,3 ,2 ,1",
+            ),
+            (
+                &window("sum(i) OVER (ROWS UNBOUNDED PRECEDING), sum(i) OVER ()"),
+                "15,15 15,15 14,15 12,15 9,15 5,15",
+            ),
+            ("SELECT row_number() OVER (), * FROM s LIMIT 2", "1,5,1 2,4,0"),
+            ("SELECT DISTINCT ON (k) i FROM s", "4 5"),
+            ("SELECT DISTINCT ON (k) i FROM s ORDER BY k DESC", "5 4"),
+            (
+                "SELECT string_agg(i::TEXT, '') FROM (SELECT DISTINCT ON (i % 4) i FROM range(6) r(i) ORDER BY i % 4 DESC, i DESC)",
+                "3254",
+            ),
+            ("SELECT i, count(*) OVER () FROM s LIMIT 3", "5,6 4,6 3,6"),
+            ("SELECT sum(i) OVER (ROWS 1 PRECEDING) + 1 FROM s", "6 10 8 6 4 2"),
+        ],
+    );
+}
+
+#[test]
+fn unnest_keeps_the_order_of_its_input() {
+    check(
+        SORTED,
+        &[
+            ("SELECT unnest([i, 9, k]) FROM s LIMIT 5", "5 9 1 4 9"),
+            (
+                "SELECT string_agg(e::TEXT, '') FROM (SELECT unnest([k, i]) AS e FROM s)",
+                "150413021100",
+            ),
+            ("SELECT unnest({'a': i, 'b': k}) FROM s LIMIT 2", "5,1 4,0"),
+            ("SELECT unnest([k, k]) AS e FROM s ORDER BY i LIMIT 3", "0 0 1"),
+            ("SELECT i, unnest([k]) AS e FROM s ORDER BY e, i LIMIT 2", "0,0 2,0"),
+        ],
+    );
+}
+
+#[test]
+fn the_first_list_of_each_group_fits_in_memory() {
+    check(
+        "CREATE VIEW t AS SELECT i, [i, 1] AS l FROM range(30000) r(i)",
+        &[
+            ("SELECT count(l) FROM (SELECT DISTINCT ON (i) i, l FROM t)", "30000"),
+            (
+                "SELECT count(a), count(b) FROM (SELECT first_value(l) AS a, any_value(l) AS b FROM t GROUP BY i)",
+                "30000,30000",
+            ),
+        ],
+    );
+}
+
+#[test]
+fn json_agg_uses_the_order_of_a_table_query() {
+    let shop = Shop::new(
+        "USE shop; CREATE TABLE t (a INT PRIMARY KEY, b TEXT); INSERT INTO t VALUES (1, 'x'), (2, NULL), (3, 'y')",
+    );
+    shop.check(
+        "SELECT json_agg(a)::TEXT AS j FROM (SELECT a FROM t ORDER BY b DESC) s",
+        "j\n\"[2, 3, 1]\"\n",
+    );
+}
+
+#[test]
+fn an_aggregate_warns_that_a_join_has_no_order() {
+    let mut local = Local::new();
+    for (call, is_ignored) in
+        [("array_agg(i)", true), ("array_agg(i ORDER BY i)", false), ("max(i)", false)]
+    {
+        local.csv(&format!(
+            "SELECT {call} FROM (SELECT * FROM range(3) r(i) ORDER BY i DESC) s, range(2)"
+        ));
+        assert_eq!(local.warnings().contains("does not order an aggregate"), is_ignored, "{call}");
+    }
+}
