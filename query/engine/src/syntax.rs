@@ -4,6 +4,7 @@ mod copy;
 mod dialect;
 mod graph;
 mod misread;
+mod null_treatment;
 pub(crate) mod postgres;
 pub(crate) mod tensors;
 
@@ -85,6 +86,7 @@ pub fn parse_statement(parser: &mut DFParser<'_>) -> DfResult<Statement> {
     let mut statement = parser.parse_statement()?;
     visit(&mut statement, &mut NameAfterLog);
     visit(&mut statement, &mut PreserveMeaning);
+    visit(&mut statement, &mut null_treatment::MoveNullTreatment::default());
     visit(&mut statement, &mut PrintableStrings);
     if let Statement::CreateExternalTable(table) = &mut statement {
         make_printable(&mut table.columns);

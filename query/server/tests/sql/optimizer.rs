@@ -19,6 +19,25 @@ pub(crate) fn check(setup: &str, cases: &[(&str, &str)]) {
 }
 
 #[test]
+fn ignore_nulls_after_a_call_applies_to_the_outer_function() {
+    let window = |call: &str| format!("SELECT {call} OVER (ORDER BY i) FROM t ORDER BY i");
+    check(
+        "CREATE VIEW t AS SELECT * FROM (VALUES (1, -7), (2, NULL), (3, 0)) t(i, x)",
+        &[
+            (&window("last_value(abs(x) IGNORE NULLS)"), "7 7 0"),
+            (&window("last_value(2 * nullif(x, 0) IGNORE NULLS)"), "-14 -14 -14"),
+            (
+                &window("count(*) + last_value(sum(x) IGNORE NULLS)")
+                    .replace("FROM t", "FROM t GROUP BY i"),
+                "-6 -6 1",
+            ),
+            ("SELECT cardinality(array_agg(abs(x) IGNORE NULLS)) FROM t", "2"),
+            ("SELECT cardinality(array_agg(x) IGNORE NULLS) FROM t", "2"),
+        ],
+    );
+}
+
+#[test]
 fn columns_with_one_name_stay_apart() {
     let setup =
         "COPY (SELECT value AS id, value + 100000 AS cid FROM range(1000)) TO '@/o.parquet';
