@@ -21,7 +21,7 @@ use datafusion::logical_expr::{
 };
 use datafusion::optimizer::AnalyzerRule;
 
-use super::final_types::IMPLICIT;
+use super::final_types::{BESIDE_TEXT, IMPLICIT};
 use super::rewrite_expressions;
 use crate::json::is_json;
 use crate::mixed::{Classes, KeyConversion, TextClass};
@@ -116,8 +116,11 @@ impl<'p> Scope<'p> {
     /// Returns the type of a value before it was implicitly cast. A literal has none, because its text stands for a value of the other operands.
     pub(super) fn source_type(&self, value: &Expr) -> DataType {
         match value {
-            Expr::Cast(it) if it.field.name() != IMPLICIT && it.field.data_type().is_string() => {
-                it.field.data_type().clone()
+            Expr::Cast(Cast { field, .. })
+                if field.data_type().is_string()
+                    && ![IMPLICIT, BESIDE_TEXT].contains(&field.name().as_str()) =>
+            {
+                field.data_type().clone()
             }
             Expr::Alias(Alias { expr, .. }) | Expr::Cast(Cast { expr, .. }) => {
                 self.source_type(expr)
@@ -321,8 +324,16 @@ pub(crate) fn result_classes(plan: &LogicalPlan) -> Vec<Classes> {
 pub(crate) fn misread_columns(change: &DmlStatement) -> Vec<String> {
     let schema = change.target.schema();
     let columns = schema.fields().iter().zip(0..change.input.schema().fields().len());
+    let source_type = |index: usize| match &*change.input {
+        // The planner has cast the value to the type of the column.
+        LogicalPlan::Projection(it) if let Expr::Cast(cast) = it.expr[index].clone().unalias() => {
+            Scope::new(vec![&it.input]).source_type(&cast.expr)
+        }
+        other => output_value(other, index).1,
+    };
     let is_misread = |&(field, index): &(&FieldRef, usize)| {
-        let ((added, source), own) = (output_value(&change.input, index), Classes::of(field));
+        let (added, own) = (output_classes(&change.input, index), Classes::of(field));
+        let source = source_type(index);
         !is_json(field) && own != own.clone().beside(&added, &source)
     };
     columns.filter(is_misread).map(|it| it.0.name().clone()).collect()

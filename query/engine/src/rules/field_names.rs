@@ -33,17 +33,24 @@ pub(crate) fn needs_field_names(statement: &mut Statement, planned: &Result<Logi
     if fields.is_empty() {
         return false;
     }
-    // A name that a subquery lacks has been taken for a column of the outer query.
     let mut subscripts = Subscripts::default();
     visit(statement, &mut subscripts);
     let is_field = |name: &str| {
         fields.values().any(|it| it.eq_ignore_ascii_case(name) && !subscripts.0.contains(it))
     };
-    let mut is_outer = false;
-    each_expression(plan, |it| {
-        is_outer |= matches!(it, Expr::OuterReferenceColumn(_, column) if is_field(&column.name));
+    let mut is_needed = false;
+    each_expression(plan, |expr| {
+        is_needed |= match expr {
+            // A name that a subquery lacks has been taken for a column of the outer query.
+            Expr::OuterReferenceColumn(_, column) => is_field(&column.name),
+            // The names of a row's columns become JSON keys.
+            Expr::ScalarFunction(row) if row.name() == "$json_row" => {
+                row.args.iter().filter_map(Expr::try_as_col).any(|it| fields.contains_key(&it.name))
+            }
+            _ => false,
+        };
     });
-    is_outer || try_visit(statement, &mut FindMatchingByName).is_err()
+    is_needed || try_visit(statement, &mut FindMatchingByName).is_err()
 }
 
 /// Renames each column of a relation that is a nested field without an alias, if no other column has that name.

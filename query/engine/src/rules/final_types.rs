@@ -54,6 +54,9 @@ const OF_DOUBLES: &str = "acos acosh asin asinh atan atan2 atanh cbrt cos cosh c
 /// of a number, and reads a local time in the session's zone.
 pub(crate) const IMPLICIT: &str = "$implicit";
 
+/// The name of the cast of a value that shares a result with text. It works like an explicit cast, but a mixed result keeps the value's type.
+pub(super) const BESIDE_TEXT: &str = "$beside_text";
+
 /// Marks and plans `CASE`, choices, parameters, sums, functions of doubles, casts to `BYTEA` and `AT TIME ZONE`.
 #[derive(Clone, Debug)]
 pub(crate) struct FinalTypes {
@@ -437,6 +440,10 @@ fn implicit_cast(value: Expr, from: &DataType, to: &DataType) -> Expr {
         || matches!(to, DataType::Timestamp(_, Some(_)))
     {
         return implicit(value, to.clone());
+    }
+    if to.is_string() {
+        let field = Field::new(BESIDE_TEXT, to.clone(), true);
+        return Expr::Cast(Cast::new_from_field(Box::new(value), field.into()));
     }
     cast(value, to.clone())
 }

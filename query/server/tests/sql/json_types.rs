@@ -57,7 +57,10 @@ fn a_copy_has_the_original_types_by_any_route() {
         ("SELECT s AS v FROM t WHERE id = 1 GROUP BY ROLLUP (s) ORDER BY 1", "500 -"),
         ("SELECT m -> 's' AS v FROM t WHERE m.s = 'true'", r#"true "true""#),
         ("SELECT CASE WHEN id < 3 THEN s ELSE id END AS v FROM t", r#"500 "500" 3 4"#),
-        ("SELECT lead(s) OVER (ORDER BY id DESC) AS v FROM t", r#""a\"b" "500" 500 -"#),
+        (
+            "SELECT lead(s) OVER (ORDER BY id DESC) AS v FROM t ORDER BY id DESC",
+            r#""a\"b" "500" 500 -"#,
+        ),
         ("SELECT min(s) AS v FROM t GROUP BY id ORDER BY id", all),
         ("SELECT DISTINCT s AS v FROM t WHERE id <> 2 ORDER BY 1", r#"500 "a\"b" -"#),
         ("SELECT (SELECT s FROM t WHERE id = 1) AS v", "500"),
@@ -74,6 +77,28 @@ fn a_copy_has_the_original_types_by_any_route() {
         assert_eq!(copied(&mut local, query), expected, "{query}");
         assert_eq!(local.warnings(), "", "{query}");
     }
+}
+
+#[test]
+fn a_number_or_a_boolean_beside_mixed_values_keeps_its_type() {
+    let mut local = Local::new();
+    local.write("a.jsonl", "{\"id\":1,\"s\":7}\n{\"id\":2,\"s\":\"x\"}");
+    for (query, expected) in [
+        ("SELECT CASE WHEN id = 2 THEN s ELSE 5 END AS v FROM t", r#"5 "x""#),
+        ("SELECT CASE WHEN id = 2 THEN s ELSE id < 2 END AS v FROM t", r#"true "x""#),
+        ("SELECT CASE WHEN id = 2 THEN s ELSE '5' END AS v FROM t", r#"5 "x""#),
+        ("SELECT CASE WHEN id = 2 THEN s ELSE '5'::TEXT END AS v FROM t", r#""5" "x""#),
+        ("SELECT s AS v FROM t UNION ALL SELECT id FROM t ORDER BY 1", r#"1 2 7 "x""#),
+        ("SELECT s AS v FROM t UNION ALL SELECT id::TEXT FROM t ORDER BY 1", r#""1" "2" 7 "x""#),
+    ] {
+        assert_eq!(copied(&mut local, query), expected, "{query}");
+        assert_eq!(local.warnings(), "", "{query}");
+    }
+    local.csv("CREATE TABLE x AS SELECT id, s FROM '@/a.jsonl'");
+    local.warnings();
+    local.csv("INSERT INTO x SELECT id + 2, id FROM '@/a.jsonl'");
+    assert_eq!(local.warnings(), "");
+    assert_eq!(copied(&mut local, "SELECT s AS v FROM x ORDER BY id"), r#"7 "x" 1 2"#);
 }
 
 #[test]
@@ -114,6 +139,18 @@ fn a_repeated_or_truncated_field_has_the_value_of_its_column() {
     assert_eq!(
         copied(&mut local, "SELECT s AS v FROM t WHERE s IS NULL OR s <> ''"),
         r#"1 "2" "None" "é" -"#
+    );
+}
+
+#[test]
+fn a_row_has_the_name_and_the_type_of_a_nested_field() {
+    let shop = Shop::new("USE shop");
+    shop.served.fill("l", 1, RECORDS);
+    let rows =
+        "SELECT to_json(t)::TEXT AS v FROM (SELECT id, m.s FROM l WHERE id < 3) t ORDER BY id";
+    shop.check(
+        rows,
+        "v\n\"{\"\"id\"\":1,\"\"s\"\":true}\"\n\"{\"\"id\"\":2,\"\"s\"\":\"\"true\"\"}\"\n",
     );
 }
 
