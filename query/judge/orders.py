@@ -19,6 +19,13 @@ import duckdb
 KEYS = ["x", "y", "z"]
 FILTERS = ["", "", " WHERE id % 7 <> 1", " WHERE id + x > 3"]
 LIMITS = ["", " LIMIT 3", " LIMIT 3", " LIMIT 9 OFFSET 2"]
+ORDERED = [
+    "SELECT string_agg(v::TEXT, ',' {0}) FROM {rows}",
+    "SELECT z, string_agg(id::TEXT, ',' {0}), any_value(id {0}), sum(v) FROM {rows} GROUP BY z ORDER BY z",
+    "SELECT id, row_number() OVER ({0}), lag(v) OVER ({0}) FROM {rows} ORDER BY id",
+    "SELECT id, row_number() OVER (PARTITION BY z {0}), sum(v) OVER () FROM {rows} ORDER BY id",
+    "SELECT id, sum(v) OVER ({0} ROWS 2 PRECEDING) FROM {rows} ORDER BY id",
+]
 END = "end of result"
 
 
@@ -66,6 +73,13 @@ class Query:
         )
         self.source = f"(SELECT {', '.join(items)} FROM {source}{random.choice(FILTERS)}{sort}) q"
 
+    def inherit(self) -> tuple[str, str]:
+        """Return a statement that relies on the order of a subquery, and its equivalent with an explicit order."""
+        random, order = self.random, f"ORDER BY {', '.join(self.keys(True))}"
+        rows = f"SELECT *, {self.columns[-1]} + 1 AS v FROM {self.source} {order}{random.choice(LIMITS)}"
+        rows, statement = f"({rows}) s{random.choice(FILTERS)}", random.choice(ORDERED)
+        return statement.format("", rows=f"(SELECT id, z, v FROM {rows}) r"), statement.format(order, rows=rows)
+
     def finish(self) -> str:
         """Return a statement whose rows have only one correct order."""
         last, limit, kind = self.columns[-1], self.random.choice(LIMITS), self.random.random()
@@ -79,25 +93,28 @@ class Query:
         return f"SELECT * FROM {self.source} ORDER BY {', '.join(self.keys(True))}{limit}"
 
 
-def generate(random: Random) -> str:
-    """Return a random statement."""
+def generate(random: Random) -> tuple[str, str]:
+    """Return a random statement, in the forms for Pyralog and for DuckDB."""
     query = Query(random)
     for _ in range(random.randint(1, 3)):
         query.enclose()
-    return query.finish()
+    if random.random() < 0.25:
+        return query.inherit()
+    statement = query.finish()
+    return statement, statement
 
 
 def main(program: str, count: int = 300, seed: int = 1) -> int:
     """Run the queries, and return the exit code."""
     random, duck = Random(seed), duckdb.connect()
     rows = [{"id": it} | {key: random.randrange(4) for key in KEYS} for it in random.sample(range(60), 60)]
-    queries = [generate(random) for _ in range(count)]
+    queries, references = zip(*(generate(random) for _ in range(count)), strict=True)
     with tempfile.TemporaryDirectory() as folder:
         path = Path(folder) / "t.jsonl"
         path.write_text("".join(json.dumps(it) + "\n" for it in rows))
         view = f"CREATE VIEW t AS SELECT id, x, y, z FROM '{path}';"
         duck.execute(view)
-        expected = [duck.execute(it).fetchall() for it in queries]
+        expected = [duck.execute(it).fetchall() for it in references]
         script = f"SET datafusion.execution.batch_size = 4; {view}"
         script += "".join(f"{it}; SELECT '{END}';" for it in queries)
         output = subprocess.check_output([program, "sql", "--json", "--threads", "3"], input=script, text=True)

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use datafusion::common::Result;
 use datafusion::common::config::ConfigOptions;
 use datafusion::common::tree_node::{Transformed, TreeNode as _, TreeNodeRecursion};
+use datafusion::datasource::sink::DataSinkExec;
 use datafusion::physical_expr::OrderingRequirements;
 use datafusion::physical_expr_common::physical_expr::is_volatile;
 use datafusion::physical_optimizer::PhysicalOptimizerRule;
@@ -17,6 +18,7 @@ use datafusion::physical_plan::filter::FilterExec;
 use datafusion::physical_plan::limit::GlobalLimitExec;
 use datafusion::physical_plan::projection::ProjectionExec;
 use datafusion::physical_plan::repartition::RepartitionExec;
+use datafusion::physical_plan::scalar_subquery::ScalarSubqueryExec;
 use datafusion::physical_plan::sorts::sort::SortExec;
 use datafusion::physical_plan::sorts::sort_preserving_merge::SortPreservingMergeExec;
 use datafusion::physical_plan::{
@@ -97,7 +99,7 @@ impl PhysicalOptimizerRule for FilterScans {
     }
 }
 
-/// Keeps the rows of a sorted subquery in one stream, if the statement only selects, filters or limits them.
+/// Keeps the rows of a sorted subquery in one stream, if the statement only selects, filters, limits or writes them.
 #[derive(Debug)]
 struct KeepSortedRowsTogether;
 
@@ -117,9 +119,6 @@ impl PhysicalOptimizerRule for KeepSortedRowsTogether {
 
 /// Returns a plan without the repartitions above its last sort, or `None` if other operators follow that sort.
 fn in_one_stream(node: &Plan) -> Result<Option<Plan>> {
-    if node.is::<SortExec>() || node.is::<SortPreservingMergeExec>() {
-        return Ok((node.output_partitioning().partition_count() == 1).then(|| Arc::clone(node)));
-    }
     if node.is::<RepartitionExec>() {
         return in_one_stream(node.children()[0]);
     }
@@ -128,9 +127,21 @@ fn in_one_stream(node: &Plan) -> Result<Option<Plan>> {
         || node.is::<GlobalLimitExec>()
         || node.is::<CoalescePartitionsExec>()
         || node.is::<CooperativeExec>()
-        || node.is::<OpaqueExec>();
-    let input = if keeps_order { in_one_stream(node.children()[0])? } else { None };
-    input.map(|it| replace_children_if_necessary(Arc::clone(node), vec![it])).transpose()
+        || node.is::<OpaqueExec>()
+        || node.is::<ScalarSubqueryExec>()
+        || node.is::<DataSinkExec>();
+    if !keeps_order {
+        // The optimizer omits a sort if its input, such as a window, already has the order.
+        let is_sorted = node.is::<SortExec>()
+            || node.is::<SortPreservingMergeExec>()
+            || node.output_ordering().is_some();
+        let is_single = node.output_partitioning().partition_count() == 1;
+        return Ok((is_sorted && is_single).then(|| Arc::clone(node)));
+    }
+    let mut inputs: Vec<Plan> = node.children().into_iter().cloned().collect();
+    let Some(sorted) = in_one_stream(&inputs[0])? else { return Ok(None) };
+    inputs[0] = sorted;
+    replace_children_if_necessary(Arc::clone(node), inputs).map(Some)
 }
 
 /// Keeps a filter above a projection with a call such as `random()`. Below it, the filter would make a call of its own.

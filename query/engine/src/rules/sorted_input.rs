@@ -1,16 +1,17 @@
-//! Passes the order of a sorted subquery to the aggregates, windows, `unnest` and `DISTINCT ON` that have none of their own.
+//! Passes the order of a sorted subquery to the aggregates, windows, limits, `unnest` and `DISTINCT ON` that have none of their own.
 //!
 //! SQL leaves that order open, but `PostgreSQL` and `DuckDB` keep it, and queries such as `json_agg(t)` or `row_number() OVER ()` rely on it.
 
 use std::sync::Arc;
 
+use datafusion::common::tree_node::TreeNode as _;
 use datafusion::common::{Column, Result};
 use datafusion::functions_window::expr_fn::row_number;
 use datafusion::logical_expr::{
     Distinct, DistinctOn, Expr, LogicalPlan, LogicalPlanBuilder, Sort, SortExpr, WindowFrameUnits,
 };
 
-use super::subquery::with_outer_columns;
+use super::subquery::{has_subquery, with_outer_columns};
 use super::{columns, is_distinct, project, rewrite_expressions, with_inputs};
 use crate::origin::call;
 
@@ -29,6 +30,7 @@ pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
         LogicalPlan::Window(it) if needs_order(&it.window_expr) => false,
         LogicalPlan::Aggregate(it) if needs_order(&it.aggr_expr) => false,
         LogicalPlan::Distinct(Distinct::On(it)) => return distinct_on(it),
+        LogicalPlan::Limit(it) if loses_order(&it.input)? => return sorted_limit(node),
         _ => return Ok(node),
     };
     let Some((input, mut keys)) = with_keys(node.inputs()[0])? else { return Ok(node) };
@@ -49,6 +51,25 @@ pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
         rows = LogicalPlan::Sort(Sort { expr: keys, input: Arc::new(rows), fetch: None });
     }
     project(rows, visible)
+}
+
+/// Returns whether a node is not itself a sort, and its subqueries or outer references become joins, which have no order.
+fn loses_order(node: &LogicalPlan) -> Result<bool> {
+    let is_joined = |it: &LogicalPlan| {
+        Ok(it.contains_outer_reference() || it.expressions().iter().any(has_subquery))
+    };
+    match node {
+        LogicalPlan::Sort(_) => Ok(false),
+        LogicalPlan::Projection(it) if !it.expr.iter().any(has_subquery) => loses_order(&it.input),
+        _ => node.exists(is_joined),
+    }
+}
+
+fn sorted_limit(limit: LogicalPlan) -> Result<LogicalPlan> {
+    let Some((input, keys)) = with_keys(limit.inputs()[0])? else { return Ok(limit) };
+    let (visible, input) = (columns(&limit), Arc::new(input));
+    let sort = LogicalPlan::Sort(Sort { expr: keys, input, fetch: None });
+    project(with_inputs(limit, vec![sort])?, visible)
 }
 
 /// Makes the order of the input decide among the rows that the node's own order leaves equal.

@@ -100,7 +100,7 @@ fn subquery(expr: &Expr) -> Option<Arc<LogicalPlan>> {
     }
 }
 
-fn has_subquery(expr: &Expr) -> bool {
+pub(super) fn has_subquery(expr: &Expr) -> bool {
     expr.exists(|it| Ok(subquery(it).is_some())).unwrap_or(false)
 }
 

@@ -68,6 +68,34 @@ fn a_window_and_distinct_on_use_the_order_of_their_input() {
 }
 
 #[test]
+fn a_limit_uses_the_order_of_its_input_despite_correlation_or_subqueries() {
+    let each = |value: &str| format!("SELECT {value} FROM range(2) o(j) ORDER BY j");
+    check(
+        SORTED,
+        &[
+            (&each("(SELECT i FROM s WHERE k = j LIMIT 1)"), "4 5"),
+            (&each("(SELECT i FROM s WHERE k <> j LIMIT 1 OFFSET 1)"), "3 2"),
+            (
+                &each("(SELECT i FROM (SELECT * FROM s WHERE k = j ORDER BY i DESC) t LIMIT 1)"),
+                "4 5",
+            ),
+            (
+                &each(
+                    "(SELECT string_agg(i::TEXT, '') FROM (SELECT i FROM s WHERE k = j LIMIT 2) t)",
+                ),
+                "42 53",
+            ),
+            (
+                "SELECT i FROM range(2) o(j), LATERAL (SELECT i FROM s WHERE k = j LIMIT 2) t ORDER BY i",
+                "2 3 4 5",
+            ),
+            ("SELECT i FROM s WHERE i IN (SELECT * FROM range(5)) LIMIT 3", "4 3 2"),
+            ("SELECT i, (SELECT sum(i) FROM s WHERE k = a.k) FROM s a LIMIT 3", "5,9 4,6 3,9"),
+        ],
+    );
+}
+
+#[test]
 fn unnest_keeps_the_order_of_its_input() {
     check(
         SORTED,
@@ -82,6 +110,39 @@ fn unnest_keeps_the_order_of_its_input() {
             ("SELECT i, unnest([k]) AS e FROM s ORDER BY e, i LIMIT 2", "0,0 2,0"),
         ],
     );
+}
+
+#[test]
+fn a_result_and_its_copies_keep_the_order_of_many_batches() {
+    let mut local = Local::new();
+    local.csv(
+        "COPY (SELECT i * 7 % 1000 AS i, md5(i::TEXT) AS t FROM range(1000) r(i)) TO '@/t.jsonl';
+         SET datafusion.execution.batch_size = 4; CREATE VIEW t AS SELECT i, t FROM '@/t.jsonl'",
+    );
+    let numbers = |text: &str| -> Vec<String> {
+        let lines = text.lines().map(|it| it.trim_start_matches(r#"{"i":"#));
+        lines
+            .filter_map(|it| Some(it.split_once(',')?.0.to_owned()))
+            .filter(|it| it != "i")
+            .collect()
+    };
+    let expected: Vec<_> = (0..1000).map(|it| it.to_string()).collect();
+    for query in [
+        "SELECT i, t FROM t ORDER BY i",
+        "SELECT i, max(t) AS t FROM t GROUP BY i ORDER BY i",
+        "SELECT i, lag(t) OVER (ORDER BY i), 0 FROM t ORDER BY i",
+        "SELECT i, t FROM t WHERE i <= (SELECT max(i) FROM t) ORDER BY i",
+        "SELECT i, md5(t), (SELECT max(i) FROM t) FROM (SELECT * FROM t ORDER BY i) s",
+        "SELECT i, md5(t) FROM (SELECT *, rank() OVER (ORDER BY i) AS r FROM t ORDER BY i) s WHERE r > 0",
+        "SELECT i, md5(i::TEXT) FROM range(1000) r(i) ORDER BY i",
+    ] {
+        assert_eq!(numbers(&local.csv(query)), expected, "{query}");
+        for name in ["out.jsonl", "out.csv"] {
+            local.csv(&format!("COPY ({query}) TO '@/{name}'"));
+            let text = std::fs::read_to_string(local.path(name)).unwrap();
+            assert_eq!(numbers(&text), expected, "{query} in {name}");
+        }
+    }
 }
 
 #[test]
