@@ -21,7 +21,7 @@ use datafusion::logical_expr::{
 };
 use datafusion::optimizer::AnalyzerRule;
 
-use super::final_types::{BESIDE_TEXT, IMPLICIT};
+use super::final_types::{BESIDE_MIXED, BESIDE_TEXT, IMPLICIT};
 use super::rewrite_expressions;
 use crate::json::is_json;
 use crate::mixed::{Classes, KeyConversion, TextClass};
@@ -67,6 +67,7 @@ impl<'p> Scope<'p> {
             {
                 self.classes(&it.expr)
             }
+            Expr::Cast(it) if it.field.name() == BESIDE_MIXED => TextClass::Mixed.into(),
             Expr::Cast(it) if is_json(&it.field) => TextClass::Json.into(),
             Expr::Column(column) => self.column_classes(column),
             Expr::OuterReferenceColumn(field, _) => Classes::of(field),
@@ -118,7 +119,7 @@ impl<'p> Scope<'p> {
         match value {
             Expr::Cast(Cast { field, .. })
                 if field.data_type().is_string()
-                    && ![IMPLICIT, BESIDE_TEXT].contains(&field.name().as_str()) =>
+                    && ![IMPLICIT, BESIDE_TEXT, BESIDE_MIXED].contains(&field.name().as_str()) =>
             {
                 field.data_type().clone()
             }

@@ -57,6 +57,9 @@ pub(crate) const IMPLICIT: &str = "$implicit";
 /// The name of the cast of a value that shares a result with text. It works like an explicit cast, but a mixed result keeps the value's type.
 pub(super) const BESIDE_TEXT: &str = "$beside_text";
 
+/// The name of such a cast if its result is mixed.
+pub(super) const BESIDE_MIXED: &str = "$beside_mixed";
+
 /// Marks and plans `CASE`, choices, parameters, sums, functions of doubles, casts to `BYTEA` and `AT TIME ZONE`.
 #[derive(Clone, Debug)]
 pub(crate) struct FinalTypes {
@@ -442,10 +445,14 @@ fn implicit_cast(value: Expr, from: &DataType, to: &DataType) -> Expr {
         return implicit(value, to.clone());
     }
     if to.is_string() {
-        let field = Field::new(BESIDE_TEXT, to.clone(), true);
-        return Expr::Cast(Cast::new_from_field(Box::new(value), field.into()));
+        return beside_text(value, to.clone());
     }
     cast(value, to.clone())
+}
+
+/// Returns a cast that is marked as [`BESIDE_TEXT`].
+pub(super) fn beside_text(value: Expr, to: DataType) -> Expr {
+    Expr::Cast(Cast::new_from_field(Box::new(value), Field::new(BESIDE_TEXT, to, true).into()))
 }
 
 /// Converts text to dates, and fails if that would drop a time of day.

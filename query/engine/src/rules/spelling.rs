@@ -9,9 +9,7 @@ use datafusion::arrow::datatypes::DataType;
 use datafusion::common::tree_node::Transformed;
 use datafusion::common::{DFSchema, Result};
 use datafusion::logical_expr::planner::{ExprPlanner, PlannerResult, RawBinaryExpr};
-use datafusion::logical_expr::{
-    Cast, Expr, ExprSchemable as _, LogicalPlan, Operator, TryCast, cast,
-};
+use datafusion::logical_expr::{Cast, Expr, ExprSchemable as _, LogicalPlan, Operator, TryCast};
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{
     self, BinaryOperator, NamedWindowExpr, Value, VisitorMut, WindowFrameBound, WindowSpec,
@@ -19,7 +17,7 @@ use datafusion::sql::sqlparser::ast::{
 };
 
 use super::arithmetic::mark;
-use super::final_types::implicit;
+use super::final_types::{beside_text, implicit};
 use super::literals::{Exact, ExactValues, Size};
 use super::{call_parts, input_schema, rewrite_expressions};
 use crate::statement::visit;
@@ -131,7 +129,7 @@ pub(crate) fn exact_texts(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>>
             for operand in text_operands(&mut expr) {
                 if let Some(Exact { value, .. }) = values.of(operand) {
                     let is_list = value.get_type(&schema)?.is_nested();
-                    *operand = if is_list { value } else { cast(value, DataType::Utf8) };
+                    *operand = if is_list { value } else { beside_text(value, DataType::Utf8) };
                     is_changed = true;
                 }
             }

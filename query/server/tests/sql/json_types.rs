@@ -88,6 +88,24 @@ fn a_number_or_a_boolean_beside_mixed_values_keeps_its_type() {
         ("SELECT CASE WHEN id = 2 THEN s ELSE id < 2 END AS v FROM t", r#"true "x""#),
         ("SELECT CASE WHEN id = 2 THEN s ELSE '5' END AS v FROM t", r#"5 "x""#),
         ("SELECT CASE WHEN id = 2 THEN s ELSE '5'::TEXT END AS v FROM t", r#""5" "x""#),
+        ("SELECT CASE WHEN id = 2 THEN s ELSE id * 1.10 END AS v FROM t", r#"1.10 "x""#),
+        ("SELECT s AS v FROM t UNION ALL SELECT id * 1.10 FROM t ORDER BY 1", r#"1.10 2.20 7 "x""#),
+        (
+            "SELECT 1 AS v UNION ALL SELECT 2.5 UNION ALL SELECT s FROM t ORDER BY 1",
+            r#"1 2.5 7 "x""#,
+        ),
+        (
+            "SELECT 1 AS v UNION SELECT NULL UNION SELECT 'a' UNION SELECT s FROM t ORDER BY 1",
+            r#"1 7 "a" "x" -"#,
+        ),
+        (
+            "SELECT 1 AS v UNION SELECT trim('2') UNION ALL SELECT s FROM t ORDER BY 1",
+            r#"1 "2" 7 "x""#,
+        ),
+        (
+            "SELECT 1 AS v UNION ALL BY NAME SELECT trim('2') AS v UNION ALL BY NAME SELECT s AS v FROM t ORDER BY 1",
+            r#"1 "2" 7 "x""#,
+        ),
         ("SELECT s AS v FROM t UNION ALL SELECT id FROM t ORDER BY 1", r#"1 2 7 "x""#),
         ("SELECT s AS v FROM t UNION ALL SELECT id::TEXT FROM t ORDER BY 1", r#""1" "2" 7 "x""#),
     ] {

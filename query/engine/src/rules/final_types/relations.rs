@@ -10,7 +10,8 @@ use datafusion::logical_expr::planner::{
     PlannedRelation, RelationPlanner, RelationPlannerContext, RelationPlanning,
 };
 use datafusion::logical_expr::{
-    Distinct, Expr, ExprSchemable as _, LogicalPlan, LogicalPlanBuilder, Projection, Union, cast,
+    Cast, Distinct, Expr, ExprSchemable as _, LogicalPlan, LogicalPlanBuilder, Projection, Union,
+    cast,
 };
 use datafusion::sql::parser::{CopyToSource, CopyToStatement, Statement};
 use datafusion::sql::sqlparser::ast::{
@@ -18,7 +19,12 @@ use datafusion::sql::sqlparser::ast::{
     VisitorMut,
 };
 
-use super::{FINAL, check_dates, common_type, implicit, implicit_cast, needs_cast, unify_times};
+use super::{
+    BESIDE_MIXED, BESIDE_TEXT, FINAL, IMPLICIT, check_dates, common_type, implicit, implicit_cast,
+    needs_cast, unify_times,
+};
+use crate::mixed::TextClass;
+use crate::rules::classes::output_classes;
 use crate::rules::literals::Stage;
 use crate::rules::operands::{Conversion, Operand, align_results};
 use crate::rules::selects::{each_values, query_of, quoted, select_from};
@@ -185,7 +191,15 @@ pub fn unify_unions(plan: LogicalPlan) -> Result<LogicalPlan> {
             let plan = unify_branches(plan, &mut columns)?;
             columns.iter().try_for_each(|it| check_dates(&it.types))?;
             match columns.iter().map(UnionColumn::target).collect::<Option<Vec<_>>>() {
-                Some(targets) => cast_branches(plan, &targets),
+                Some(targets) => {
+                    let plan = cast_branches(plan, &targets)?;
+                    let is_mixed = |it: &usize| {
+                        targets[*it].1.is_string()
+                            && output_classes(&plan, *it).own() == TextClass::Mixed
+                    };
+                    let mixed: Vec<_> = (0..targets.len()).filter(is_mixed).collect();
+                    mark_mixed(plan, &mixed)
+                }
                 // The analyzer reports the types that do not match.
                 None => Ok(plan),
             }
@@ -344,6 +358,36 @@ fn cast_branches(plan: LogicalPlan, types: &[(Conversion, DataType)]) -> Result<
         });
         *schema =
             Arc::new(DFSchema::new_with_metadata(fields.collect(), schema.metadata().clone())?);
+    }
+    Ok(plan)
+}
+
+/// Marks the converted values of these columns as mixed in each branch. An inner union would otherwise make them plain text.
+fn mark_mixed(mut plan: LogicalPlan, columns: &[usize]) -> Result<LogicalPlan> {
+    if is_union(&plan) {
+        return Ok(plan.map_children(|it| mark_mixed(it, columns).map(Transformed::yes))?.data);
+    }
+    let LogicalPlan::Projection(select) = &mut plan else { return Ok(plan) };
+    let mut passed = Vec::new();
+    for index in columns {
+        let mut value = match &mut select.expr[*index] {
+            Expr::Alias(it) => &mut *it.expr,
+            other => other,
+        };
+        if let Expr::Cast(Cast { expr, field }) = value {
+            match field.name().as_str() {
+                BESIDE_TEXT => Arc::make_mut(field).set_name(BESIDE_MIXED),
+                IMPLICIT => {}
+                _ => continue,
+            }
+            value = expr;
+        }
+        // `BY NAME` has a projection above an inner union.
+        let (column, input) = (value.try_as_col(), select.input.schema());
+        passed.extend(column.and_then(|it| input.maybe_index_of_column(it)));
+    }
+    if is_union(&select.input) {
+        select.input = Arc::new(mark_mixed((*select.input).clone(), &passed)?);
     }
     Ok(plan)
 }
