@@ -168,6 +168,7 @@ pub use rows::{ExpandRowComparisons, elements as row_elements};
 pub use series::series_rows;
 pub(crate) use set_operands::NameMatchedItems;
 pub(crate) use sets::correct_set_operations;
+pub(crate) use sorted_input::{has_no_keys, needs_order};
 pub(crate) use source_text::{
     CellText, MarkTextOperands, StoredCells, use_cell_text, use_json_types, with_json_types,
 };

@@ -23,7 +23,6 @@ const POSITIONAL: &str =
 const RANKS: &str = "cume_dist dense_rank percent_rank rank";
 
 pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
-    let needs_order = |calls: &[Expr]| calls.iter().any(|it| lacks_order(&it.clone().unalias()));
     let keeps_order = match &node {
         LogicalPlan::Unnest(_) => true,
         LogicalPlan::Window(it) if it.window_expr.iter().all(has_no_keys) => true,
@@ -92,7 +91,8 @@ fn distinct_on(node: &DistinctOn) -> Result<LogicalPlan> {
     Ok(LogicalPlan::Distinct(Distinct::On(DistinctOn { sort_expr, input, ..node.clone() })))
 }
 
-fn has_no_keys(call: &Expr) -> bool {
+/// Returns whether an expression is a window call without `PARTITION BY` and `ORDER BY`.
+pub(crate) fn has_no_keys(call: &Expr) -> bool {
     matches!(call.clone().unalias(), Expr::WindowFunction(it) if it.params.partition_by.is_empty() && it.params.order_by.is_empty())
 }
 
@@ -103,6 +103,11 @@ fn ordered(mut expr: Expr, keys: &[SortExpr]) -> Expr {
         _ => {}
     }
     expr
+}
+
+/// Returns whether any of these aggregates or windows depends on the order of its input.
+pub(crate) fn needs_order(calls: &[Expr]) -> bool {
+    calls.iter().any(|it| lacks_order(&it.clone().unalias()))
 }
 
 /// Returns whether an expression is a call that depends on the order of its rows, but has no `ORDER BY`.

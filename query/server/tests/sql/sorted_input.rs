@@ -146,6 +146,22 @@ fn a_result_and_its_copies_keep_the_order_of_many_batches() {
 }
 
 #[test]
+fn unnest_and_a_window_without_keys_use_the_order_of_a_table() {
+    check(
+        "COPY (SELECT i FROM range(2000) r(i)) TO '@/t.parquet';
+         SET datafusion.execution.batch_size = 4; CREATE VIEW t AS SELECT i FROM '@/t.parquet' WHERE md5(i::TEXT) <> ''",
+        &[
+            ("SELECT unnest([i, -i]) FROM t LIMIT 3 OFFSET 3000", "1500 -1500 1501"),
+            ("SELECT i, count(*) OVER () FROM t LIMIT 2 OFFSET 1500", "1500,2000 1501,2000"),
+            (
+                "SELECT count(*) FROM (SELECT i, row_number() OVER () AS n, lag(i) OVER () AS p FROM t) s WHERE n = i + 1 AND p = i - 1",
+                "1999",
+            ),
+        ],
+    );
+}
+
+#[test]
 fn the_first_list_of_each_group_fits_in_memory() {
     check(
         "CREATE VIEW t AS SELECT i, [i, 1] AS l FROM range(30000) r(i)",
