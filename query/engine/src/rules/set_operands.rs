@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::ops::ControlFlow::{self, Continue};
 use std::sync::Arc;
 
-use datafusion::common::Result;
+use datafusion::common::{DFSchemaRef, Result, ScalarValue};
 use datafusion::logical_expr::{
-    Distinct, Expr as Logical, LogicalPlan, LogicalPlanBuilder, Projection,
+    Distinct, Expr as Logical, LogicalPlan, LogicalPlanBuilder, Projection, Union, lit,
 };
 use datafusion::sql::sqlparser::ast::{
     Expr, Ident, ObjectNamePart, PipeOperator, Query, SelectItem, SetExpr, SetOperator,
@@ -129,6 +129,43 @@ pub(super) fn match_without_case(plan: LogicalPlan) -> Result<LogicalPlan> {
     });
     let right = Projection::try_new(renamed.collect(), Arc::new(right))?;
     LogicalPlanBuilder::from(left).union_by_name(LogicalPlan::Projection(right))?.build()
+}
+
+/// Gives each operand in a chain of `UNION BY NAME` the columns of `result`, so that an inner union needs no types of its own.
+/// Returns `None` for any other plan.
+pub(super) fn with_all_names(
+    plan: &LogicalPlan,
+    result: &DFSchemaRef,
+) -> Result<Option<LogicalPlan>> {
+    let union = match plan {
+        LogicalPlan::Distinct(Distinct::All(input)) => {
+            let rows = with_all_names(input, result)?;
+            return Ok(rows.map(|it| LogicalPlan::Distinct(Distinct::All(it.into()))));
+        }
+        LogicalPlan::Union(it) => it,
+        _ => return Ok(None),
+    };
+    let mut inputs = Vec::new();
+    for input in &union.inputs {
+        let select = match &**input {
+            LogicalPlan::Projection(it) if Arc::ptr_eq(&it.schema, &union.schema) => it,
+            _ => return Ok(None),
+        };
+        let item = |name: &String| match select.schema.index_of_column_by_name(None, name) {
+            Some(index) => select.expr[index].clone(),
+            None => lit(ScalarValue::Null).alias(name),
+        };
+        let operand = match with_all_names(&select.input, result)? {
+            Some(inner) => inner,
+            None => LogicalPlan::Projection(Projection::try_new_with_schema(
+                result.fields().iter().map(|it| item(it.name())).collect(),
+                Arc::clone(&select.input),
+                Arc::clone(result),
+            )?),
+        };
+        inputs.push(Arc::new(operand));
+    }
+    Ok(Some(LogicalPlan::Union(Union { inputs, schema: Arc::clone(result) })))
 }
 
 pub(super) fn is_piped_by_name(operator: &PipeOperator) -> bool {

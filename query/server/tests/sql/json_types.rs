@@ -120,6 +120,15 @@ fn a_number_or_a_boolean_beside_mixed_values_keeps_its_type() {
 }
 
 #[test]
+fn a_chain_of_unions_by_name_does_not_convert_its_first_operands() {
+    let mut local = local();
+    local.write("b.jsonl", r#"{"s":1.5,"b":true}"#);
+    let query = "SELECT s AS v FROM (SELECT 9007199254740993 AS s UNION BY NAME SELECT 0 AS a, 500 AS s
+        UNION BY NAME SELECT b, s FROM '@/b.jsonl' UNION BY NAME SELECT s, 0 AS A FROM t WHERE id = 3) u ORDER BY 1";
+    assert_eq!(copied(&mut local, query), r#"1.5 500 9007199254740993 "a\"b""#);
+}
+
+#[test]
 fn many_columns_keep_their_types_in_a_union() {
     let mut local = Local::new();
     let record = |value: &str| {

@@ -20,7 +20,7 @@ use datafusion::sql::sqlparser::ast::{
 };
 
 use super::{
-    BESIDE_MIXED, BESIDE_TEXT, FINAL, IMPLICIT, check_dates, common_type, implicit, implicit_cast,
+    BESIDE_MIXED, BESIDE_TEXT, FINAL, check_dates, common_type, implicit, implicit_cast,
     needs_cast, unify_times,
 };
 use crate::mixed::TextClass;
@@ -28,7 +28,7 @@ use crate::rules::classes::output_classes;
 use crate::rules::literals::Stage;
 use crate::rules::operands::{Conversion, Operand, align_results};
 use crate::rules::selects::{each_values, query_of, quoted, select_from};
-use crate::rules::set_operands::match_without_case;
+use crate::rules::set_operands::{match_without_case, with_all_names};
 use crate::rules::sets::{is_set_operation, select_list};
 use crate::statement::visit;
 
@@ -187,6 +187,7 @@ pub fn unify_unions(plan: LogicalPlan) -> Result<LogicalPlan> {
     match plan {
         LogicalPlan::Union(_) => {
             let plan = match_without_case(plan)?;
+            let plan = with_all_names(&plan, plan.schema())?.unwrap_or(plan);
             let mut columns = vec![UnionColumn::default(); plan.schema().fields().len()];
             let plan = unify_branches(plan, &mut columns)?;
             columns.iter().try_for_each(|it| check_dates(&it.types))?;
@@ -367,27 +368,14 @@ fn mark_mixed(mut plan: LogicalPlan, columns: &[usize]) -> Result<LogicalPlan> {
     if is_union(&plan) {
         return Ok(plan.map_children(|it| mark_mixed(it, columns).map(Transformed::yes))?.data);
     }
-    let LogicalPlan::Projection(select) = &mut plan else { return Ok(plan) };
-    let mut passed = Vec::new();
     for index in columns {
-        let mut value = match &mut select.expr[*index] {
-            Expr::Alias(it) => &mut *it.expr,
-            other => other,
-        };
-        if let Expr::Cast(Cast { expr, field }) = value {
-            match field.name().as_str() {
-                BESIDE_TEXT => Arc::make_mut(field).set_name(BESIDE_MIXED),
-                IMPLICIT => {}
-                _ => continue,
-            }
-            value = expr;
+        if let LogicalPlan::Projection(select) = &mut plan
+            && let Expr::Alias(item) = &mut select.expr[*index]
+            && let Expr::Cast(Cast { field, .. }) = &mut *item.expr
+            && field.name() == BESIDE_TEXT
+        {
+            Arc::make_mut(field).set_name(BESIDE_MIXED);
         }
-        // `BY NAME` has a projection above an inner union.
-        let (column, input) = (value.try_as_col(), select.input.schema());
-        passed.extend(column.and_then(|it| input.maybe_index_of_column(it)));
-    }
-    if is_union(&select.input) {
-        select.input = Arc::new(mark_mixed((*select.input).clone(), &passed)?);
     }
     Ok(plan)
 }
