@@ -129,7 +129,9 @@ impl RecordTable {
             .push(TableColumn { field: kind.field(name), source: Source::Field(path, kind) });
         let mut added = self.irregular_parts.clone();
         added.retain(|it| it.is_varying && it.path[0] == Selector::Field(column.to_owned()));
-        added.iter_mut().for_each(|it| it.path[0] = Selector::Field(name.to_owned()));
+        for part in &mut added {
+            part.path[0] = Selector::Field(name.to_owned());
+        }
         let irregular_parts = [self.irregular_parts, added].concat();
         Some(Self { irregular_parts, ..Self::new(self.origin, self.columns) })
     }

@@ -9,7 +9,7 @@ use datafusion::functions::core::expr_fn::coalesce;
 use datafusion::functions_aggregate::first_last::first_value_udaf;
 use datafusion::logical_expr::expr::{AggregateFunction, Alias};
 use datafusion::logical_expr::utils::merge_schema;
-use datafusion::logical_expr::{Expr, ExprSchemable as _, LogicalPlan, Subquery, when};
+use datafusion::logical_expr::{Expr, ExprSchemable as _, LogicalPlan, SortExpr, Subquery, when};
 
 use super::json::beside_json;
 use super::trace::{ADDED, Purpose, Trace, check_untraced, text_beside};
@@ -148,19 +148,8 @@ impl<'t> Inputs<'t> {
                 Ok(Some(Expr::ScalarSubquery(Subquery { subquery, ..it.clone() })))
             }
             (Expr::AggregateFunction(it), (name @ ("min" | "max"), [key])) => {
-                let (filter, order) =
-                    (it.params.filter.clone(), vec![key.clone().sort(name == "min", false)]);
-                Ok(self.text(key, purpose)?.map(|text| {
-                    let first = first_value_udaf();
-                    Expr::AggregateFunction(AggregateFunction::new_udf(
-                        first,
-                        vec![text],
-                        false,
-                        filter,
-                        order,
-                        None,
-                    ))
-                }))
+                let order = key.clone().sort(name == "min", false);
+                Ok(self.text(key, purpose)?.map(|text| first_by(text, order, it)))
             }
             (Expr::Case(case), _) => {
                 let mut case = case.clone();
@@ -230,7 +219,7 @@ impl<'t> Inputs<'t> {
                     return Ok(false);
                 }
                 let source = (scope.classes(value), scope.source_type(value));
-                *value = beside_json(std::mem::take(value), &own, source);
+                *value = beside_json(std::mem::take(value), &own, &source);
             }
             return Ok(true);
         }
@@ -260,4 +249,17 @@ impl<'t> Inputs<'t> {
         self.texts.insert(key, text.clone());
         Ok(text)
     }
+}
+
+/// Returns the first value in an order, among the rows that `call` aggregates.
+fn first_by(value: Expr, order: SortExpr, call: &AggregateFunction) -> Expr {
+    let (function, filter) = (first_value_udaf(), call.params.filter.clone());
+    Expr::AggregateFunction(AggregateFunction::new_udf(
+        function,
+        vec![value],
+        false,
+        filter,
+        vec![order],
+        None,
+    ))
 }

@@ -95,7 +95,7 @@ fn restored(value: &Expr, inputs: &mut Inputs<'_>) -> Result<Option<Expr>> {
 }
 
 /// Converts a value that is an alternative to JSON text. It has the type `own`, and had the type `source` before any cast.
-pub(super) fn beside_json(value: Expr, own: &DataType, source: (Classes, DataType)) -> Expr {
+pub(super) fn beside_json(value: Expr, own: &DataType, source: &(Classes, DataType)) -> Expr {
     let (name, class) = match (source.0.written(), source.1.is_string()) {
         (TextClass::Json | TextClass::Ambiguous, _) => return value,
         _ if !own.is_string() => return value,

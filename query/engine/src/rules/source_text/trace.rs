@@ -225,7 +225,7 @@ impl Trace {
                 }
                 (None, Purpose::Json) if own.is_nested() => return Ok(None),
                 (None, Purpose::Json) => {
-                    ((**branch).clone(), beside_json(value, own, output_value(branch, index)))
+                    ((**branch).clone(), beside_json(value, own, &output_value(branch, index)))
                 }
                 (None, _) => ((**branch).clone(), text_beside(&cells, value, own)),
             };
