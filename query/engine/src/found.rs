@@ -5,14 +5,11 @@ use std::sync::Arc;
 
 use datafusion::catalog::TableProvider;
 use datafusion::common::TableReference;
-use datafusion::common::tree_node::TreeNodeRecursion;
-use datafusion::logical_expr::LogicalPlan;
 
 use crate::file::{Files, listing_table};
 use crate::log::Log;
 use crate::materialized::View;
 use crate::materialized::ViewResult;
-use crate::rules::{has_no_keys, needs_order};
 use crate::schema::RecordSchema;
 use crate::table::RecordTable;
 
@@ -66,34 +63,3 @@ pub fn is_log_or_file(table: &dyn TableProvider) -> bool {
 
 /// The tables that are registered for the duration of one statement.
 pub(crate) type Tables = BTreeMap<TableReference, ResolvedTable>;
-
-/// Returns whether the result of a plan, or a window in it such as `row_number() OVER ()`, shows the order of a table. Such a plan runs
-/// in a single stream, so that its rows are in log order and `LIMIT` is deterministic.
-pub(crate) fn is_in_order(plan: &LogicalPlan) -> bool {
-    let find = |node: &LogicalPlan| match node {
-        LogicalPlan::Window(it) if needs_order(&it.window_expr) && has_table_order(node) => {
-            Ok(TreeNodeRecursion::Stop)
-        }
-        _ => Ok(TreeNodeRecursion::Continue),
-    };
-    has_table_order(plan) || matches!(plan.apply_with_subqueries(find), Ok(TreeNodeRecursion::Stop))
-}
-
-/// Returns whether a plan returns the rows of one table in their order.
-fn has_table_order(plan: &LogicalPlan) -> bool {
-    match plan {
-        LogicalPlan::TableScan(_) => true,
-        LogicalPlan::Window(it) => {
-            it.window_expr.iter().all(has_no_keys) && has_table_order(&it.input)
-        }
-        LogicalPlan::Projection(_)
-        | LogicalPlan::Filter(_)
-        | LogicalPlan::Limit(_)
-        | LogicalPlan::Unnest(_)
-        | LogicalPlan::SubqueryAlias(_)
-        | LogicalPlan::Explain(_)
-        | LogicalPlan::Analyze(_)
-        | LogicalPlan::Copy(_) => plan.inputs().into_iter().all(has_table_order),
-        _ => false,
-    }
-}

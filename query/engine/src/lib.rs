@@ -64,6 +64,7 @@ pub mod statement;
 mod stores;
 mod syntax;
 mod table;
+mod table_order;
 pub mod tensors;
 mod time_text;
 mod to_char;

@@ -23,7 +23,7 @@ use datafusion::common::{DataFusionError, Result, ScalarValue, TableReference};
 use datafusion::execution::TaskContext;
 use datafusion::execution::disk_manager::DiskManager;
 use datafusion::execution::session_state::SessionState;
-use datafusion::logical_expr::{Expr, LogicalPlan};
+use datafusion::logical_expr::{DdlStatement, Expr, LogicalPlan};
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::prelude::SessionContext;
 use datafusion::sql::parser::Statement;
@@ -41,7 +41,7 @@ use crate::export::ExportFormat;
 use crate::failure::{Failure, explain};
 pub use crate::file::Warnings;
 use crate::follow::CollectedRows;
-use crate::found::{ResolvedTable, Tables, is_in_order};
+use crate::found::{ResolvedTable, Tables};
 pub use crate::inference::ProgressListener;
 use crate::insert::Insert;
 use crate::limits::RUNS_MAX;
@@ -51,6 +51,7 @@ use crate::search::settings::SearchSettings;
 use crate::settings::Settings;
 use crate::statement::{analyzed, exclude_value_column};
 pub use crate::syntax::{parse, parse_statement, parse_with};
+use crate::table_order::is_in_order;
 use crate::usage::{Extent, Usage};
 pub use crate::views::{Definition, Definitions, Views};
 pub use embedding::{Rewrites, SchemaProbe, StatementRewrite};
@@ -500,8 +501,14 @@ impl Session {
         plan: LogicalPlan,
         is_single: bool,
     ) -> Result<(Arc<dyn ExecutionPlan>, Arc<TaskContext>)> {
-        let frame = Box::pin(self.context.execute_logical_plan(plan)).await?;
-        let (mut state, plan) = frame.into_parts();
+        let context = match plan {
+            // The query of a new table runs in the next step. Both contexts have the same catalog.
+            LogicalPlan::Ddl(DdlStatement::CreateMemoryTable(_)) if is_single => {
+                SessionContext::new_with_state(self.single_stream_state())
+            }
+            _ => self.context.clone(),
+        };
+        let (mut state, plan) = Box::pin(context.execute_logical_plan(plan)).await?.into_parts();
         if is_single {
             state = self.single_stream_state();
         }

@@ -34,6 +34,7 @@ use crate::log::{Log, PartitionRange};
 use crate::operators::HookExec;
 use crate::scan::Scan;
 use crate::table::AllStreams;
+use crate::table_order::has_table_order;
 
 type Plan = Arc<dyn ExecutionPlan>;
 
@@ -84,14 +85,8 @@ pub(super) fn is_indivisible(plan: &Plan) -> bool {
 
 /// Returns whether a `LIMIT` or an `OFFSET` selects records by their order in a log, which a divided scan does not keep.
 pub(super) fn depends_on_log_order(plan: &LogicalPlan) -> Result<bool> {
-    fn has_log_order(plan: &LogicalPlan) -> bool {
-        use LogicalPlan::{Filter, Projection, SubqueryAlias, TableScan, Unnest};
-        matches!(plan, TableScan(_))
-            || matches!(plan, Filter(_) | Projection(_) | SubqueryAlias(_) | Unnest(_))
-                && plan.inputs().into_iter().any(has_log_order)
-    }
     let searched = plan.apply_with_subqueries(|node| match node {
-        LogicalPlan::Limit(limit) if has_log_order(&limit.input) => Ok(TreeNodeRecursion::Stop),
+        LogicalPlan::Limit(limit) if has_table_order(&limit.input) => Ok(TreeNodeRecursion::Stop),
         _ => Ok(TreeNodeRecursion::Continue),
     });
     Ok(searched? == TreeNodeRecursion::Stop)

@@ -146,12 +146,16 @@ fn a_result_and_its_copies_keep_the_order_of_many_batches() {
 }
 
 #[test]
-fn unnest_and_a_window_without_keys_use_the_order_of_a_table() {
+fn limits_unnest_and_windows_without_keys_use_the_order_of_a_table() {
     check(
         "COPY (SELECT i FROM range(2000) r(i)) TO '@/t.parquet';
          SET datafusion.execution.batch_size = 4; CREATE VIEW t AS SELECT i FROM '@/t.parquet' WHERE md5(i::TEXT) <> ''",
         &[
             ("SELECT unnest([i, -i]) FROM t LIMIT 3 OFFSET 3000", "1500 -1500 1501"),
+            ("SELECT min(i), max(i) FROM (SELECT i FROM t LIMIT 900 OFFSET 1000) s", "1000,1899"),
+            ("CREATE TABLE a AS SELECT i FROM t LIMIT 900 OFFSET 1000; SELECT min(i), max(i) FROM a", "1000,1899"),
+            ("INSERT INTO a SELECT i FROM t LIMIT 900 OFFSET 100; SELECT count(DISTINCT i), min(i) FROM a", "1800,100"),
+            ("CREATE TABLE b AS SELECT i, row_number() OVER () AS n FROM t; SELECT count(*) FROM b WHERE n = i + 1", "2000"),
             ("SELECT i, count(*) OVER () FROM t LIMIT 2 OFFSET 1500", "1500,2000 1501,2000"),
             (
                 "SELECT count(*) FROM (SELECT i, row_number() OVER () AS n, lag(i) OVER () AS p FROM t) s WHERE n = i + 1 AND p = i - 1",

@@ -1,0 +1,48 @@
+//! Finds the plans whose results depend on the order of the records in a log or a file.
+
+use datafusion::common::tree_node::TreeNodeRecursion;
+use datafusion::logical_expr::{
+    DdlStatement, DmlStatement, FetchType, LogicalPlan, SkipType, WriteOp,
+};
+
+use crate::rules::{has_no_keys, needs_order};
+
+/// Returns whether the result of a plan, a limit in it, or a window such as `row_number() OVER ()` shows the order of a table.
+/// Such a plan runs in a single stream, so that its rows are in log order and `LIMIT` is deterministic.
+pub(crate) fn is_in_order(plan: &LogicalPlan) -> bool {
+    let find = |node: &LogicalPlan| {
+        let counts_rows = match node {
+            LogicalPlan::Window(it) => needs_order(&it.window_expr),
+            // A lookup with `LIMIT 1` must not slow down the rest of a statement.
+            LogicalPlan::Limit(it) => !matches!(
+                (it.get_skip_type()?, it.get_fetch_type()?),
+                (SkipType::Literal(0), FetchType::Literal(Some(..=1)))
+            ),
+            _ => false,
+        };
+        let is_found = counts_rows && has_table_order(node);
+        Ok(if is_found { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
+    };
+    has_table_order(plan) || matches!(plan.apply_with_subqueries(find), Ok(TreeNodeRecursion::Stop))
+}
+
+/// Returns whether a plan returns the rows of one table in their order.
+pub(crate) fn has_table_order(plan: &LogicalPlan) -> bool {
+    match plan {
+        LogicalPlan::TableScan(_) => true,
+        LogicalPlan::Window(it) => {
+            it.window_expr.iter().all(has_no_keys) && has_table_order(&it.input)
+        }
+        LogicalPlan::Projection(_)
+        | LogicalPlan::Filter(_)
+        | LogicalPlan::Limit(_)
+        | LogicalPlan::Unnest(_)
+        | LogicalPlan::SubqueryAlias(_)
+        | LogicalPlan::Explain(_)
+        | LogicalPlan::Analyze(_)
+        | LogicalPlan::Ddl(DdlStatement::CreateMemoryTable(_))
+        | LogicalPlan::Dml(DmlStatement { op: WriteOp::Insert(_), .. })
+        | LogicalPlan::Copy(_) => plan.inputs().into_iter().all(has_table_order),
+        _ => false,
+    }
+}
