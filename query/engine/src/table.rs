@@ -101,6 +101,12 @@ impl RecordTable {
         Self { irregular_parts: self.irregular_parts, ..Self::new(self.origin, self.columns) }
     }
 
+    /// Returns whether a column is text only because all its values have been null.
+    pub(crate) fn is_untyped(&self, column: &str) -> bool {
+        let own = self.columns.iter().find(|it| it.field.name() == column);
+        own.is_some_and(|it| matches!(it.source, Source::Field(_, Kind::Null)))
+    }
+
     /// See [`RecordSource::spelling`].
     pub(crate) fn spelling(&self, column: &str) -> Option<Spelling> {
         self.origin.spelling(column)

@@ -129,6 +129,30 @@ fn a_chain_of_unions_by_name_does_not_convert_its_first_operands() {
 }
 
 #[test]
+fn a_field_of_nulls_takes_the_type_of_the_other_branches() {
+    let mut local = Local::new();
+    local.write(
+        "a.jsonl",
+        "{\"n\":9,\"b\":true,\"s\":\"9\"}\n{\"n\":100,\"b\":false,\"s\":\"100\"}",
+    );
+    local.write("b.jsonl", r#"{"n":null,"b":null,"s":null,"z":null}"#);
+    local.write("b.csv", "n,b,s,z\n,,,\n");
+    for nulls in
+        ["'@/b.jsonl'", "'@/b.csv'", "(SELECT * FROM '@/b.jsonl' e WHERE n IS NULL LIMIT 5) f"]
+    {
+        for rows in [
+            format!("SELECT * FROM {nulls} UNION ALL BY NAME SELECT * FROM t"),
+            format!("SELECT n, b, s, NULL AS z FROM t UNION SELECT n, b, s, z FROM {nulls}"),
+        ] {
+            let query = format!(
+                "SELECT {{'n': max(n), 'b': max(b), 's': max(s), 'z': count(z)}} AS v FROM ({rows}) u"
+            );
+            assert_eq!(copied(&mut local, &query), r#"{"n":100,"b":true,"s":"9","z":0}"#, "{rows}");
+        }
+    }
+}
+
+#[test]
 fn many_columns_keep_their_types_in_a_union() {
     let mut local = Local::new();
     let record = |value: &str| {

@@ -25,6 +25,7 @@ use super::{
 };
 use crate::mixed::TextClass;
 use crate::rules::classes::output_classes;
+use crate::rules::lineage::is_untyped;
 use crate::rules::literals::Stage;
 use crate::rules::operands::{Conversion, Operand, align_results};
 use crate::rules::selects::{each_values, query_of, quoted, select_from};
@@ -268,11 +269,17 @@ fn are_decimals(own: &DataType, to: &DataType) -> bool {
 struct UnionColumn {
     types: Vec<DataType>,
     numbers: Vec<Operand>,
+    /// The type of a field that has only been null. It does not count beside a number, a time or a boolean.
+    untyped: Option<DataType>,
 }
 
 impl UnionColumn {
     fn add(&mut self, branch: &LogicalPlan, index: usize) {
         let own = branch.schema().field(index).data_type();
+        if own.is_string() && is_untyped(branch, index) {
+            self.untyped = Some(own.clone());
+            return;
+        }
         self.types.push(own.clone());
         if own.is_temporal() {
             return;
@@ -298,7 +305,10 @@ impl UnionColumn {
         let is_uniform = self.types.iter().all(|it| *it == self.types[0]);
         let conversion =
             if is_uniform { Conversion::None } else { Conversion::shared(&self.numbers) };
-        let types: Vec<_> = self.types.iter().map(|it| conversion.result(it)).collect();
+        let mut types: Vec<_> = self.types.iter().map(|it| conversion.result(it)).collect();
+        if !types.iter().any(|it| it.is_primitive() || *it == DataType::Boolean) {
+            types.extend(self.untyped.clone());
+        }
         Some((conversion, common_type(types.iter())?))
     }
 }
