@@ -2,7 +2,7 @@
 
 use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::logical_expr::{
-    DdlStatement, DmlStatement, FetchType, LogicalPlan, SkipType, WriteOp,
+    DdlStatement, Distinct, DmlStatement, LogicalPlan, SkipType, WriteOp,
 };
 
 use crate::rules::{has_no_keys, needs_order};
@@ -13,11 +13,7 @@ pub(crate) fn is_in_order(plan: &LogicalPlan) -> bool {
     let find = |node: &LogicalPlan| {
         let counts_rows = match node {
             LogicalPlan::Window(it) => needs_order(&it.window_expr),
-            // A lookup with `LIMIT 1` must not slow down the rest of a statement.
-            LogicalPlan::Limit(it) => !matches!(
-                (it.get_skip_type()?, it.get_fetch_type()?),
-                (SkipType::Literal(0), FetchType::Literal(Some(..=1)))
-            ),
+            LogicalPlan::Limit(_) => true,
             _ => false,
         };
         let is_found = counts_rows && has_table_order(node);
@@ -27,7 +23,7 @@ pub(crate) fn is_in_order(plan: &LogicalPlan) -> bool {
 }
 
 /// Returns whether a plan returns the rows of one table in their order.
-pub(crate) fn has_table_order(plan: &LogicalPlan) -> bool {
+fn has_table_order(plan: &LogicalPlan) -> bool {
     match plan {
         LogicalPlan::TableScan(_) => true,
         LogicalPlan::Window(it) => {
@@ -44,5 +40,22 @@ pub(crate) fn has_table_order(plan: &LogicalPlan) -> bool {
         | LogicalPlan::Dml(DmlStatement { op: WriteOp::Insert(_), .. })
         | LogicalPlan::Copy(_) => plan.inputs().into_iter().all(has_table_order),
         _ => false,
+    }
+}
+
+/// Returns whether a node is an `OFFSET` of rows whose order can differ in each run.
+pub(crate) fn skips_unordered_rows(node: &LogicalPlan) -> bool {
+    matches!(node, LogicalPlan::Limit(it) if !matches!(it.get_skip_type(), Ok(SkipType::Literal(0))) && is_unordered(&it.input))
+}
+
+fn is_unordered(plan: &LogicalPlan) -> bool {
+    match plan {
+        LogicalPlan::Sort(_) | LogicalPlan::RecursiveQuery(_) => false,
+        LogicalPlan::Distinct(Distinct::On(it)) => it.sort_expr.is_none(),
+        LogicalPlan::Aggregate(_)
+        | LogicalPlan::Distinct(_)
+        | LogicalPlan::Join(_)
+        | LogicalPlan::Union(_) => true,
+        other => other.inputs().into_iter().any(is_unordered),
     }
 }

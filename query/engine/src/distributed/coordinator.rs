@@ -24,9 +24,7 @@ use pyralog_actors::session::Channel;
 
 use super::codec::PlanCodec;
 use super::connection::PeerConnection;
-use super::planner::{
-    StagePlanner, depends_on_log_order, is_indivisible, portable_scans, prepare_state,
-};
+use super::planner::{StagePlanner, is_indivisible, portable_scans, prepare_state};
 use super::protocol::{Coordination, CopiedLogs, Delivery, Join, Report, Stage, TaskId};
 use super::worker::{Participation, QueryPart, member_url};
 use super::{Distribution, Member, Purpose, lost, worker_failure};
@@ -103,9 +101,7 @@ impl<'a> Coordinator<'a> {
         local: &Plan,
         sink: &mut impl Sink,
     ) -> Result<Option<usize>, Failure> {
-        if portable_scans(local).iter().all(|it| it.1 < self.distribution.records_min)
-            || depends_on_log_order(&self.query)?
-        {
+        if portable_scans(local).iter().all(|it| it.1 < self.distribution.records_min) {
             return Ok(None);
         }
         let mut previous = Vec::new();

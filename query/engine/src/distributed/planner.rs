@@ -6,7 +6,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use datafusion::catalog::Session;
 use datafusion::common::Result;
-use datafusion::common::tree_node::{Transformed, TreeNode as _, TreeNodeRecursion};
+use datafusion::common::tree_node::{Transformed, TreeNode as _};
 use datafusion::execution::context::QueryPlanner;
 use datafusion::execution::{SessionState, SessionStateBuilder};
 use datafusion::logical_expr::LogicalPlan;
@@ -34,7 +34,6 @@ use crate::log::{Log, PartitionRange};
 use crate::operators::HookExec;
 use crate::scan::Scan;
 use crate::table::AllStreams;
-use crate::table_order::has_table_order;
 
 type Plan = Arc<dyn ExecutionPlan>;
 
@@ -81,15 +80,6 @@ pub(super) fn is_indivisible(plan: &Plan) -> bool {
     is_ordered_shuffle
         || plan.is::<RecursiveQueryExec>()
         || plan.children().into_iter().any(is_indivisible)
-}
-
-/// Returns whether a `LIMIT` or an `OFFSET` selects records by their order in a log, which a divided scan does not keep.
-pub(super) fn depends_on_log_order(plan: &LogicalPlan) -> Result<bool> {
-    let searched = plan.apply_with_subqueries(|node| match node {
-        LogicalPlan::Limit(limit) if has_table_order(&limit.input) => Ok(TreeNodeRecursion::Stop),
-        _ => Ok(TreeNodeRecursion::Continue),
-    });
-    Ok(searched? == TreeNodeRecursion::Stop)
 }
 
 impl StagePlanner {

@@ -22,6 +22,7 @@ use crate::rules::{
     IMPLICIT, is_integral_quotient, looks_up_quotients, misread_columns, searches_quotients,
 };
 use crate::statement::visit;
+use crate::table_order::skips_unordered_rows;
 use crate::time_text::{to_rfc_3339, with_offset};
 use crate::walk::visit_expressions;
 
@@ -35,6 +36,7 @@ const TIME_OF_DAY: &str = "a string that shares a result with a date is read as 
 const SPACESHIP: &str = "`<=>` without a vector is IS NOT DISTINCT FROM";
 const SPACESHIP_HINT: &str = "for the cosine distance, write embedding::vector <=> '[1,0]'";
 const UNORDERED: &str = "the ORDER BY of a joined subquery does not order an aggregate: write it in the call, as in array_agg(x ORDER BY y)";
+const PAGES: &str = "OFFSET skips rows that have no fixed order, so pages can overlap or miss rows: add an ORDER BY";
 const UNENFORCED: &str = "a temporary table does not enforce PRIMARY KEY or UNIQUE";
 
 /// The operators and names of a statement that its plan no longer shows.
@@ -223,6 +225,9 @@ impl<'a> Pitfalls<'a> {
             }
             if looks_up_quotients(node) {
                 warn(QUOTIENTS.to_owned());
+            }
+            if skips_unordered_rows(node) {
+                warn(PAGES.to_owned());
             }
             let keys = match node {
                 LogicalPlan::Sort(it) => &it.expr[..],

@@ -152,6 +152,7 @@ fn limits_unnest_and_windows_without_keys_use_the_order_of_a_table() {
          SET datafusion.execution.batch_size = 4; CREATE VIEW t AS SELECT i FROM '@/t.parquet' WHERE md5(i::TEXT) <> ''",
         &[
             ("SELECT unnest([i, -i]) FROM t LIMIT 3 OFFSET 3000", "1500 -1500 1501"),
+            ("SELECT max(i) FROM (SELECT i FROM t WHERE i > 6 LIMIT 1) s", "7"),
             ("SELECT min(i), max(i) FROM (SELECT i FROM t LIMIT 900 OFFSET 1000) s", "1000,1899"),
             ("CREATE TABLE a AS SELECT i FROM t LIMIT 900 OFFSET 1000; SELECT min(i), max(i) FROM a", "1000,1899"),
             ("INSERT INTO a SELECT i FROM t LIMIT 900 OFFSET 100; SELECT count(DISTINCT i), min(i) FROM a", "1800,100"),
@@ -188,6 +189,21 @@ fn json_agg_uses_the_order_of_a_table_query() {
         "SELECT json_agg(a)::TEXT AS j FROM (SELECT a FROM t ORDER BY b DESC) s",
         "j\n\"[2, 3, 1]\"\n",
     );
+}
+
+#[test]
+fn an_offset_warns_of_rows_without_an_order() {
+    let mut local = Local::new();
+    for (query, has_warning) in [
+        ("SELECT * FROM range(3) UNION ALL SELECT 5 OFFSET 1", true),
+        ("SELECT DISTINCT * FROM range(3) LIMIT 1 OFFSET 1", true),
+        ("SELECT DISTINCT * FROM range(3) LIMIT 1 OFFSET 0", false),
+        ("SELECT DISTINCT * FROM range(3) ORDER BY 1 OFFSET 1", false),
+        ("SELECT * FROM range(3) OFFSET 1", false),
+    ] {
+        local.csv(query);
+        assert_eq!(local.warnings().contains("no fixed order"), has_warning, "{query}");
+    }
 }
 
 #[test]
