@@ -90,6 +90,7 @@ mod text_parts;
 mod time_limit;
 mod unnest;
 mod unsigned;
+mod untyped;
 mod using;
 mod values;
 mod whole_row;

@@ -101,10 +101,12 @@ impl RecordTable {
         Self { irregular_parts: self.irregular_parts, ..Self::new(self.origin, self.columns) }
     }
 
-    /// Returns whether a column is text only because all its values have been null.
-    pub(crate) fn is_untyped(&self, column: &str) -> bool {
-        let own = self.columns.iter().find(|it| it.field.name() == column);
-        own.is_some_and(|it| matches!(it.source, Source::Field(_, Kind::Null)))
+    /// Returns the inferred type of a column that is a field.
+    pub(crate) fn kind(&self, column: &str) -> Option<&Kind> {
+        match &self.columns.iter().find(|it| it.field.name() == column)?.source {
+            Source::Field(_, kind) => Some(kind),
+            _ => None,
+        }
     }
 
     /// See [`RecordSource::spelling`].

@@ -33,6 +33,7 @@ use super::casts::dropped_field;
 use super::literals::{Exact, Size, Stage, element, exact_column, with_element};
 use super::operands::align_results;
 use super::text_casts::is_valid_literal;
+use super::untyped::UntypedResults;
 use super::zones::at_time_zone;
 use super::{bytes, differences, nvl, quotients, series};
 use crate::function::conversion;
@@ -69,6 +70,7 @@ pub(crate) struct FinalTypes {
     zone: Option<Arc<str>>,
     /// The columns of doubles in choices, each with the size of its exact values if it has them everywhere.
     columns: HashMap<Column, Option<Size>>,
+    untyped: UntypedResults,
 }
 
 impl FinalTypes {
@@ -79,15 +81,20 @@ impl FinalTypes {
         zone: Option<&str>,
     ) -> Self {
         let parameters = parameters.iter().map(ScalarValue::data_type).collect();
-        let mut planner = Self { parameters, zone: zone.map(Arc::from), columns: HashMap::new() };
+        let mut planner = Self {
+            parameters,
+            zone: zone.map(Arc::from),
+            columns: HashMap::new(),
+            untyped: UntypedResults::default(),
+        };
         visit(statement, &mut planner);
         relations::unmark_result(statement);
         planner
     }
 
-    /// Finds the columns of subqueries that have exact values and occur in a choice. A planner sees only their types, so the
-    /// statement must be planned again if this returns `true`.
-    pub(crate) fn find_exact_columns(&mut self, plan: &LogicalPlan) -> Result<bool> {
+    /// Finds the columns of subqueries that have exact values and occur in a choice, and the untyped results of `CASE`. A planner sees
+    /// only their types, so the statement must be planned again if this returns `true`.
+    pub(crate) fn find_special_operands(&mut self, plan: &LogicalPlan) -> Result<bool> {
         plan.apply_with_subqueries(|node| {
             let inputs = node.inputs();
             let mut find = |expr: &Expr| {
@@ -102,7 +109,7 @@ impl FinalTypes {
             };
             node.apply_expressions(|it| it.apply(&mut find))
         })?;
-        Ok(self.columns.values().any(Option::is_some))
+        Ok(self.untyped.find(plan)? || self.columns.values().any(Option::is_some))
     }
 
     /// Marks the exact columns in the results of a choice, unless all of these have one type.
@@ -191,15 +198,11 @@ impl ExprPlanner for FinalTypes {
         match planned {
             Expr::Case(case) => {
                 read_boolean_conditions(case, schema);
-                let results = case.when_then_expr.iter_mut().map(|it| &mut *it.1);
-                read_literals(results.chain(case.else_expr.as_deref_mut()).collect(), schema);
+                self.untyped.convert(case_results(case), schema);
+                read_literals(case_results(case), schema);
                 let results = case.when_then_expr.iter().map(|it| &it.1).chain(&case.else_expr);
                 check_dates(&results.flat_map(|it| it.get_type(schema)).collect::<Vec<_>>())?;
-                let results = case.when_then_expr.iter_mut().map(|it| &mut *it.1);
-                self.mark_exact_columns(
-                    results.chain(case.else_expr.as_deref_mut()).collect(),
-                    schema,
-                )?;
+                self.mark_exact_columns(case_results(case), schema)?;
                 unify_results(case, schema);
             }
             Expr::ScalarFunction(call) if let Some(case) = nullif_of_times(call, schema) => {
@@ -252,6 +255,11 @@ impl ExprPlanner for FinalTypes {
         }
         Ok(PlannerResult::Planned(expr.left))
     }
+}
+
+fn case_results(case: &mut Case) -> Vec<&mut Expr> {
+    let results = case.when_then_expr.iter_mut().map(|it| &mut *it.1);
+    results.chain(case.else_expr.as_deref_mut()).collect()
 }
 
 /// Returns whether a function computes a double, also from a `REAL`.

@@ -73,27 +73,6 @@ pub(crate) fn reads_irregular_parts(plan: &LogicalPlan) -> Result<bool> {
     Ok(found? == TreeNodeRecursion::Stop)
 }
 
-/// Returns whether a column of a node is an unchanged field that has only been null.
-pub(super) fn is_untyped(node: &LogicalPlan, index: usize) -> bool {
-    let column = match node {
-        LogicalPlan::TableScan(scan) => {
-            let name = node.schema().field(index).name();
-            return source_as_provider(&scan.source).is_ok_and(|it| {
-                it.downcast_ref::<RecordTable>().is_some_and(|it| it.is_untyped(name))
-            });
-        }
-        LogicalPlan::Union(_) | LogicalPlan::RecursiveQuery(_) => {
-            return node.inputs().iter().all(|it| is_untyped(it, index));
-        }
-        _ => source(&node.schema().qualified_field(index).into(), node).map(Expr::unalias),
-    };
-    let Some(Expr::Column(column)) = column else { return false };
-    let is_source = |input: &&LogicalPlan| {
-        input.schema().maybe_index_of_column(&column).is_some_and(|it| is_untyped(input, it))
-    };
-    node.inputs().iter().any(is_source)
-}
-
 /// Returns the origins of the part at `path` of a value. The value is an expression of `node`, which belongs to `plan`.
 pub(super) fn origins(
     plan: &LogicalPlan,

@@ -256,7 +256,7 @@ impl Session {
         let mut planner = rules::FinalTypes::mark(&mut statement, &self.parameters, zone);
         let mut plan = Box::pin(with_final_types(&state, &statement, &planner)).await?;
         // The marks of the second plan can keep an output from matching its group key.
-        if planner.find_exact_columns(&plan)?
+        if planner.find_special_operands(&plan)?
             && let Ok(exact) = Box::pin(with_final_types(&state, &statement, &planner)).await
         {
             plan = exact;

@@ -153,6 +153,27 @@ fn a_field_of_nulls_takes_the_type_of_the_other_branches() {
 }
 
 #[test]
+fn a_nested_field_of_nulls_and_a_result_of_case_take_the_type_beside_them() {
+    let mut local = Local::new();
+    local.write(
+        "a.jsonl",
+        [9, 100].map(|it| format!(r#"{{"n":{it},"m":{{"n":{it}}},"l":[{it}]}}"#)).join("\n"),
+    );
+    local.write("b.jsonl", r#"{"n":null,"m":{"n":null,"s":"x"},"l":[]}"#);
+    for (value, rows) in [
+        ("a", "(SELECT m.n AS a FROM @ UNION ALL SELECT m.n FROM t) u"),
+        ("m.n", "(SELECT m FROM @ UNION ALL SELECT m FROM t) u"),
+        ("l[1]", "(SELECT l FROM t UNION ALL SELECT l FROM @) u"),
+        ("CASE WHEN e.n IS NULL THEN t.n ELSE e.n END", "t, @"),
+        ("CASE WHEN t.n < 0 THEN e.m.n ELSE t.n END", "t, @"),
+        ("(CASE WHEN t.n < 0 THEN e.l ELSE t.l END)[1]", "t, @"),
+    ] {
+        let query = format!("SELECT max({value}) AS v FROM {}", rows.replace('@', "'@/b.jsonl' e"));
+        assert_eq!(copied(&mut local, &query), "100", "{query}");
+    }
+}
+
+#[test]
 fn many_columns_keep_their_types_in_a_union() {
     let mut local = Local::new();
     let record = |value: &str| {

@@ -23,14 +23,15 @@ use super::{
     BESIDE_MIXED, BESIDE_TEXT, FINAL, check_dates, common_type, implicit, implicit_cast,
     needs_cast, unify_times,
 };
+use crate::json::Kind;
 use crate::mixed::TextClass;
-use crate::rules::classes::output_classes;
-use crate::rules::lineage::is_untyped;
+use crate::rules::classes::{may_hold_text, output_classes};
 use crate::rules::literals::Stage;
 use crate::rules::operands::{Conversion, Operand, align_results};
 use crate::rules::selects::{each_values, query_of, quoted, select_from};
 use crate::rules::set_operands::{match_without_case, with_all_names};
 use crate::rules::sets::{is_set_operation, select_list};
+use crate::rules::untyped::{beside, column_kind, is_typed};
 use crate::statement::visit;
 
 /// Plans the derived tables of [`mark_unions`].
@@ -271,14 +272,19 @@ struct UnionColumn {
     numbers: Vec<Operand>,
     /// The type of a field that has only been null. It does not count beside a number, a time or a boolean.
     untyped: Option<DataType>,
+    /// The structs and lists with such a part, by their position in `types`.
+    partly_untyped: Vec<(usize, Kind)>,
 }
 
 impl UnionColumn {
     fn add(&mut self, branch: &LogicalPlan, index: usize) {
         let own = branch.schema().field(index).data_type();
-        if own.is_string() && is_untyped(branch, index) {
-            self.untyped = Some(own.clone());
-            return;
+        match may_hold_text(own).then(|| column_kind(branch, index)).flatten() {
+            Some(Kind::Null) => {
+                self.untyped = Some(own.clone());
+                return;
+            }
+            kind => self.partly_untyped.extend(kind.map(|it| (self.types.len(), it))),
         }
         self.types.push(own.clone());
         if own.is_temporal() {
@@ -306,7 +312,10 @@ impl UnionColumn {
         let conversion =
             if is_uniform { Conversion::None } else { Conversion::shared(&self.numbers) };
         let mut types: Vec<_> = self.types.iter().map(|it| conversion.result(it)).collect();
-        if !types.iter().any(|it| it.is_primitive() || *it == DataType::Boolean) {
+        for (at, kind) in &self.partly_untyped {
+            types[*at] = types.iter().fold(types[*at].clone(), |own, it| beside(own, kind, it));
+        }
+        if !types.iter().any(is_typed) {
             types.extend(self.untyped.clone());
         }
         Some((conversion, common_type(types.iter())?))
