@@ -84,7 +84,14 @@ const NEEDED: [(&str, u8); 23] = [
 /// # Errors
 /// Fails if no ring can be created, because the kernel lacks `io_uring` or it is disabled (by
 /// `kernel.io_uring_disabled` or a container's seccomp profile).
-pub fn io_uring_features() -> std::io::Result<UringFeatures> {
+pub fn io_uring_features() -> io::Result<UringFeatures> {
+    // Some milliseconds after a ring is closed, the kernel notifies the thread that created it. A read with a timeout that is in
+    // progress on that thread then fails with `EINTR`, so it must not be the caller's thread.
+    let thread = std::thread::Builder::new().name("probe".to_owned()).spawn(probe_ring)?;
+    thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+}
+
+fn probe_ring() -> io::Result<UringFeatures> {
     let ring = IoUring::new(8)?;
     let mut probe = Probe::new();
     ring.submitter().register_probe(&mut probe)?;

@@ -4,7 +4,7 @@ mod sdk;
 
 use serde_json::{Value, json};
 use tungstenite::client::IntoClientRequest as _;
-use tungstenite::{Message, WebSocket, client};
+use tungstenite::{Error, HandshakeError, Message, WebSocket, client};
 
 use crate::http::Program;
 use crate::server::Served;
@@ -17,7 +17,7 @@ impl Rpc {
         Self::connect_as(program, None).unwrap()
     }
 
-    /// Connects with an `Authorization` header. Returns `None` if the server rejects it.
+    /// Connects with an `Authorization` header. Returns `None` if the server rejects it with 401 or 403.
     pub(crate) fn connect_as(program: &Program, authorization: Option<String>) -> Option<Self> {
         let address = program.address();
         let stream = std::net::TcpStream::connect(address).unwrap();
@@ -26,7 +26,14 @@ impl Rpc {
         if let Some(value) = authorization {
             request.headers_mut().insert("authorization", value.parse().unwrap());
         }
-        Some(Self(client(request, stream).ok()?.0))
+        match client(request, stream) {
+            Err(HandshakeError::Failure(Error::Http(response)))
+                if matches!(response.status().as_u16(), 401 | 403) =>
+            {
+                None
+            }
+            connected => Some(Self(connected.unwrap().0)),
+        }
     }
 
     /// Connects and selects the database `shop`.

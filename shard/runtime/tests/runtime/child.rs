@@ -5,8 +5,11 @@ use pyralog_runtime::buffer::BufferMut;
 use pyralog_runtime::file::{self, DirectFile, Sync};
 use pyralog_runtime::{IoErrorKind, StartError, limits, probe, spawn_durable, start, yield_now};
 use rustix::process::{Resource, Rlimit, setrlimit};
+use std::io::{ErrorKind, Read};
+use std::os::unix::net::UnixStream;
 use std::os::unix::process::ExitStatusExt;
 use std::process::{Command, Output};
+use std::time::Duration;
 
 const CHILD: &str = "PYRALOG_RUNTIME_TEST_CHILD";
 
@@ -99,6 +102,14 @@ fn low_memlock_is_raised_or_reported() {
         }
         Err(error) => panic!("{error}"),
     }
+}
+
+#[test]
+fn the_probe_does_not_interrupt_a_later_read_of_its_caller() {
+    let (mut silent, _peer) = UnixStream::pair().unwrap();
+    silent.set_read_timeout(Some(Duration::from_millis(200))).unwrap();
+    probe::io_uring_features().unwrap();
+    assert_eq!(silent.read(&mut [0]).unwrap_err().kind(), ErrorKind::WouldBlock);
 }
 
 #[test]
