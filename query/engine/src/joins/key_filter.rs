@@ -163,17 +163,10 @@ impl KeySet {
     fn may_contain(&self, rows: &RecordBatch, column: usize) -> Result<BooleanBuffer> {
         let words = &self.0[..];
         as_integers(rows.column(column), |keys| {
-            let (blocks, mut found) =
-                (keys.chunks(64), Vec::with_capacity(keys.len().div_ceil(64)));
-            for block in blocks {
-                let mut bits = 0_u64;
-                for key in block.iter().rev() {
-                    let (word, mask) = Self::position(*key);
-                    bits = bits << 1 | u64::from(words.get(word).is_some_and(|it| it & mask != 0));
-                }
-                found.push(bits.to_le());
-            }
-            BooleanBuffer::new(found.into(), 0, keys.len())
+            BooleanBuffer::collect_bool(keys.len(), |row| {
+                let (word, mask) = Self::position(keys[row]);
+                words.get(word).is_some_and(|it| it & mask != 0)
+            })
         })
     }
 }
