@@ -158,6 +158,9 @@ pub const NAMES_MAX: usize = 256;
 /// The maximum number of concurrent requests to the server while a query starts.
 pub const REQUESTS_MAX: usize = 32;
 
+/// The maximum number of logs that a statement opens concurrently.
+pub const LOGS_OPENING_MAX: usize = 8;
+
 /// The minimum number of records per stream. Reading this many takes about as long as starting a stream.
 pub const STREAM_RECORDS_MIN: u64 = 1 << 14;
 

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use datafusion::common::{DataFusionError, Result};
+use futures_util::future::try_join;
 use futures_util::stream::{self, BoxStream, StreamExt as _, TryStreamExt as _};
 use pyralog_client::{
     Client, ClientError, Consumer, ConsumerConfig, Durability, FileReader, LogDescription, LogId,
@@ -99,8 +100,9 @@ impl Log {
             let found = client.find_offset(log, partition, StartFrom::Latest).await?;
             Ok::<_, ClientError>(found.low.get()..found.high.get())
         });
-        let snapshot = stream::iter(ranges).buffered(REQUESTS_MAX).try_collect().await?;
-        let is_encrypted = client.wrapped_key(log, route.id).await?.is_some();
+        let snapshot = stream::iter(ranges).buffered(REQUESTS_MAX).try_collect();
+        let (snapshot, key) = try_join(snapshot, client.wrapped_key(log, route.id)).await?;
+        let is_encrypted = key.is_some();
         let config = &route.config;
         let has_stable_offsets =
             config.storage == LogStorage::Durable && config.durability == Durability::Synced;

@@ -30,6 +30,7 @@ use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::Ident;
 use futures_util::StreamExt as _;
 use pyralog_client::{Client, ClientError, ErrorCode, ErrorReply, Rights};
+use tokio::sync::OnceCell;
 
 use crate::bridge;
 use crate::cache::QueryCache;
@@ -109,7 +110,7 @@ pub trait Sink {
 pub struct Session {
     context: SessionContext,
     settings: Settings,
-    client: Option<Client>,
+    client: OnceCell<Client>,
     /// The query server's own account, if this session belongs to a user of a query server.
     server_account: Option<Arc<dyn ServerAccount>>,
     /// The rights of a session that has no client; see [`Session::confined`].
@@ -174,7 +175,7 @@ impl Session {
         Ok(Self {
             context,
             settings,
-            client: None,
+            client: OnceCell::new(),
             server_account: None,
             confinement: None,
             distribution: None,
@@ -198,7 +199,7 @@ impl Session {
         settings: Settings,
         cache: &QueryCache,
     ) -> Result<Self, Failure> {
-        Ok(Self { client: Some(client), cache: cache.clone(), ..Self::new(settings)? })
+        Ok(Self { client: client.into(), cache: cache.clone(), ..Self::new(settings)? })
     }
 
     /// Runs a statement and writes its result to `sink`.
@@ -367,15 +368,14 @@ impl Session {
     }
 
     /// Returns the client, and connects on first use.
-    pub(crate) async fn client(&mut self) -> Result<&Client, ClientError> {
+    pub(crate) async fn client(&self) -> Result<&Client, ClientError> {
         if self.confinement.is_some() {
             let text = "code on the server can use only the tables of its database";
             return Err(ClientError::Server(ErrorReply::new(ErrorCode::Denied, text)));
         }
-        if self.client.is_none() {
-            self.client = Some(bridge::connect(&self.settings, &self.settings.security).await?);
-        }
-        Ok(self.client.as_ref().expect("it is connected"))
+        self.client
+            .get_or_try_init(|| bridge::connect(&self.settings, &self.settings.security))
+            .await
     }
 
     /// Registers the tables, with some of their parts as text, and plans a statement on them. Also returns the format of a `COPY`.

@@ -91,7 +91,7 @@ impl Session {
         // The departure of a coordinator is noticed only after this message, which has its name.
         let invited = within(JOIN_WAIT, WorkerEnd::<Coordination>::over(connection).receive());
         let Some((join, channel)) = invited.await.transpose()? else { return Ok(()) };
-        let mut session = start(join.memory)?;
+        let session = start(join.memory)?;
         let (Some(distribution), true) =
             (session.distribution.clone(), join.own < join.members.len())
         else {

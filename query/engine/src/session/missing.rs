@@ -53,7 +53,7 @@ impl Session {
         let missing = missing.strip_prefix("pyralog.").unwrap_or(missing);
         let missing = missing.strip_prefix("logs.").unwrap_or(missing);
         let missing = moment::split(missing).0.to_owned();
-        if self.client.is_some()
+        if self.client.initialized()
             && let Err(refusal) = self.require(Permission::Read, &missing).await
         {
             return refusal.at(failure.place());
@@ -63,7 +63,7 @@ impl Session {
 
     /// Returns the error for an unknown log, with a hint that suggests existing logs.
     pub(crate) async fn no_log(&mut self, missing: &str) -> Failure {
-        let tables = match self.client {
+        let tables = match self.client.get() {
             Some(_) => self.tables().await.unwrap_or_default(),
             None => Vec::new(),
         };

@@ -7,6 +7,7 @@ use datafusion::arrow::datatypes::Schema;
 use datafusion::common::{DataFusionError, Result, TableReference};
 use datafusion::datasource::empty::EmptyTable;
 use datafusion::sql::parser::Statement;
+use futures_util::{StreamExt as _, stream};
 use pyralog_client::{ClientError, ErrorCode, Permission, Scope};
 use pyralog_wire::name::POSITIONS_LOG;
 
@@ -15,6 +16,7 @@ use crate::error::external;
 use crate::failure::{Failure, explain, refused};
 use crate::file::{Files, is_file, zarr};
 use crate::found::{ResolvedTable, Tables};
+use crate::limits::LOGS_OPENING_MAX;
 use crate::log::{Log, identity};
 use crate::moment::{self, Moment};
 use crate::schema::RecordSchema;
@@ -24,7 +26,7 @@ use crate::tensors::zarr_store;
 impl Session {
     /// Resolves all tables that a statement refers to.
     pub(crate) async fn find_tables(&mut self, statement: &Statement) -> Result<Tables, Failure> {
-        let named = self.named(statement)?;
+        let mut named = self.named(statement)?;
         let references: Vec<_> = named.iter().map(|(reference, _)| reference.clone()).collect();
         let (mut tables, made) = (Tables::new(), made(statement));
         // The context for PostgreSQL clients does not have this schema, and lists its tables itself.
@@ -35,24 +37,29 @@ impl Session {
                 tables.insert(TableReference::bare(name), ResolvedTable::Binary(table));
             }
         }
+        named.retain(|(reference, name)| {
+            !made.contains(name)
+                && !self.has_table(reference)
+                && self.context.table_function(reference.table()).is_err()
+                && reference.schema() != Some("information_schema")
+        });
+        let is_log = |name: &str| moment::split(name).1.is_some() || !is_file(name, statement);
+        let opening = named.iter().filter(|it| is_log(&it.1)).map(|(_, name)| {
+            let (log, moment) = moment::split(name);
+            Box::pin(self.find_log(log, moment))
+        });
+        let mut logs =
+            stream::iter(opening).buffered(LOGS_OPENING_MAX).collect::<Vec<_>>().await.into_iter();
         for (reference, name) in named {
-            let is_known = made.contains(&name)
-                || self.has_table(&reference)
-                || self.context.table_function(reference.table()).is_ok()
-                || reference.schema() == Some("information_schema")
-                || matches!(tables.get(&reference), Some(ResolvedTable::Log(..)));
-            if is_known {
-                continue;
-            }
-            let found = match moment::split(&name) {
-                (log, moment @ Some(_)) => self.find_log(log, moment).await?,
-                _ if is_file(&name, statement) => {
-                    self.find_file(&name).await.map(Some).map_err(|error| explain(&error))?
-                }
-                _ => self.find_log(&name, None).await?,
+            let found = if is_log(&name) {
+                logs.next().expect("each log has a result")?
+            } else {
+                Some(self.find_file(&name).await.map_err(|error| explain(&error))?)
             };
-            if found.is_some() {
-                tables.extend(found.map(|found| (reference, found)));
+            if let Some(found) = found {
+                if !matches!(tables.get(&reference), Some(ResolvedTable::Log(..))) {
+                    tables.insert(reference, found);
+                }
             } else if let Some((view, logs)) = self.find_view(&name).await? {
                 // If the statement also reads one of these logs directly, it shares the view's snapshot.
                 tables.extend(logs);
@@ -129,7 +136,7 @@ impl Session {
 
     /// Opens a log for reading, at its current state or at the state given by an `AS OF` expression.
     pub(crate) async fn find_log(
-        &mut self,
+        &self,
         name: &str,
         moment: Option<&str>,
     ) -> Result<Option<ResolvedTable>, Failure> {

@@ -88,7 +88,7 @@ impl Session {
     /// # Errors
     /// Fails if the account lacks `permission` on the log, or with a connection, timeout or server error.
     pub(crate) async fn open_log(
-        &mut self,
+        &self,
         name: &str,
         permission: Permission,
     ) -> Result<Option<Log>, Failure> {
@@ -161,7 +161,7 @@ impl Session {
 
     /// Returns the session's [`catalog_client`].
     pub(crate) async fn catalog_client(
-        &mut self,
+        &self,
         permission: Permission,
     ) -> Result<Option<(Client, Rights)>, Failure> {
         let client = self.client().await.map_err(refused)?.clone();
@@ -177,7 +177,7 @@ impl Session {
     ///
     /// # Errors
     /// Fails with a connection, timeout or server error.
-    pub async fn rights(&mut self) -> Result<Rights, Failure> {
+    pub async fn rights(&self) -> Result<Rights, Failure> {
         if let Some(rights) = &self.confinement {
             return Ok(rights.clone());
         }

@@ -14,6 +14,7 @@ use datafusion::logical_expr::utils::split_conjunction;
 use datafusion::logical_expr::{LogicalPlan, LogicalPlanBuilder};
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{BinaryOperator, Expr as SqlExpr, ExprWithAlias};
+use futures_util::{StreamExt as _, stream};
 use pyralog_client::Permission;
 
 use super::Session;
@@ -25,7 +26,9 @@ use crate::error::{TypeMismatch, cause, external};
 use crate::failure::{Failure, explain};
 use crate::found::{ResolvedTable, Tables};
 use crate::inference::{LogSchema, Progress, infer};
-use crate::limits::{CATALOG_WAIT, LARGE_LOG_RECORDS, SAMPLE_RECORDS, UNSTORED_RECORDS_MAX};
+use crate::limits::{
+    CATALOG_WAIT, LARGE_LOG_RECORDS, LOGS_OPENING_MAX, SAMPLE_RECORDS, UNSTORED_RECORDS_MAX,
+};
 use crate::log::{Log, PartitionRange, identity};
 use crate::schema::RecordSchema;
 use crate::usage::{Extent, Usage};
@@ -46,12 +49,23 @@ impl Session {
         let (statements, mut is_complete) = (views.collect::<Vec<_>>(), true);
         for statement in statements.iter().chain([statement]) {
             let usage = Usage::of(statement);
-            for (reference, name) in self.named(statement)? {
-                let extent = extent.cloned().unwrap_or_else(|| usage.extent(&name));
+            let with_extent = |(reference, name): (_, String)| {
+                (reference, extent.cloned().unwrap_or_else(|| usage.extent(&name)))
+            };
+            let named: Vec<_> = self.named(statement)?.into_iter().map(with_extent).collect();
+            let reads =
+                named.iter().map(async |(reference, extent)| match tables.get(reference)? {
+                    ResolvedTable::Log(log, _) if !matches!(extent, Extent::Nothing) => {
+                        Box::pin(self.stored_schema(log)).await
+                    }
+                    _ => None,
+                });
+            let stored: Vec<_> = stream::iter(reads).buffered(LOGS_OPENING_MAX).collect().await;
+            for ((reference, extent), stored) in named.into_iter().zip(stored) {
                 let (schema, inferred) = match tables.get_mut(&reference) {
                     Some(ResolvedTable::Log(..)) if matches!(extent, Extent::Nothing) => continue,
                     Some(ResolvedTable::Log(log, schema)) => {
-                        (schema, Box::pin(self.log_schema(log, &extent)).await)
+                        (schema, Box::pin(self.log_schema(log, &extent, stored)).await)
                     }
                     Some(ResolvedTable::Files(files, schema)) => {
                         let (streams, records_max) = match extent {
@@ -74,12 +88,17 @@ impl Session {
 
     /// Returns a schema that holds all records of a log.
     pub(crate) async fn complete_schema(&mut self, log: &Log) -> Result<RecordSchema> {
-        Ok(self.log_schema(log, &Extent::All).await?.0)
+        let stored = self.stored_schema(log).await;
+        Ok(self.log_schema(log, &Extent::All, stored).await?.0)
     }
 
     /// Returns a schema that holds the records of `extent`, and whether it holds the log's whole snapshot.
-    async fn log_schema(&mut self, log: &Log, extent: &Extent) -> Result<(RecordSchema, bool)> {
-        let stored = within(CATALOG_WAIT, self.stored_schema(log)).await.flatten();
+    async fn log_schema(
+        &self,
+        log: &Log,
+        extent: &Extent,
+        stored: Option<LogSchema>,
+    ) -> Result<(RecordSchema, bool)> {
         let mut schema = stored.clone().unwrap_or_default();
         schema.merge(self.cache.schema(&log.identity));
         if !log.has_stable_offsets {
@@ -217,18 +236,17 @@ impl Session {
     }
 
     /// Returns the log's schema in the catalog, or `None` if the catalog cannot be used for it.
-    async fn stored_schema(&mut self, log: &Log) -> Option<LogSchema> {
+    async fn stored_schema(&self, log: &Log) -> Option<LogSchema> {
         log.is_in_catalog.then_some(())?;
-        let (client, _) = self.catalog_client(Permission::Read).await.ok()??;
-        Catalog::read_schema(&client, &log.identity).await.ok()
+        let read = async {
+            let (client, _) = self.catalog_client(Permission::Read).await.ok()??;
+            Catalog::read_schema(&client, &log.identity).await.ok()
+        };
+        within(CATALOG_WAIT, read).await?
     }
 
     /// Changes the log's schema in the catalog if possible, and removes the schemas of deleted logs.
-    async fn change_stored_schema(
-        &mut self,
-        log: &Log,
-        change: impl Fn(&mut LogSchema),
-    ) -> Option<()> {
+    async fn change_stored_schema(&self, log: &Log, change: impl Fn(&mut LogSchema)) -> Option<()> {
         let allowed = self.catalog_client(Permission::Write).await.ok()?;
         let (client, rights) = allowed.filter(|_| log.is_in_catalog)?;
         // Only an unrestricted account sees all logs.
