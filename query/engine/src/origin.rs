@@ -11,7 +11,7 @@ use crate::limits::TRACED_COLUMNS_MAX;
 use crate::rules::input_schema;
 
 /// The functions that return one of their arguments, or its magnitude.
-const SELECTIONS: &str =
+pub(crate) const SELECTIONS: &str =
     "abs coalesce first_value greatest lag last_value lead least max min nullif nvl";
 
 /// Returns whether a value of a node results from an expression that passes a test, by choices and arithmetic other than division.

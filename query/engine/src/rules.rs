@@ -130,7 +130,8 @@ pub(crate) use calls::separate_items;
 pub(crate) use casts::contains;
 pub(crate) use chains::BalanceChains;
 pub(crate) use classes::{
-    is_work_table, mark_table, mark_table_columns, misread_columns, result_classes,
+    is_work_table, makes_numbers_text, mark_table, mark_table_columns, misread_columns,
+    result_classes,
 };
 pub(crate) use clauses::{bind_aliases, order_by_aggregates};
 pub(crate) use converted_tables::{ConvertedTables, in_zone, without_jsonb};
@@ -182,8 +183,9 @@ pub(crate) use text_casts::NormalizeIntervals;
 pub use text_casts::remove_interval_field;
 pub(crate) use text_parts::TextParts;
 pub(crate) use time_limit::TimeLimitedOperators;
+pub(crate) use unnest::only_unnests;
 pub(crate) use unsigned::is_integral_quotient;
-pub(crate) use using::merge_using_columns;
+pub(crate) use using::{constraint, merge_using_columns};
 pub use whole_row::{MATCHED, add_matched_columns, table_name};
 pub(crate) use wildcards::CheckReplacedNames;
 pub use with::{free_names, is_volatile};

@@ -4,6 +4,7 @@ mod context;
 mod defaults;
 mod embedding;
 mod missing;
+mod names;
 mod pitfalls;
 mod planning;
 mod prepared;

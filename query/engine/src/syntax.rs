@@ -13,7 +13,8 @@ use std::ops::ControlFlow;
 use datafusion::common::Result as DfResult;
 use datafusion::sql::parser::{DFParser, DFParserBuilder, Statement};
 use datafusion::sql::sqlparser::ast::{
-    CastKind, DataType, ExactNumberInfo, Expr, Value, VisitorMut,
+    CastKind, DataType, ExactNumberInfo, Expr, Select, SelectFlavor, SelectItem, Value, VisitorMut,
+    WildcardAdditionalOptions,
 };
 use datafusion::sql::sqlparser::keywords::{Keyword, RESERVED_FOR_TABLE_ALIAS};
 use datafusion::sql::sqlparser::parser::ParserError;
@@ -241,6 +242,15 @@ struct PreserveMeaning;
 
 impl VisitorMut for PreserveMeaning {
     type Break = ();
+
+    fn pre_visit_select(&mut self, select: &mut Select) -> ControlFlow<()> {
+        // `FROM t` alone selects all columns, not none.
+        if select.flavor == SelectFlavor::FromFirstNoSelect {
+            select.projection = vec![SelectItem::Wildcard(WildcardAdditionalOptions::default())];
+        }
+        select.flavor = SelectFlavor::Standard;
+        ControlFlow::Continue(())
+    }
 
     fn post_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
         match expr {

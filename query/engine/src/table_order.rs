@@ -5,7 +5,7 @@ use datafusion::logical_expr::{
     DdlStatement, Distinct, DmlStatement, LogicalPlan, SkipType, WriteOp,
 };
 
-use crate::rules::{has_no_keys, needs_order};
+use crate::rules::{has_no_keys, needs_order, only_unnests};
 
 /// Returns whether the result of a plan, a limit in it, or a window such as `row_number() OVER ()` shows the order of a table.
 /// Such a plan runs in a single stream, so that its rows are in log order and `LIMIT` is deterministic.
@@ -26,6 +26,7 @@ pub(crate) fn is_in_order(plan: &LogicalPlan) -> bool {
 fn has_table_order(plan: &LogicalPlan) -> bool {
     match plan {
         LogicalPlan::TableScan(_) => true,
+        LogicalPlan::Join(it) => only_unnests(it) && has_table_order(&it.left),
         LogicalPlan::Window(it) => {
             it.window_expr.iter().all(has_no_keys) && has_table_order(&it.input)
         }
@@ -52,6 +53,7 @@ fn is_unordered(plan: &LogicalPlan) -> bool {
     match plan {
         LogicalPlan::Sort(_) | LogicalPlan::RecursiveQuery(_) => false,
         LogicalPlan::Distinct(Distinct::On(it)) => it.sort_expr.is_none(),
+        LogicalPlan::Join(it) if only_unnests(it) && has_table_order(&it.left) => false,
         LogicalPlan::Aggregate(_)
         | LogicalPlan::Distinct(_)
         | LogicalPlan::Join(_)

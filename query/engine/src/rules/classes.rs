@@ -9,7 +9,7 @@ use datafusion::arrow::datatypes::{DataType, FieldRef, Schema};
 use datafusion::catalog::TableProvider;
 use datafusion::catalog::cte_worktable::CteWorkTable;
 use datafusion::common::config::ConfigOptions;
-use datafusion::common::tree_node::Transformed;
+use datafusion::common::tree_node::{Transformed, TreeNode as _};
 use datafusion::common::{Column, DFSchema, Result};
 use datafusion::datasource::{ViewTable, provider_as_source, source_as_provider};
 use datafusion::logical_expr::dml::CopyTo;
@@ -184,11 +184,44 @@ impl<'p> Scope<'p> {
 
 /// Returns the classes and the [source type](Scope::source_type) of a column of a node.
 pub(super) fn output_value(node: &LogicalPlan, index: usize) -> (Classes, DataType) {
-    let source = match node {
+    (output_classes(node, index), source_type(node, index))
+}
+
+fn source_type(node: &LogicalPlan, index: usize) -> DataType {
+    match node {
         LogicalPlan::Projection(it) => Scope::new(vec![&it.input]).source_type(&it.expr[index]),
         other => other.schema().field(index).data_type().clone(),
+    }
+}
+
+/// Returns whether a `UNION`, or a `CASE` of a node, converts numbers to plain text because another branch has text other than a literal.
+pub(crate) fn makes_numbers_text(node: &LogicalPlan) -> bool {
+    fn has_both(sources: &[DataType]) -> bool {
+        sources.iter().any(DataType::is_numeric) && sources.iter().any(DataType::is_string)
+    }
+    fn sources(node: &LogicalPlan, index: usize) -> Vec<DataType> {
+        match node {
+            LogicalPlan::Union(_) | LogicalPlan::Distinct(Distinct::All(_)) => {
+                node.inputs().into_iter().flat_map(|it| sources(it, index)).collect()
+            }
+            branch => vec![source_type(branch, index)],
+        }
+    }
+    if let LogicalPlan::Union(_) = node {
+        return node.schema().fields().iter().enumerate().any(|(index, field)| {
+            field.data_type().is_string()
+                && has_both(&sources(node, index))
+                && output_classes(node, index).own() != TextClass::Mixed
+        });
+    }
+    let is_converted = |expr: &Expr| {
+        let Expr::Case(case) = expr else { return Ok(false) };
+        let scope = Scope::new(node.inputs());
+        let results = case.when_then_expr.iter().map(|it| &it.1).chain(&case.else_expr);
+        Ok(has_both(&results.map(|it| scope.source_type(it)).collect::<Vec<_>>())
+            && scope.classes(expr).own() != TextClass::Mixed)
     };
-    (output_classes(node, index), source)
+    node.expressions().iter().any(|it| it.exists(is_converted).unwrap_or(false))
 }
 
 pub(super) fn may_hold_text(data_type: &DataType) -> bool {

@@ -161,6 +161,7 @@ impl Scope<'_> {
         };
         let is_sortable = classes.has_keys()
             || data_type.is_string()
+            || data_type.is_integer()
             || data_type.is_primitive() && rest.is_empty();
         if *value != sort.expr || !is_sortable {
             return Ok(None);

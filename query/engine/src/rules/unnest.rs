@@ -2,7 +2,7 @@
 
 use datafusion::common::tree_node::{Transformed, TreeNode as _};
 use datafusion::common::{Column, Result, UnnestOptions, plan_err};
-use datafusion::logical_expr::{Expr, JoinType, LogicalPlan, LogicalPlanBuilder, lit, when};
+use datafusion::logical_expr::{Expr, Join, JoinType, LogicalPlan, LogicalPlanBuilder, lit, when};
 
 /// The name of the column that holds the list, and then its elements.
 const ELEMENT: &str = "__unnested";
@@ -39,6 +39,11 @@ pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
         Some(condition) => joined.filter(condition)?.build(),
         None => joined.build(),
     }
+}
+
+/// Returns whether a join only unnests a list of each left row, which keeps the order of these rows.
+pub(crate) fn only_unnests(join: &Join) -> bool {
+    unnested_list(&join.right, false).is_some()
 }
 
 /// Returns the list, if a plan does nothing but unnest one list that depends on the outer query.

@@ -13,10 +13,10 @@ use datafusion::logical_expr::{Expr, ExprSchemable as _, LogicalPlan};
 
 use super::final_types::{IMPLICIT, implicit};
 use crate::json::Kind;
-use crate::origin::{call, source};
+use crate::origin::{SELECTIONS, call, source};
 use crate::table::RecordTable;
 
-/// Returns the inferred type of a column of a node, if it is an unchanged field of which a part has only been null.
+/// Returns the inferred type of a column of a node, if it has the values of a field of which a part has only been null.
 pub(super) fn column_kind(node: &LogicalPlan, index: usize) -> Option<Kind> {
     match node {
         LogicalPlan::TableScan(scan) => {
@@ -44,6 +44,9 @@ fn value_kind(value: &Expr, node: &LogicalPlan) -> Option<Kind> {
                 _ => None,
             };
             names.iter().try_fold(value_kind(parent, node)?, select).filter(has_untyped_part)
+        }
+        (_, (name, values)) if SELECTIONS.split(' ').any(|it| it == name) => {
+            values.iter().all(|it| value_kind(it, node) == Some(Kind::Null)).then_some(Kind::Null)
         }
         _ => None,
     }
@@ -99,7 +102,7 @@ impl UntypedResults {
                         Expr::Cast(it) if it.field.name() == IMPLICIT => &*it.expr,
                         other => other,
                     };
-                    if matches!(value, Expr::Column(_)) || call(value).0 == "get_field" {
+                    if matches!(value, Expr::Column(_) | Expr::ScalarFunction(_)) {
                         let kind = value_kind(value, node);
                         let known = self.0.entry(value.clone()).or_insert_with(|| kind.clone());
                         *known = known.take().filter(|it| Some(it) == kind.as_ref());

@@ -110,7 +110,7 @@ fn shares_columns(from: &mut TableWithJoins) -> bool {
         })
 }
 
-pub(super) fn constraint(operator: &mut JoinOperator) -> Option<&mut JoinConstraint> {
+pub(crate) fn constraint(operator: &mut JoinOperator) -> Option<&mut JoinConstraint> {
     use JoinOperator::{FullOuter, Inner, Join, Left, LeftOuter, Right, RightOuter};
     match operator {
         Join(it) | Inner(it) | Left(it) | LeftOuter(it) | Right(it) | RightOuter(it)

@@ -19,7 +19,8 @@ use crate::mixed::parse_timestamp;
 use crate::origin::{self, comes_from, is_computed_from};
 use crate::padded;
 use crate::rules::{
-    IMPLICIT, is_integral_quotient, looks_up_quotients, misread_columns, searches_quotients,
+    IMPLICIT, constraint, is_integral_quotient, looks_up_quotients, makes_numbers_text,
+    misread_columns, searches_quotients,
 };
 use crate::statement::visit;
 use crate::table_order::skips_unordered_rows;
@@ -37,6 +38,7 @@ const SPACESHIP: &str = "`<=>` without a vector is IS NOT DISTINCT FROM";
 const SPACESHIP_HINT: &str = "for the cosine distance, write embedding::vector <=> '[1,0]'";
 const UNORDERED: &str = "the ORDER BY of a joined subquery does not order an aggregate: write it in the call, as in array_agg(x ORDER BY y)";
 const PAGES: &str = "OFFSET skips rows that have no fixed order, so pages can overlap or miss rows: add an ORDER BY";
+const NUMBERS_AS_TEXT: &str = "a UNION or a CASE has both text and numbers, so the numbers become text, and 9 sorts after 100: cast one to the type of the other";
 const UNENFORCED: &str = "a temporary table does not enforce PRIMARY KEY or UNIQUE";
 
 /// The operators and names of a statement that its plan no longer shows.
@@ -49,6 +51,10 @@ pub(super) struct Pitfalls<'a> {
     has_vector_text: bool,
     /// The names without quotes, in lower case.
     unquoted: BTreeSet<String>,
+    /// The column names without a table, as they are written. Those of `USING` are left out.
+    unqualified: BTreeSet<String>,
+    /// The names in `USING`, in lower case.
+    shared: BTreeSet<String>,
     /// The session's time zone, if casts convert a time with an offset to it.
     zone: Option<String>,
     /// The warnings that do not depend on the plan.
@@ -94,6 +100,11 @@ impl VisitorMut for Pitfalls<'_> {
         {
             self.warnings.insert(UNORDERED);
         }
+        for join in select.from.iter_mut().flat_map(|it| &mut it.joins) {
+            if let Some(ast::JoinConstraint::Using(names)) = constraint(&mut join.join_operator) {
+                self.shared.extend(names.iter().map(|it| it.to_string().to_ascii_lowercase()));
+            }
+        }
         ControlFlow::Continue(())
     }
 
@@ -118,7 +129,10 @@ impl VisitorMut for Pitfalls<'_> {
             {
                 self.check_offset(text, data_type);
             }
-            ast::Expr::Identifier(name) => self.note(std::slice::from_ref(name)),
+            ast::Expr::Identifier(name) => {
+                self.note(std::slice::from_ref(name));
+                self.unqualified.insert(name.value.clone());
+            }
             ast::Expr::CompoundIdentifier(names) => self.note(names),
             _ => {}
         }
@@ -135,6 +149,7 @@ impl<'a> Pitfalls<'a> {
         let mut found = Self { parameters, zone, ..Self::default() };
         visit(statement, &mut found);
         found.warnings.extend(ignored_clause(statement));
+        found.unqualified.retain(|it| !found.shared.contains(&it.to_ascii_lowercase()));
         found
     }
 
@@ -157,23 +172,9 @@ impl<'a> Pitfalls<'a> {
         self.unquoted.extend(unquoted.map(|it| it.value.to_ascii_lowercase()));
     }
 
-    /// Warns of a name without quotes that matches several columns or nested fields, of which it selects only one.
-    fn check_case(&self, fields: &Fields, warn: &impl Fn(String)) {
-        let mut spellings = BTreeMap::new();
-        for field in fields {
-            let (name, key) = (field.name(), field.name().to_ascii_lowercase());
-            if !self.unquoted.contains(&key) {
-                continue;
-            }
-            if let Some(other) = spellings.insert(key, name) {
-                warn(format!(
-                    "`{other}` and `{name}` are different columns: put one in double quotes, or write coalesce(\"{other}\", \"{name}\")"
-                ));
-            }
-            if let DataType::Struct(nested) = field.data_type() {
-                self.check_case(nested, warn);
-            }
-        }
+    /// Returns the number of ways in which the statement spells a name without a table.
+    fn spellings(&self, name: &str) -> usize {
+        self.unqualified.iter().filter(|it| it.eq_ignore_ascii_case(name)).count()
     }
 
     /// Returns the text of a literal or a parameter.
@@ -203,7 +204,13 @@ impl<'a> Pitfalls<'a> {
             }
         }
         let check = |expr: &Expr, node: &LogicalPlan| {
-            check_outer_name(expr, node)?;
+            if let Some((outer, own)) = hidden_column(expr, node)
+                && self.spellings(outer) > 1
+            {
+                warn(format!(
+                    "`{outer}` is a column of the outer query: write \"{own}\" for that of the subquery"
+                ));
+            }
             if let Some(warning) = self.warning(expr, node) {
                 warn(warning.to_owned());
             } else if self.has_spaceship
@@ -220,11 +227,18 @@ impl<'a> Pitfalls<'a> {
             self.check_keys(keys, node, &warn)
         };
         let checked = plan.apply_with_subqueries(|node| {
-            if let LogicalPlan::TableScan(scan) = node {
-                self.check_case(scan.projected_schema.fields(), &warn);
+            let is_named = |name: &str| match node {
+                LogicalPlan::TableScan(_) => self.unquoted.contains(name),
+                _ => self.unquoted.contains(name) && self.spellings(name) > 0,
+            };
+            if let LogicalPlan::TableScan(_) | LogicalPlan::Join(_) = node {
+                check_case(&is_named, node.schema().fields(), &warn);
             }
             if looks_up_quotients(node) {
                 warn(QUOTIENTS.to_owned());
+            }
+            if makes_numbers_text(node) {
+                warn(NUMBERS_AS_TEXT.to_owned());
             }
             if skips_unordered_rows(node) {
                 warn(PAGES.to_owned());
@@ -306,6 +320,25 @@ impl<'a> Pitfalls<'a> {
     }
 }
 
+/// Warns if a name matches several columns or nested fields, of which it selects only one. `is_named` gets names in lower case.
+fn check_case(is_named: &impl Fn(&str) -> bool, fields: &Fields, warn: &impl Fn(String)) {
+    let mut spellings = BTreeMap::new();
+    for field in fields {
+        let (name, key) = (field.name(), field.name().to_ascii_lowercase());
+        if !is_named(&key) {
+            continue;
+        }
+        if let Some(other) = spellings.insert(key, name).filter(|it| *it != name) {
+            warn(format!(
+                "`{other}` and `{name}` are different columns: put one in double quotes, or write coalesce(\"{other}\", \"{name}\")"
+            ));
+        }
+        if let DataType::Struct(nested) = field.data_type() {
+            check_case(is_named, nested, warn);
+        }
+    }
+}
+
 /// Returns whether of two quotients of integers, only the second has a fraction. `PostgreSQL` and `DuckDB` treat both alike.
 fn divide_differently(first: &Expr, second: &Expr, node: &LogicalPlan) -> bool {
     matches!(first, Expr::BinaryExpr(it) if it.op == Operator::Divide) && {
@@ -320,20 +353,9 @@ fn is_numeric_call(expr: &Expr) -> bool {
     matches!(origin::call(expr).0, "date_part" | "factorial" | "round" | "sign" | "sum")
 }
 
-/// Rejects an outer column that is compared with itself or is all that a subquery selects, if that subquery has a column whose
-/// name differs only in case. The exact name has precedence, but is not what `id IN (SELECT id FROM t)` means.
-fn check_outer_name(expr: &Expr, node: &LogicalPlan) -> Result<()> {
-    let value = match (expr, node) {
-        (Expr::BinaryExpr(it), _) if it.op == Operator::Eq && it.left == it.right => &*it.left,
-        (_, LogicalPlan::Projection(it)) if it.expr.len() == 1 => &it.expr[0],
-        _ => return Ok(()),
-    };
-    let Expr::OuterReferenceColumn(_, Column { name, .. }) = value else { return Ok(()) };
+/// Returns the name of an outer column, and that of a column of the subquery which differs from it only in case.
+fn hidden_column<'a>(expr: &'a Expr, node: &'a LogicalPlan) -> Option<(&'a str, &'a str)> {
+    let Expr::OuterReferenceColumn(_, Column { name, .. }) = expr else { return None };
     let mut own = node.inputs().into_iter().flat_map(|it| it.schema().fields()).map(|it| it.name());
-    match own.find(|it| *it != name && it.eq_ignore_ascii_case(name)) {
-        Some(own) => plan_err!(
-            "`{name}` is a column of the outer query\nwrite \"{own}\" for that of the subquery"
-        ),
-        None => Ok(()),
-    }
+    Some((name, own.find(|it| *it != name && it.eq_ignore_ascii_case(name))?))
 }

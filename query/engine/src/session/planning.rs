@@ -3,15 +3,14 @@
 use std::sync::Arc;
 
 use datafusion::arrow::datatypes::DataType;
-use datafusion::common::{
-    Column, DFSchema, DataFusionError, Result, SchemaError, TableReference, schema_err,
-};
+use datafusion::common::{Column, DFSchema, Result};
 use datafusion::execution::{FunctionRegistry as _, SessionState};
 use datafusion::logical_expr::{Expr, LogicalPlan, Projection};
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast;
 
 use super::defaults::Defaults;
+use super::names::resolve_names;
 use super::pitfalls::Pitfalls;
 use super::time_zone::{self, IMPLIED_ZONE};
 use super::{Session, StatementRewrite};
@@ -19,9 +18,8 @@ use crate::bridge::check_time_limit;
 use crate::failure::explain;
 use crate::file::check_files;
 use crate::file::zarr::push_down_slices;
-use crate::limits::NAMES_MAX;
 use crate::rules;
-use crate::statement::{quote_subscript, rename, visit};
+use crate::statement::visit;
 
 impl Session {
     /// Plans a statement.
@@ -302,61 +300,4 @@ fn with_names(plan: LogicalPlan, names: &DFSchema) -> LogicalPlan {
     });
     Projection::try_new(outputs.collect(), Arc::new(plan.clone()))
         .map_or(plan, LogicalPlan::Projection)
-}
-
-/// Plans a statement in which an unquoted column name without an exact match is resolved case-insensitively.
-async fn resolve_names(
-    state: &SessionState,
-    mut statement: Statement,
-    is_on_tables: bool,
-) -> Result<LogicalPlan> {
-    let mut nested = Vec::new();
-    let plan = |mut statement, nested: &[Column]| {
-        rules::mark_outer_columns(&mut statement, nested);
-        visit(&mut statement, &mut rules::CheckReplacedNames);
-        state.statement_to_plan(statement)
-    };
-    for _ in 0..NAMES_MAX {
-        let error = match plan(statement.clone(), &nested).await {
-            Ok(plan) => return rules::correct_set_operations(plan),
-            Err(error) => error,
-        };
-        let DataFusionError::SchemaError(missing, _) = error.find_root() else {
-            return Err(error);
-        };
-        let SchemaError::FieldNotFound { field, valid_fields } = &**missing else {
-            return Err(error);
-        };
-        let outer = rules::unmarked_column(field);
-        let field = outer.as_ref().unwrap_or(field);
-        // The qualifier may itself be a column, with the name as one of its nested fields.
-        let written =
-            [Some(field.name.as_str()), field.relation.as_ref().map(TableReference::table)];
-        let found = written.into_iter().flatten().find_map(|written| {
-            let names = valid_fields.iter().map(Column::name);
-            let mut alike: Vec<&str> =
-                names.filter(|name| name.eq_ignore_ascii_case(written)).collect();
-            alike.sort_unstable();
-            alike.dedup();
-            let [name] = alike[..] else { return None };
-            (name != written).then_some((written, name))
-        });
-        let before = statement.to_string();
-        match found {
-            // A quoted name is case-sensitive, and stays as it is.
-            Some((written, name)) => rename(&mut statement, written, name),
-            None => quote_subscript(&mut statement, &field.name),
-        }
-        match outer {
-            _ if statement.to_string() != before => {}
-            None => return Err(error),
-            // The outer log lacks the column, so the name can only be a nested field in the subquery.
-            Some(column) if !is_on_tables => nested.push(column),
-            Some(column) => {
-                let (field, valid_fields) = (Box::new(column), valid_fields.clone());
-                return schema_err!(SchemaError::FieldNotFound { field, valid_fields });
-            }
-        }
-    }
-    rules::correct_set_operations(plan(statement, &nested).await?)
 }

@@ -67,6 +67,8 @@ fn a_query_can_parse_the_cells_in_a_temporary_table() {
         for file in ["'@/numbers.csv'", "'@/mixed.csv'"] {
             let (mut local, script) = (amounts(), script.replace("FILE", file));
             assert_eq!(local.csv(&format!("{script}; {sum}")), "r\n1240.0\n", "{script}");
+            let warns = local.warnings().contains("holds the values of its cells");
+            assert_eq!(warns, !script.contains("TEXT"), "{script}");
             assert_eq!(
                 local.csv("SELECT count(*) AS r FROM u WHERE v = '1.234,5'"),
                 "r\n1\n",

@@ -502,24 +502,6 @@ fn a_single_column_of_lists_keeps_its_rows() {
 }
 
 #[test]
-fn names_that_differ_in_case_do_not_capture_each_other() {
-    let mut local = Local::new();
-    local.write("a.csv", "Amount\n-9\n5\n");
-    local.write("b.csv", "amount\n1\n");
-    for key in ["amount", "Amount", "AMOUNT"] {
-        let sql = format!("SELECT abs(amount) AS amount FROM '@/a.csv' ORDER BY {key}");
-        assert_eq!(local.csv(&sql), "amount\n5\n9\n");
-    }
-    for test in [
-        "amount IN (SELECT amount FROM '@/a.csv')",
-        "EXISTS (SELECT 1 FROM '@/a.csv' WHERE amount = b.amount)",
-    ] {
-        let error = local.csv(&format!("SELECT * FROM '@/b.csv' b WHERE {test}"));
-        assert!(error.contains("of the outer query"), "{error}");
-    }
-}
-
-#[test]
 fn a_parquet_interval_does_not_lose_its_months() {
     use datafusion::parquet::data_type::FixedLenByteArrayType;
 

@@ -162,6 +162,8 @@ fn a_nested_field_of_nulls_and_a_result_of_case_take_the_type_beside_them() {
     local.write("b.jsonl", r#"{"n":null,"m":{"n":null,"s":"x"},"l":[]}"#);
     for (value, rows) in [
         ("a", "(SELECT m.n AS a FROM @ UNION ALL SELECT m.n FROM t) u"),
+        ("a", "(SELECT coalesce(n, n) AS a FROM @ UNION ALL SELECT n FROM t) u"),
+        ("a", "(SELECT max(n) AS a FROM @ UNION ALL SELECT n FROM t) u"),
         ("m.n", "(SELECT m FROM @ UNION ALL SELECT m FROM t) u"),
         ("l[1]", "(SELECT l FROM t UNION ALL SELECT l FROM @) u"),
         ("CASE WHEN e.n IS NULL THEN t.n ELSE e.n END", "t, @"),
@@ -171,6 +173,31 @@ fn a_nested_field_of_nulls_and_a_result_of_case_take_the_type_beside_them() {
         let query = format!("SELECT max({value}) AS v FROM {}", rows.replace('@', "'@/b.jsonl' e"));
         assert_eq!(copied(&mut local, &query), "100", "{query}");
     }
+}
+
+#[test]
+fn numbers_that_become_plain_text_cause_a_warning() {
+    let mut local = local();
+    local.write("b.jsonl", r#"{"n":null,"name":"x"}"#);
+    local.csv("CREATE TABLE stored AS SELECT * FROM '@/b.jsonl'");
+    for (query, warns) in [
+        ("SELECT n AS v FROM stored UNION ALL SELECT id FROM t", true),
+        ("SELECT id AS v FROM t UNION SELECT id + 1 FROM t UNION SELECT name FROM stored", true),
+        ("SELECT CASE WHEN id > 1 THEN id ELSE name END AS v FROM t, stored", true),
+        ("SELECT id AS v FROM t UNION ALL SELECT 'total'", false),
+        ("SELECT id AS v FROM t UNION ALL SELECT s FROM t", false),
+        ("SELECT id::TEXT AS v FROM t UNION ALL SELECT name FROM stored", false),
+    ] {
+        copied(&mut local, query);
+        assert_eq!(local.warnings().contains("the numbers become text"), warns, "{query}");
+    }
+}
+
+#[test]
+fn booleans_share_a_union_with_mixed_values() {
+    let query =
+        "SELECT s AS v FROM t WHERE id = 1 UNION ALL SELECT id = 2 FROM t WHERE id = 2 ORDER BY 1";
+    assert_eq!(copied(&mut local(), query), "500 true");
 }
 
 #[test]

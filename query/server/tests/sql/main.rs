@@ -27,6 +27,7 @@ mod loads;
 mod manual;
 mod materialized;
 mod memory;
+mod names;
 mod neighbors;
 mod optimizer;
 mod padding;

@@ -152,6 +152,9 @@ fn limits_unnest_and_windows_without_keys_use_the_order_of_a_table() {
          SET datafusion.execution.batch_size = 4; CREATE VIEW t AS SELECT i FROM '@/t.parquet' WHERE md5(i::TEXT) <> ''",
         &[
             ("SELECT unnest([i, -i]) FROM t LIMIT 3 OFFSET 3000", "1500 -1500 1501"),
+            ("SELECT e FROM t, unnest([i, -i]) u(e) LIMIT 3 OFFSET 3000", "1500 -1500 1501"),
+            ("SELECT max(abs(n - i)) FROM (SELECT i, row_number() OVER ()::INT AS n FROM t, unnest([i]) u(e)) s", "1"),
+            ("SELECT string_agg(DISTINCT i * 5, '-' ORDER BY i * 5) FROM t WHERE i < 4", "0-5-10-15"),
             ("SELECT max(i) FROM (SELECT i FROM t WHERE i > 6 LIMIT 1) s", "7"),
             ("SELECT min(i), max(i) FROM (SELECT i FROM t LIMIT 900 OFFSET 1000) s", "1000,1899"),
             ("CREATE TABLE a AS SELECT i FROM t LIMIT 900 OFFSET 1000; SELECT min(i), max(i) FROM a", "1000,1899"),

@@ -92,6 +92,22 @@ impl VisitorMut for Adapter {
         ControlFlow::Continue(())
     }
 
+    fn pre_visit_select(&mut self, select: &mut Select) -> ControlFlow<()> {
+        // The column would be named after the calls that replace this one.
+        for item in &mut select.projection {
+            if let SelectItem::UnnamedExpr(expr @ Expr::Function(_)) = item
+                && let name = expr.to_string()
+                && name.to_lowercase().starts_with("json_agg(")
+            {
+                *item = SelectItem::ExprWithAlias {
+                    expr: take(expr),
+                    alias: Ident::with_quote('"', name),
+                };
+            }
+        }
+        ControlFlow::Continue(())
+    }
+
     fn post_visit_query(&mut self, query: &mut Query) -> ControlFlow<()> {
         if let SetExpr::Values(values) = &mut *query.body {
             align_values(values);

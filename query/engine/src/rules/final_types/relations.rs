@@ -274,6 +274,8 @@ struct UnionColumn {
     untyped: Option<DataType>,
     /// The structs and lists with such a part, by their position in `types`.
     partly_untyped: Vec<(usize, Kind)>,
+    /// Whether a branch has mixed values, which can also be booleans.
+    is_mixed: bool,
 }
 
 impl UnionColumn {
@@ -287,6 +289,7 @@ impl UnionColumn {
             kind => self.partly_untyped.extend(kind.map(|it| (self.types.len(), it))),
         }
         self.types.push(own.clone());
+        self.is_mixed |= own.is_string() && output_classes(branch, index).own() == TextClass::Mixed;
         if own.is_temporal() {
             return;
         }
@@ -315,6 +318,7 @@ impl UnionColumn {
         for (at, kind) in &self.partly_untyped {
             types[*at] = types.iter().fold(types[*at].clone(), |own, it| beside(own, kind, it));
         }
+        types.retain(|it| !self.is_mixed || *it != DataType::Boolean);
         if !types.iter().any(is_typed) {
             types.extend(self.untyped.clone());
         }

@@ -274,6 +274,10 @@ impl Trace {
         if self.stored.contains(scan.table_name.table(), field.name())
             && purpose != Purpose::Comparison
         {
+            let name = field.name();
+            self.warnings.push(format!(
+                "`{name}` holds the values of its cells, so `1.002,50` has the text `1002,5`; store {name}::TEXT to keep the cells"
+            ));
             let rows = LogicalPlan::TableScan(scan.clone());
             let columns = columns(&rows);
             let text = with_decimal_comma(columns[index].clone());
