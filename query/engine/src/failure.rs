@@ -382,6 +382,11 @@ fn explain_schema(error: &SchemaError) -> Failure {
     if field.relation.is_none() && field.name.eq_ignore_ascii_case("all") {
         return failure.hint("instead of ORDER BY ALL, write the positions: ORDER BY 1, 2");
     }
+    if let Some(other) =
+        valid_fields.iter().find(|it| it.name == field.name && it.relation.is_some())
+    {
+        return failure.hint(format!("did you mean `{}`?", other.flat_name()));
+    }
     let names: Vec<&str> = valid_fields.iter().map(Column::name).collect();
     // The parser splits an unquoted name at a dot, a hyphen or a space.
     let written = field.flat_name();

@@ -166,6 +166,7 @@ impl Session {
     /// Appends the rows of a query to a log.
     pub(crate) async fn insert(
         &mut self,
+        statement: &Statement,
         insert: &Insert,
         sink: &mut impl Sink,
     ) -> Result<(), Failure> {
@@ -173,6 +174,7 @@ impl Session {
             self.require(Permission::Write, &insert.log).await?;
             return Err(self.no_log(&insert.log).await);
         };
+        self.check_spelling(statement, &insert.log, &log);
         let mut rows = Spool::new(self.disk());
         let mut tables = self.find_tables(&insert.query).await?;
         let mut query = LogicalPlan::default();

@@ -167,10 +167,11 @@ pub(crate) use portable::{portable_aggregates, portable_functions};
 pub(crate) use qualifiers::{mark_outer_columns, unmarked_column};
 pub use row_subqueries::{ExpandRowTests, column_subqueries, distinct_names};
 pub use rows::{ExpandRowComparisons, elements as row_elements};
+pub(crate) use selects::each_own_expression;
 pub use series::series_rows;
 pub(crate) use set_operands::NameMatchedItems;
 pub(crate) use sets::correct_set_operations;
-pub(crate) use sorted_input::{has_no_keys, needs_order};
+pub(crate) use sorted_input::{has_no_keys, is_sorted, needs_order};
 pub(crate) use source_text::{
     CellText, MarkTextOperands, StoredCells, use_cell_text, use_json_types, with_json_types,
 };
@@ -188,6 +189,7 @@ pub(crate) use unsigned::is_integral_quotient;
 pub(crate) use using::{constraint, merge_using_columns};
 pub use whole_row::{MATCHED, add_matched_columns, table_name};
 pub(crate) use wildcards::CheckReplacedNames;
+pub(crate) use with::respell_references;
 pub use with::{free_names, is_volatile};
 
 /// Rewrites the syntax that the planner would misread.

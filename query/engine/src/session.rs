@@ -222,7 +222,7 @@ impl Session {
         let written = listing.as_ref().unwrap_or(statement);
         let statement = &self.with_views(written)?;
         if let Some(insert) = Insert::of(statement, |name| self.has_table(&name.into()))? {
-            return self.insert(&insert, sink).await;
+            return self.insert(statement, &insert, sink).await;
         }
         if self.views.drop(statement) || Box::pin(self.change_views(statement)).await? {
             return Ok(());

@@ -96,6 +96,44 @@ pub(crate) fn wildcard_options(
     })
 }
 
+/// Returns the columns that the `*` of a select list exclude or replace.
+pub(crate) fn wildcard_names(select: &mut Select) -> impl Iterator<Item = &mut Ident> {
+    wildcard_options(select).flat_map(|options| {
+        let excluded = options.opt_exclude.iter_mut().flat_map(|it| match it {
+            ExcludeSelectItem::Single(name) => std::slice::from_mut(name),
+            ExcludeSelectItem::Multiple(names) => names,
+        });
+        let excluded = excluded.flat_map(|it| &mut it.0).filter_map(|it| match it {
+            ObjectNamePart::Identifier(name) => Some(name),
+            ObjectNamePart::Function(_) => None,
+        });
+        let excepted = options
+            .opt_except
+            .iter_mut()
+            .flat_map(|it| it.additional_elements.iter_mut().chain([&mut it.first_element]));
+        let replaced = options.opt_replace.iter_mut().flat_map(|it| &mut it.items);
+        excluded.chain(excepted).chain(replaced.map(|it| &mut it.column_name))
+    })
+}
+
+/// Returns whether a statement has the name of a table in double quotes.
+pub(crate) fn quotes_table(statement: &Statement, name: &str) -> bool {
+    struct Search<'a>(&'a str);
+    impl VisitorMut for Search<'_> {
+        type Break = ();
+
+        fn pre_visit_relation(&mut self, table: &mut ObjectName) -> ControlFlow<()> {
+            match table.0[0].as_ident() {
+                Some(it) if it.quote_style == Some('"') && it.value == self.0 => {
+                    ControlFlow::Break(())
+                }
+                _ => ControlFlow::Continue(()),
+            }
+        }
+    }
+    try_visit(&mut statement.clone(), &mut Search(name)).is_err()
+}
+
 /// Renames every unquoted occurrence of the column name `from` to `to`.
 pub(crate) fn rename(statement: &mut Statement, from: &str, to: &str) {
     struct Rename<'a>(&'a str, &'a str);
@@ -122,22 +160,7 @@ pub(crate) fn rename(statement: &mut Statement, from: &str, to: &str) {
         }
 
         fn pre_visit_select(&mut self, select: &mut Select) -> ControlFlow<()> {
-            for options in wildcard_options(select) {
-                let excluded = options.opt_exclude.iter_mut().flat_map(|it| match it {
-                    ExcludeSelectItem::Single(name) => std::slice::from_mut(name),
-                    ExcludeSelectItem::Multiple(names) => names,
-                });
-                let excluded = excluded.flat_map(|it| &mut it.0).filter_map(|it| match it {
-                    ObjectNamePart::Identifier(name) => Some(name),
-                    ObjectNamePart::Function(_) => None,
-                });
-                let excepted = options.opt_except.iter_mut().flat_map(|it| {
-                    it.additional_elements.iter_mut().chain([&mut it.first_element])
-                });
-                let replaced = options.opt_replace.iter_mut().flat_map(|it| &mut it.items);
-                let names = excluded.chain(excepted).chain(replaced.map(|it| &mut it.column_name));
-                names.for_each(|it| self.rename(it));
-            }
+            wildcard_names(select).for_each(|it| self.rename(it));
             ControlFlow::Continue(())
         }
     }

@@ -85,6 +85,7 @@ pub fn parse_with<T>(
 /// Fails if the statement is not valid SQL.
 pub fn parse_statement(parser: &mut DFParser<'_>) -> DfResult<Statement> {
     let mut statement = parser.parse_statement()?;
+    crate::rules::respell_references(&mut statement);
     visit(&mut statement, &mut NameAfterLog);
     visit(&mut statement, &mut PreserveMeaning);
     visit(&mut statement, &mut null_treatment::MoveNullTreatment::default());

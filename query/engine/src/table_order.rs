@@ -5,7 +5,7 @@ use datafusion::logical_expr::{
     DdlStatement, Distinct, DmlStatement, LogicalPlan, SkipType, WriteOp,
 };
 
-use crate::rules::{has_no_keys, needs_order, only_unnests};
+use crate::rules::{has_no_keys, is_sorted, needs_order, only_unnests};
 
 /// Returns whether the result of a plan, a limit in it, or a window such as `row_number() OVER ()` shows the order of a table.
 /// Such a plan runs in a single stream, so that its rows are in log order and `LIMIT` is deterministic.
@@ -16,7 +16,9 @@ pub(crate) fn is_in_order(plan: &LogicalPlan) -> bool {
             LogicalPlan::Limit(_) => true,
             _ => false,
         };
-        let is_found = counts_rows && has_table_order(node);
+        // The elements of a list can span two batches, which parallel streams would swap.
+        let unnests_in_order = matches!(node, LogicalPlan::Unnest(it) if is_sorted(&it.input));
+        let is_found = unnests_in_order || counts_rows && has_table_order(node);
         Ok(if is_found { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
     };
     has_table_order(plan) || matches!(plan.apply_with_subqueries(find), Ok(TreeNodeRecursion::Stop))

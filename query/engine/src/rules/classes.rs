@@ -23,9 +23,10 @@ use datafusion::optimizer::AnalyzerRule;
 
 use super::final_types::{BESIDE_MIXED, BESIDE_TEXT, IMPLICIT};
 use super::rewrite_expressions;
+use super::untyped::alternatives;
 use crate::json::is_json;
 use crate::mixed::{Classes, KeyConversion, TextClass};
-use crate::origin::{comes_from, source};
+use crate::origin::{call, comes_from, source};
 
 /// The functions that return their arguments or elements of them, apart from those whose names start with `array_`.
 pub(super) const PASS_THROUGH: &str = "coalesce nvl nvl2 nullif greatest least min max any_value first_value last_value \
@@ -194,7 +195,7 @@ fn source_type(node: &LogicalPlan, index: usize) -> DataType {
     }
 }
 
-/// Returns whether a `UNION`, or a `CASE` of a node, converts numbers to plain text because another branch has text other than a literal.
+/// Returns whether a `UNION`, or a `CASE` or an `ifnull` of a node, converts numbers to plain text because another branch has text other than a literal.
 pub(crate) fn makes_numbers_text(node: &LogicalPlan) -> bool {
     fn has_both(sources: &[DataType]) -> bool {
         sources.iter().any(DataType::is_numeric) && sources.iter().any(DataType::is_string)
@@ -215,10 +216,12 @@ pub(crate) fn makes_numbers_text(node: &LogicalPlan) -> bool {
         });
     }
     let is_converted = |expr: &Expr| {
-        let Expr::Case(case) = expr else { return Ok(false) };
-        let scope = Scope::new(node.inputs());
-        let results = case.when_then_expr.iter().map(|it| &it.1).chain(&case.else_expr);
-        Ok(has_both(&results.map(|it| scope.source_type(it)).collect::<Vec<_>>())
+        if !matches!(expr, Expr::Case(_)) && call(expr).0 != "nvl" {
+            return Ok(false);
+        }
+        let (scope, results) = (Scope::new(node.inputs()), alternatives(expr).into_iter());
+        Ok(expr.get_type(&scope.schema)?.is_string()
+            && has_both(&results.map(|it| scope.source_type(it)).collect::<Vec<_>>())
             && scope.classes(expr).own() != TextClass::Mixed)
     };
     node.expressions().iter().any(|it| it.exists(is_converted).unwrap_or(false))

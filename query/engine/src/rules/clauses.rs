@@ -8,8 +8,9 @@ use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{
     ColumnOption, Cte, Distinct, DuplicateTreatment, Expr, Fetch, Function, FunctionArg,
     FunctionArgExpr, FunctionArgumentClause, FunctionArguments, GroupByExpr, Ident, JoinOperator,
-    LimitClause, NamedWindowDefinition, NamedWindowExpr, OrderBy, OrderByKind, Query, Select,
-    SelectItem, SetExpr, Statement as Sql, TableFactor, Value, VisitorMut, WindowSpec, WindowType,
+    LimitClause, NamedWindowDefinition, NamedWindowExpr, OrderBy, OrderByKind, OrderByOptions,
+    PipeOperator, Query, Select, SelectItem, SetExpr, Statement as Sql, TableFactor, Value,
+    VisitorMut, WindowSpec, WindowType,
 };
 
 use super::calls::bare;
@@ -87,6 +88,10 @@ impl VisitorMut for CheckClauses<'_> {
                 recursive.any(is_limited),
                 "LIMIT in a recursive query\nlimit the query that reads it",
             ),
+            (
+                query.pipe_operators.iter().any(sorts_groups),
+                "ASC or DESC in AGGREGATE\nadd |> ORDER BY after it",
+            ),
             (query.settings.is_some(), "SETTINGS"),
             (query.format_clause.is_some(), "FORMAT"),
             (query.for_clause.is_some(), "FOR JSON, XML or BROWSE"),
@@ -126,6 +131,9 @@ impl VisitorMut for CheckClauses<'_> {
         ])?;
         if let GroupByExpr::Expressions(keys, _) = &mut select.group_by {
             *keys = std::mem::take(keys).into_iter().flat_map(plain_keys).collect();
+        } else if has_only_constant_keys(&select.projection, self.state) {
+            // `GROUP BY ALL` then has no keys, so an empty input still gives one row.
+            select.group_by = GroupByExpr::Expressions(Vec::new(), Vec::new());
         }
         for join in select.from.iter_mut().flat_map(|it| &mut it.joins) {
             match &join.join_operator {
@@ -206,6 +214,40 @@ impl VisitorMut for CheckClauses<'_> {
     }
 }
 
+fn sorts_groups(operator: &PipeOperator) -> bool {
+    matches!(operator, PipeOperator::Aggregate { full_table_exprs, group_by_expr }
+        if full_table_exprs.iter().chain(group_by_expr).any(|it| it.order_by != OrderByOptions::default()))
+}
+
+/// Returns whether a select list has aggregates, and otherwise only constants.
+fn has_only_constant_keys(items: &[SelectItem], state: &SessionState) -> bool {
+    let has_aggregate = |item: &Expr| contains(item, &|it| is_aggregate(it, state));
+    let is_variable = |it: &Expr| column_name(it).is_some() || is_unrepeatable(it);
+    let values = items.iter().map(|item| match item {
+        SelectItem::UnnamedExpr(expr) | SelectItem::ExprWithAlias { expr, .. } => Some(expr),
+        _ => None,
+    });
+    values.collect::<Option<Vec<_>>>().is_some_and(|all| {
+        all.iter().any(|it| has_aggregate(it))
+            && all.iter().all(|it| has_aggregate(it) || !contains(it, &is_variable))
+    })
+}
+
+fn is_aggregate(expr: &Expr, state: &SessionState) -> bool {
+    matches!(expr, Expr::Function(call) if call.over.is_none()
+        && state.aggregate_functions().contains_key(&call.name.to_string().to_lowercase()))
+}
+
+/// Returns whether an expression must not be evaluated a second time.
+fn is_unrepeatable(expr: &Expr) -> bool {
+    match expr {
+        Expr::Function(call) => {
+            VOLATILE_FUNCTIONS.contains(&&*call.name.to_string().to_lowercase())
+        }
+        _ => matches!(expr, Expr::Subquery(_) | Expr::Exists { .. } | Expr::InSubquery { .. }),
+    }
+}
+
 /// Breaks at the first clause that is present. A second line of its name is a hint.
 fn reject<const N: usize>(clauses: [(bool, &str); N]) -> Flow {
     match clauses.into_iter().find(|(is_present, _)| *is_present) {
@@ -274,17 +316,21 @@ pub(crate) fn bind_aliases(statement: &mut Statement) {
         if let Some(Distinct::On(all)) = &mut select.distinct {
             keys.extend(all);
         }
+        let has_join = select.from.len() > 1 || select.from.iter().any(|it| !it.joins.is_empty());
         for key in keys {
             let Expr::Identifier(name @ Ident { quote_style: None, .. }) = key else { continue };
             let outputs = select.projection.iter().filter_map(|item| match item {
-                SelectItem::ExprWithAlias { alias, .. } => Some((alias, true)),
-                SelectItem::UnnamedExpr(value) => Some((column_name(value)?, false)),
+                SelectItem::ExprWithAlias { alias, .. } => Some((alias, None)),
+                SelectItem::UnnamedExpr(value) => Some((column_name(value)?, Some(value))),
                 _ => None,
             });
-            let closest =
-                outputs.filter(|it| is_same(it.0, name)).min_by_key(|it| it.0.value != name.value);
-            if let Some((alias, true)) = closest {
-                *name = quoted(&alias.value);
+            let mut alike: Vec<_> = outputs.filter(|it| is_same(it.0, name)).collect();
+            alike.sort_by_key(|it| it.0.value != name.value);
+            match alike[..] {
+                [(alias, None), ..] => *name = quoted(&alias.value),
+                // Another table may have a column with exactly this spelling.
+                [(_, Some(column))] if has_join => *key = column.clone(),
+                _ => {}
             }
         }
     });
@@ -293,17 +339,7 @@ pub(crate) fn bind_aliases(statement: &mut Statement) {
 /// Lets a grouped query be sorted by the position of a computed item, such as `sum(n) + 1` or `key + 1`. The planner finds it only if it has an alias.
 /// Where possible, the expression replaces the position instead, so that the column keeps its name.
 pub(crate) fn order_by_aggregates(statement: &mut Statement, state: &SessionState) {
-    let is_aggregate = |it: &Expr| {
-        matches!(it, Expr::Function(call) if call.over.is_none()
-            && state.aggregate_functions().contains_key(&call.name.to_string().to_lowercase()))
-    };
-    // These would be evaluated a second time.
-    let is_unrepeatable = |it: &Expr| match it {
-        Expr::Function(call) => {
-            VOLATILE_FUNCTIONS.contains(&&*call.name.to_string().to_lowercase())
-        }
-        _ => matches!(it, Expr::Subquery(_) | Expr::Exists { .. } | Expr::InSubquery { .. }),
-    };
+    let is_aggregate = |it: &Expr| is_aggregate(it, state);
     each_select(statement, |select, order| {
         let Some(OrderBy { kind: OrderByKind::Expressions(keys), .. }) = order else { return };
         let mut is_grouped =

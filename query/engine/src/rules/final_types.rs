@@ -33,7 +33,7 @@ use super::casts::dropped_field;
 use super::literals::{Exact, Size, Stage, element, exact_column, with_element};
 use super::operands::align_results;
 use super::text_casts::is_valid_literal;
-use super::untyped::UntypedResults;
+use super::untyped::{UntypedResults, nested_null};
 use super::zones::at_time_zone;
 use super::{bytes, differences, nvl, quotients, series};
 use crate::function::conversion;
@@ -92,7 +92,7 @@ impl FinalTypes {
         planner
     }
 
-    /// Finds the columns of subqueries that have exact values and occur in a choice, and the untyped results of `CASE`. A planner sees
+    /// Finds the columns of subqueries that have exact values and occur in a choice, and the untyped alternatives. A planner sees
     /// only their types, so the statement must be planned again if this returns `true`.
     pub(crate) fn find_special_operands(&mut self, plan: &LogicalPlan) -> Result<bool> {
         plan.apply_with_subqueries(|node| {
@@ -210,6 +210,7 @@ impl ExprPlanner for FinalTypes {
             }
             Expr::ScalarFunction(call) if CHOICES.contains(&call.name()) => {
                 bytes::decode_literals(&mut call.args.iter_mut().collect::<Vec<_>>(), schema);
+                self.untyped.convert(call.args.iter_mut().collect(), schema);
                 nvl::read_literal(call, schema);
                 if call.name() == "coalesce" {
                     read_literals(call.args.iter_mut().collect(), schema);
@@ -389,7 +390,7 @@ pub fn unify_results(case: &mut Case, schema: &DFSchema) {
     }
 }
 
-/// Gives text the type of a time, and literals also that of a boolean, among the other arguments, if the call has no type otherwise.
+/// Gives text the type of a time or a boolean among the other arguments, if the call has no type otherwise.
 fn read_text(call: &mut ScalarFunction, schema: &DFSchema) {
     let mut types = call.args.iter().flat_map(|it| it.get_type(schema));
     if let Some(to) = types.find(|it| it.is_temporal() || *it == DataType::Boolean)
@@ -399,7 +400,7 @@ fn read_text(call: &mut ScalarFunction, schema: &DFSchema) {
             let Some(own) = text.get_type(schema).ok().filter(DataType::is_string) else {
                 continue;
             };
-            if text.as_literal().is_some() {
+            if text.as_literal().is_some() || to == DataType::Boolean {
                 *text = implicit(std::mem::take(text), to.clone());
             } else if matches!(to, DataType::Date32 | DataType::Timestamp(..)) {
                 *text = implicit_cast(std::mem::take(text), &own, &to);
@@ -445,6 +446,9 @@ fn implicit_cast(value: Expr, from: &DataType, to: &DataType) -> Expr {
             Some(_) => implicit(value, to.clone()),
             None => whole_days(value),
         };
+    }
+    if from.is_string() && to.is_nested() && value.as_literal().is_none() {
+        return nested_null(value, to.clone());
     }
     if (from.is_string() || from.is_nested()) && value.as_literal().is_none()
         || from.is_numeric() && element(to).is_floating()

@@ -54,7 +54,7 @@ pub(super) fn each_values(body: &mut SetExpr, change: &mut impl FnMut(&mut SetEx
 }
 
 /// Calls `change` with each expression outside subqueries, after its operands. The name of a field is not an expression.
-pub(super) fn each_own_expression(node: &mut impl VisitMut, change: impl FnMut(&mut Expr)) {
+pub(crate) fn each_own_expression(node: &mut impl VisitMut, change: impl FnMut(&mut Expr)) {
     struct Own<F> {
         change: F,
         depth: usize,

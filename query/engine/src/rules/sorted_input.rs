@@ -127,6 +127,11 @@ fn lacks_order(expr: &Expr) -> bool {
     }
 }
 
+/// Returns whether the rows of a node are those of a sorted subquery.
+pub(crate) fn is_sorted(node: &LogicalPlan) -> bool {
+    matches!(with_keys(node), Ok(Some(_)))
+}
+
 /// Returns the sort keys of a node's rows, if they are sorted, and the node with the additional columns that these keys need.
 fn with_keys(node: &LogicalPlan) -> Result<Option<(LogicalPlan, Vec<SortExpr>)>> {
     let input = match node {

@@ -1,17 +1,19 @@
-//! Gives a field that has only been null the type of the numbers, times or booleans that share a `UNION` or a `CASE` with it.
+//! Gives a field that has only been null the type of the values that share a `UNION`, a `CASE` or a call such as `coalesce` with it.
 //!
 //! Such a field is text, which would make them text too. It is cast, so a later string is an error instead of a null.
 
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use datafusion::arrow::array::new_null_array;
 use datafusion::arrow::datatypes::{DataType, Field, FieldRef};
 use datafusion::common::tree_node::{TreeNode as _, TreeNodeRecursion};
-use datafusion::common::{DFSchema, Result};
+use datafusion::common::{DFSchema, Result, exec_err};
 use datafusion::datasource::source_as_provider;
 use datafusion::logical_expr::{Expr, ExprSchemable as _, LogicalPlan};
 
-use super::final_types::{IMPLICIT, implicit};
+use super::final_types::{CHOICES, IMPLICIT, implicit};
+use crate::function::conversion;
 use crate::json::Kind;
 use crate::origin::{SELECTIONS, call, source};
 use crate::table::RecordTable;
@@ -87,7 +89,30 @@ pub(super) fn is_typed(data_type: &DataType) -> bool {
     data_type.is_primitive() || *data_type == DataType::Boolean
 }
 
-/// The results of `CASE` in a plan, each with its inferred type if it has an untyped part everywhere.
+/// Returns the results of a `CASE`, or the arguments of a function such as `coalesce`.
+pub(super) fn alternatives(expr: &Expr) -> Vec<&Expr> {
+    match expr {
+        Expr::Case(it) => {
+            it.when_then_expr.iter().map(|it| &*it.1).chain(it.else_expr.as_deref()).collect()
+        }
+        Expr::ScalarFunction(it) if CHOICES.contains(&it.name()) => it.args.iter().collect(),
+        _ => Vec::new(),
+    }
+}
+
+/// Returns a null of a nested type, and fails if the text is not null.
+pub(super) fn nested_null(text: Expr, to: DataType) -> Expr {
+    let (name, types) = (format!("null_{to}"), [DataType::Utf8View, to.clone()]);
+    let convert = conversion(&name, types, move |texts| {
+        if texts.null_count() < texts.len() {
+            return exec_err!("text cannot be combined with a list or a struct");
+        }
+        Ok(new_null_array(&to, texts.len()))
+    });
+    convert.call(vec![text])
+}
+
+/// The [`alternatives`] in a plan, each with its inferred type if it has an untyped part everywhere.
 #[derive(Clone, Debug, Default)]
 pub(super) struct UntypedResults(HashMap<Expr, Option<Kind>>);
 
@@ -96,9 +121,8 @@ impl UntypedResults {
     pub(super) fn find(&mut self, plan: &LogicalPlan) -> Result<bool> {
         plan.apply_with_subqueries(|node| {
             let mut find = |expr: &Expr| {
-                let Expr::Case(case) = expr else { return Ok(TreeNodeRecursion::Continue) };
-                for result in case.when_then_expr.iter().map(|it| &it.1).chain(&case.else_expr) {
-                    let value = match &**result {
+                for result in alternatives(expr) {
+                    let value = match result {
                         Expr::Cast(it) if it.field.name() == IMPLICIT => &*it.expr,
                         other => other,
                     };
@@ -116,7 +140,7 @@ impl UntypedResults {
         Ok(!self.0.is_empty())
     }
 
-    /// Casts the results of one `CASE` that have been found.
+    /// Casts those alternatives of one expression that have been found.
     pub(super) fn convert(&self, results: Vec<&mut Expr>, schema: &DFSchema) {
         if self.0.is_empty() {
             return;

@@ -34,8 +34,26 @@ pub fn is_volatile(query: &Query) -> bool {
 
 /// Renames the `WITH` queries that have one of these names, so that the name can be used for a table in their scope.
 pub fn free_names(statement: &mut Statement, names: &[Ident]) {
-    struct Definitions<'a>(&'a [Ident], usize);
-    impl VisitorMut for Definitions<'_> {
+    let mut count = 0;
+    let new_name = |old: &Ident| {
+        names.iter().any(|it| is_same(it, old)).then(|| {
+            count += 1;
+            Ident::with_quote('"', format!("{}${count}", old.value))
+        })
+    };
+    if !names.is_empty() {
+        rename_queries(statement, new_name);
+    }
+}
+
+/// Gives the references to each `WITH` query the letter case of its name, if neither has quotes.
+pub(crate) fn respell_references(statement: &mut Statement) {
+    rename_queries(statement, |name| name.quote_style.is_none().then(|| name.clone()));
+}
+
+fn rename_queries(statement: &mut Statement, new_name: impl FnMut(&Ident) -> Option<Ident>) {
+    struct Definitions<F>(F);
+    impl<F: FnMut(&Ident) -> Option<Ident>> VisitorMut for Definitions<F> {
         type Break = ();
 
         // The inner queries with the same name already have another one.
@@ -43,9 +61,7 @@ pub fn free_names(statement: &mut Statement, names: &[Ident]) {
             let Some(mut with) = query.with.take() else { return Continue(()) };
             for index in 0..with.cte_tables.len() {
                 let old = &mut with.cte_tables[index].alias.name;
-                if self.0.iter().any(|it| is_same(it, old)) {
-                    self.1 += 1;
-                    let new = Ident::with_quote('"', format!("{}${}", old.value, self.1));
+                if let Some(new) = self.0(old) {
                     let old = std::mem::replace(old, new.clone());
                     let mut references = References { old, new, is_target: false };
                     for table in &mut with.cte_tables[if with.recursive { 0 } else { index + 1 }..]
@@ -59,9 +75,7 @@ pub fn free_names(statement: &mut Statement, names: &[Ident]) {
             Continue(())
         }
     }
-    if !names.is_empty() {
-        visit(statement, &mut Definitions(names, 0));
-    }
+    visit(statement, &mut Definitions(new_name));
 }
 
 /// Renames the references to a `WITH` query. They keep the old name as their alias.
@@ -85,6 +99,8 @@ impl VisitorMut for References {
             && let TableFactor::Table { name, alias, args: None, .. } = table
             && let [written] = &name.0[..]
             && let Some(written) = written.as_ident().filter(|it| is_same(it, &self.old))
+            && (self.new.quote_style.is_some()
+                || written.quote_style.is_none() && written.value != self.new.value)
         {
             alias.get_or_insert_with(|| table_alias(written.clone()));
             *name = self.new.clone().into();

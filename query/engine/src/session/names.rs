@@ -3,11 +3,10 @@
 //! A name that it does not find is respelled throughout the statement. That is enough unless the tables of the statement spell the name
 //! in several ways. Then each occurrence is marked, and looked up in the tables of its own query.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::ops::ControlFlow::{self, Continue};
 use std::sync::Arc;
 
-use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::common::{
     Column, DFSchema, DataFusionError, Result, SchemaError, TableReference, schema_err,
 };
@@ -15,7 +14,9 @@ use datafusion::execution::{FunctionRegistry as _, SessionState};
 use datafusion::logical_expr::planner::{ExprPlanner, PlannerResult, RawBinaryExpr};
 use datafusion::logical_expr::{Expr, LogicalPlan};
 use datafusion::sql::parser::Statement;
-use datafusion::sql::sqlparser::ast::{self, AccessExpr, BinaryOperator, Value, VisitorMut};
+use datafusion::sql::sqlparser::ast::{
+    self, AccessExpr, BinaryOperator, SelectItem, TableFactor, Value, VisitorMut,
+};
 
 use crate::limits::NAMES_MAX;
 use crate::rules;
@@ -30,29 +31,30 @@ pub(super) async fn resolve_names(
     mut statement: Statement,
     is_on_tables: bool,
 ) -> Result<LogicalPlan> {
-    let mut names = BTreeSet::new();
-    let first = plan_respelled(state, statement.clone(), is_on_tables, &mut names).await;
-    let mut written = Spellings::default();
-    visit(&mut statement, &mut written);
-    if let Ok(plan) = &first {
-        names = written.with_variants_in(plan)?;
+    let names = Names::of(state, &mut statement).await;
+    let (mut marked, mut marks) =
+        (statement.clone(), MarkNames { names: &names, is_needed: false });
+    visit(&mut marked, &mut marks);
+    if !marks.is_needed {
+        return plan_respelled(state, marked, &names, is_on_tables).await;
     }
-    if names.is_empty() {
-        return first;
+    let mut with_marks = state.clone();
+    with_marks.register_expr_planner(Arc::new(AnyCase))?;
+    match Box::pin(plan_respelled(&with_marks, marked, &names, is_on_tables)).await {
+        // Some clauses accept only a plain name.
+        Err(error) => Box::pin(plan_respelled(state, statement, &names, is_on_tables))
+            .await
+            .map_err(|_| error),
+        plan => plan,
     }
-    visit(&mut statement, &mut MarkNames(&names));
-    let mut state = state.clone();
-    state.register_expr_planner(Arc::new(written))?;
-    let marked = Box::pin(plan_respelled(&state, statement, is_on_tables, &mut names)).await;
-    marked.or_else(|error| first.map_err(|_| error))
 }
 
-/// Plans a statement, and respells each name that the planner does not find. Adds those that have a match to `misspelled`, in lower case.
+/// Plans a statement, and respells each name that the planner does not find.
 async fn plan_respelled(
     state: &SessionState,
     mut statement: Statement,
+    names: &Names,
     is_on_tables: bool,
-    misspelled: &mut BTreeSet<String>,
 ) -> Result<LogicalPlan> {
     let (mut nested, mut tried) = (Vec::new(), BTreeSet::new());
     let plan = |mut statement, nested: &[Column]| {
@@ -73,31 +75,15 @@ async fn plan_respelled(
         };
         let outer = rules::unmarked_column(field);
         let field = outer.as_ref().unwrap_or(field);
-        // A quoted name is case-sensitive, and stays as it is.
-        let mut respell = |statement: &mut Statement, written: &str, names: &BTreeSet<String>| {
-            let alike = Vec::from_iter(names.iter().filter(|it| it.eq_ignore_ascii_case(written)));
-            misspelled.extend(alike.first().map(|it| it.to_ascii_lowercase()));
-            if let [name] = alike[..]
-                && tried.insert((written.to_owned(), name.clone()))
-            {
-                rename(statement, written, name);
+        let before = statement.clone();
+        for (written, name) in names.respellings(field, valid_fields) {
+            if statement == before && tried.insert((written.to_owned(), name.to_owned())) {
+                // A quoted name is case-sensitive, and stays as it is.
+                rename(&mut statement, written, name);
             }
-        };
-        let (before, own): (_, BTreeSet<_>) =
-            (statement.clone(), valid_fields.iter().map(|it| it.name.clone()).collect());
-        respell(&mut statement, &field.name, &own);
-        // The qualifier may itself be a column, with the name as one of its nested fields.
-        if let Some(parent) = field.relation.as_ref().filter(|_| statement == before) {
-            respell(&mut statement, parent.table(), &own);
         }
         if statement == before {
             quote_subscript(&mut statement, &field.name);
-        }
-        // The error does not list the columns of enclosing queries.
-        if statement == before {
-            let mut others = all_columns(state, &mut statement).await;
-            others.retain(|it| *it != field.name && !own.contains(it));
-            respell(&mut statement, &field.name, &others);
         }
         match outer {
             _ if statement != before => {}
@@ -113,71 +99,103 @@ async fn plan_respelled(
     rules::correct_set_operations(plan(statement, &nested).await?)
 }
 
-/// Returns the names of the columns of a statement's tables, and its aliases of columns.
-async fn all_columns(state: &SessionState, statement: &mut Statement) -> BTreeSet<String> {
-    let mut aliases = Aliases::default();
-    visit(statement, &mut aliases);
-    for table in state.resolve_table_references(statement).unwrap_or_default() {
-        if let Ok(schema) = state.schema_for_ref(table.clone())
-            && let Ok(Some(table)) = schema.table(table.table()).await
-        {
-            aliases.0.extend(table.schema().fields().iter().map(|it| it.name().clone()));
-        }
-    }
-    aliases.0
+/// The names that a statement can refer to in any of its queries, including its aliases.
+#[derive(Default)]
+struct Names {
+    columns: BTreeSet<String>,
+    tables: BTreeSet<String>,
 }
 
-#[derive(Default)]
-struct Aliases(BTreeSet<String>);
+impl Names {
+    async fn of(state: &SessionState, statement: &mut Statement) -> Self {
+        let mut names = Self::default();
+        visit(statement, &mut names);
+        for table in state.resolve_table_references(statement).unwrap_or_default() {
+            if let Ok(schema) = state.schema_for_ref(table.clone())
+                && let Ok(Some(table)) = schema.table(table.table()).await
+            {
+                names.columns.extend(table.schema().fields().iter().map(|it| it.name().clone()));
+            }
+        }
+        names
+    }
 
-impl VisitorMut for Aliases {
+    /// Returns the replacements to try for a column that is not among the `valid` ones of its query, each as the old and the new name.
+    fn respellings<'a>(
+        &'a self,
+        missing: &'a Column,
+        valid: &'a [Column],
+    ) -> Vec<(&'a str, &'a str)> {
+        let own: BTreeSet<_> = valid.iter().map(|it| &it.name).collect();
+        let only = |written: &'a str, names| match alike(written, names)[..] {
+            [name] => Some((written, name)),
+            _ => None,
+        };
+        let mut all = Vec::new();
+        // The qualifier may itself be a column, with the name as one of its nested fields.
+        if let Some(parent) = missing.relation.as_ref().map(TableReference::table)
+            && !self.tables.contains(parent)
+        {
+            all.extend(only(parent, own.clone()));
+            all.extend(only(parent, self.tables.iter().collect()));
+        }
+        all.extend(only(&missing.name, own.clone()));
+        // The error does not list the columns of enclosing queries.
+        let others = self.columns.iter().filter(|it| !own.contains(it));
+        all.extend(alike(&missing.name, others).into_iter().map(|it| (&*missing.name, it)));
+        all
+    }
+}
+
+/// Returns the names that equal `written` in any case.
+fn alike<'a>(written: &str, names: impl IntoIterator<Item = &'a String>) -> Vec<&'a str> {
+    names.into_iter().map(String::as_str).filter(|it| it.eq_ignore_ascii_case(written)).collect()
+}
+
+impl VisitorMut for Names {
     type Break = ();
 
     fn pre_visit_select(&mut self, select: &mut ast::Select) -> ControlFlow<()> {
         for item in &select.projection {
-            if let ast::SelectItem::ExprWithAlias { alias, .. } = item {
-                self.0.insert(alias.value.clone());
+            if let SelectItem::ExprWithAlias { alias, .. } = item {
+                self.columns.insert(alias.value.clone());
             }
+        }
+        Continue(())
+    }
+
+    fn pre_visit_query(&mut self, query: &mut ast::Query) -> ControlFlow<()> {
+        let columns =
+            query.with.iter().flat_map(|it| &it.cte_tables).flat_map(|it| &it.alias.columns);
+        self.columns.extend(columns.map(|it| it.name.value.clone()));
+        Continue(())
+    }
+
+    fn pre_visit_table_factor(&mut self, table: &mut TableFactor) -> ControlFlow<()> {
+        use TableFactor::{Derived, Function, NestedJoin, Table, UNNEST};
+        match table {
+            Table { alias: Some(alias), .. }
+            | Derived { alias: Some(alias), .. }
+            | Function { alias: Some(alias), .. }
+            | NestedJoin { alias: Some(alias), .. }
+            | UNNEST { alias: Some(alias), .. } => {
+                self.tables.insert(alias.name.value.clone());
+                self.columns.extend(alias.columns.iter().map(|it| it.name.value.clone()));
+            }
+            Table { name, .. } => {
+                self.tables.extend(name.0.last().and_then(|it| Some(it.as_ident()?.value.clone())));
+            }
+            _ => {}
         }
         Continue(())
     }
 }
 
-/// The spellings of the column names in a statement that lack a table, by the name in lower case. A name with a table has an entry too.
-#[derive(Debug, Default)]
-struct Spellings(BTreeMap<String, BTreeSet<String>>);
+/// Plans the marked names.
+#[derive(Debug)]
+struct AnyCase;
 
-impl Spellings {
-    /// Returns the names, in lower case, that the columns of a plan spell in several ways.
-    fn with_variants_in(&self, plan: &LogicalPlan) -> Result<BTreeSet<String>> {
-        let mut found = BTreeMap::<&String, BTreeSet<String>>::new();
-        plan.apply_with_subqueries(|node| {
-            if let LogicalPlan::TableScan(_) | LogicalPlan::Projection(_) = node {
-                for own in node.schema().fields().iter().map(|it| it.name()) {
-                    if let Some(name) = self.0.keys().find(|it| it.eq_ignore_ascii_case(own)) {
-                        found.entry(name).or_default().insert(own.clone());
-                    }
-                }
-            }
-            Ok(TreeNodeRecursion::Continue)
-        })?;
-        Ok(found.into_iter().filter(|it| it.1.len() > 1).map(|it| it.0.clone()).collect())
-    }
-}
-
-impl VisitorMut for Spellings {
-    type Break = ();
-
-    fn pre_visit_expr(&mut self, expr: &mut ast::Expr) -> ControlFlow<()> {
-        if let Some((table, name)) = column_name(expr) {
-            let spellings = self.0.entry(name.value.to_ascii_lowercase()).or_default();
-            spellings.extend(table.is_none().then(|| name.value.clone()));
-        }
-        Continue(())
-    }
-}
-
-impl ExprPlanner for Spellings {
+impl ExprPlanner for AnyCase {
     fn plan_binary_op(
         &self,
         expr: RawBinaryExpr,
@@ -187,34 +205,34 @@ impl ExprPlanner for Spellings {
             return Ok(PlannerResult::Original(expr));
         }
         let written = expr.right.as_literal().and_then(|it| it.try_as_str()?).unwrap_or_default();
-        let (table, name) =
-            written.rsplit_once('.').map_or((None, written), |it| (Some(it.0), it.1));
-        let is_own = match &expr.left {
-            Expr::Column(_) => true,
-            // A statement such as `EXISTS (SELECT … WHERE ID = id)` tells the columns apart by their case.
-            Expr::OuterReferenceColumn(..) => {
-                self.0.get(&name.to_ascii_lowercase()).is_none_or(|it| it.len() < 2)
-            }
-            _ => false,
-        };
-        let found = is_own.then(|| find_column(schema, table, name)).flatten();
+        let is_column = matches!(expr.left, Expr::Column(_) | Expr::OuterReferenceColumn(..));
+        let found = find_column(schema, written).filter(|_| is_column);
         Ok(PlannerResult::Planned(found.map_or(expr.left, Expr::Column)))
     }
 }
 
-/// Returns the column that has exactly this name, or else the only spelling of it.
-fn find_column(schema: &DFSchema, table: Option<&str>, name: &str) -> Option<Column> {
+/// Returns the column that has exactly this name, or else the only spelling of it among the tables, or else among the aliases.
+fn find_column(schema: &DFSchema, written: &str) -> Option<Column> {
+    let (table, name) = written.rsplit_once('.').map_or((None, written), |it| (Some(it.0), it.1));
     let mut alike = schema.columns();
     alike.retain(|it| {
-        let own = it.relation.as_ref().map(TableReference::table);
-        it.name.eq_ignore_ascii_case(name) && (table.is_none() || table == own)
+        let is_in =
+            |table| it.relation.as_ref().is_some_and(|it| it.table().eq_ignore_ascii_case(table));
+        it.name.eq_ignore_ascii_case(name) && table.is_none_or(is_in)
     });
     if alike.iter().any(|it| it.name == name) {
         alike.retain(|it| it.name == name);
+    } else if alike.iter().any(|it| it.relation.is_some()) {
+        alike.retain(|it| it.relation.is_some());
     }
-    let first = alike.first().filter(|first| alike.iter().all(|it| it.name == first.name))?;
-    // The planner prefers an alias to the column of a table, and otherwise reports the ambiguity.
-    Some(if alike.len() == 1 { first.clone() } else { Column::from_name(&first.name) })
+    match &alike[..] {
+        [only] => Some(only.clone()),
+        // The planner prefers an alias to the column of a table, and otherwise reports the ambiguity.
+        [first, rest @ ..] if table.is_none() && rest.iter().all(|it| it.name == first.name) => {
+            Some(Column::from_name(&first.name))
+        }
+        _ => None,
+    }
 }
 
 /// Returns the table and the name of a column, or a column and its nested field.
@@ -228,17 +246,35 @@ fn column_name(expr: &ast::Expr) -> Option<(Option<&ast::Ident>, &ast::Ident)> {
     }
 }
 
-/// Marks the unquoted occurrences of these names, which are in lower case.
-struct MarkNames<'a>(&'a BTreeSet<String>);
+/// Marks the unquoted names that have several spellings. Also respells the table in `t.*`.
+struct MarkNames<'a> {
+    names: &'a Names,
+    is_needed: bool,
+}
 
 impl VisitorMut for MarkNames<'_> {
     type Break = ();
 
+    fn pre_visit_select(&mut self, select: &mut ast::Select) -> ControlFlow<()> {
+        use ast::SelectItemQualifiedWildcardKind::ObjectName;
+        for item in &mut select.projection {
+            if let SelectItem::QualifiedWildcard(ObjectName(name), _) = item
+                && let [ast::ObjectNamePart::Identifier(table)] = &mut name.0[..]
+                && let ([spelling], None) =
+                    (&alike(&table.value, &self.names.tables)[..], table.quote_style)
+            {
+                (*spelling).clone_into(&mut table.value);
+            }
+        }
+        Continue(())
+    }
+
     fn post_visit_expr(&mut self, expr: &mut ast::Expr) -> ControlFlow<()> {
         if let Some((table, name)) = column_name(expr)
             && name.quote_style.is_none()
-            && self.0.contains(&name.value.to_ascii_lowercase())
+            && alike(&name.value, &self.names.columns).len() > 1
         {
+            self.is_needed = true;
             let written =
                 table.map_or(name.value.clone(), |it| format!("{}.{}", it.value, name.value));
             let written = ast::Expr::value(Value::SingleQuotedString(written));
@@ -246,22 +282,30 @@ impl VisitorMut for MarkNames<'_> {
         } else if let ast::Expr::CompoundFieldAccess { root, access_chain } = expr {
             // The planner joins these parts to one name.
             if let Some(AccessExpr::Dot(_)) = access_chain.first() {
-                unmark(root);
+                **root = unmarked(root).clone();
             }
             for step in access_chain {
                 if let AccessExpr::Dot(part) = step {
-                    unmark(part);
+                    *part = unmarked(part).clone();
                 }
             }
+        } else if let ast::Expr::BinaryOp { left, right, .. } = expr
+            && let (ast::Expr::Identifier(a), ast::Expr::Identifier(b)) =
+                (unmarked(left), unmarked(right))
+            && (a.value != b.value && a.value.eq_ignore_ascii_case(&b.value))
+        {
+            // `ID = id` tells two columns apart by their case.
+            (**left, **right) = (unmarked(left).clone(), unmarked(right).clone());
         }
         Continue(())
     }
 }
 
-fn unmark(expr: &mut ast::Expr) {
-    if let ast::Expr::BinaryOp { left, op: BinaryOperator::Custom(mark), .. } = expr
-        && mark == ANY_CASE
-    {
-        *expr = (**left).clone();
+fn unmarked(expr: &ast::Expr) -> &ast::Expr {
+    match expr {
+        ast::Expr::BinaryOp { left, op: BinaryOperator::Custom(mark), .. } if mark == ANY_CASE => {
+            left
+        }
+        other => other,
     }
 }

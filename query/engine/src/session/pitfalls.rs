@@ -19,10 +19,10 @@ use crate::mixed::parse_timestamp;
 use crate::origin::{self, comes_from, is_computed_from};
 use crate::padded;
 use crate::rules::{
-    IMPLICIT, constraint, is_integral_quotient, looks_up_quotients, makes_numbers_text,
-    misread_columns, searches_quotients,
+    IMPLICIT, constraint, each_own_expression, is_integral_quotient, looks_up_quotients,
+    makes_numbers_text, misread_columns, searches_quotients,
 };
-use crate::statement::visit;
+use crate::statement::{visit, wildcard_names};
 use crate::table_order::skips_unordered_rows;
 use crate::time_text::{to_rfc_3339, with_offset};
 use crate::walk::visit_expressions;
@@ -38,7 +38,8 @@ const SPACESHIP: &str = "`<=>` without a vector is IS NOT DISTINCT FROM";
 const SPACESHIP_HINT: &str = "for the cosine distance, write embedding::vector <=> '[1,0]'";
 const UNORDERED: &str = "the ORDER BY of a joined subquery does not order an aggregate: write it in the call, as in array_agg(x ORDER BY y)";
 const PAGES: &str = "OFFSET skips rows that have no fixed order, so pages can overlap or miss rows: add an ORDER BY";
-const NUMBERS_AS_TEXT: &str = "a UNION or a CASE has both text and numbers, so the numbers become text, and 9 sorts after 100: cast one to the type of the other";
+const NUMBERS_AS_TEXT: &str = "a UNION, CASE or ifnull has both text and numbers, so the numbers become text, and 9 sorts after 100: cast one to the type of the other";
+const POSITIONS: &str = "UNION matches the columns of `*` by position, but its inputs have them in different orders: write UNION BY NAME";
 const UNENFORCED: &str = "a temporary table does not enforce PRIMARY KEY or UNIQUE";
 
 /// The operators and names of a statement that its plan no longer shows.
@@ -46,15 +47,15 @@ const UNENFORCED: &str = "a temporary table does not enforce PRIMARY KEY or UNIQ
 pub(super) struct Pitfalls<'a> {
     parameters: &'a [ScalarValue],
     has_caret: bool,
+    /// The most operands of one set operation that select `*`.
+    wildcards: usize,
     has_spaceship: bool,
     /// Whether an operand of `<=>` has the text of a vector.
     has_vector_text: bool,
     /// The names without quotes, in lower case.
     unquoted: BTreeSet<String>,
-    /// The column names without a table, as they are written. Those of `USING` are left out.
-    unqualified: BTreeSet<String>,
-    /// The names in `USING`, in lower case.
-    shared: BTreeSet<String>,
+    /// Those of them that a query with a join uses without a table.
+    in_joins: BTreeSet<String>,
     /// The session's time zone, if casts convert a time with an offset to it.
     zone: Option<String>,
     /// The warnings that do not depend on the plan.
@@ -68,6 +69,23 @@ fn ignored_clause(statement: &Statement) -> Option<&'static str> {
     let mut options = table.columns.iter().flat_map(|it| &it.options);
     let has_key = options.any(|it| matches!(it.option, PrimaryKey(_) | Unique(_)));
     (has_key || !table.constraints.is_empty()).then_some(UNENFORCED)
+}
+
+/// Returns the names in a query that have neither quotes nor a table, and that are not in `USING`, in lower case.
+fn unqualified_names(select: &mut ast::Select) -> BTreeSet<String> {
+    let excluded = wildcard_names(select).filter(|it| it.quote_style.is_none());
+    let mut names: BTreeSet<_> = excluded.map(|it| it.value.to_ascii_lowercase()).collect();
+    each_own_expression(select, |expr| {
+        if let ast::Expr::Identifier(name @ ast::Ident { quote_style: None, .. }) = expr {
+            names.insert(name.value.to_ascii_lowercase());
+        }
+    });
+    for join in select.from.iter_mut().flat_map(|it| &mut it.joins) {
+        if let Some(ast::JoinConstraint::Using(shared)) = constraint(&mut join.join_operator) {
+            names.retain(|name| shared.iter().all(|it| !it.to_string().eq_ignore_ascii_case(name)));
+        }
+    }
+    names
 }
 
 /// Returns whether a subquery has an `ORDER BY` that no limit depends on.
@@ -88,6 +106,27 @@ fn is_unordered(expr: &ast::Expr) -> bool {
 impl VisitorMut for Pitfalls<'_> {
     type Break = ();
 
+    fn pre_visit_query(&mut self, query: &mut ast::Query) -> ControlFlow<()> {
+        let mut operands = vec![&*query.body];
+        let mut wildcards = 0;
+        while let Some(operand) = operands.pop() {
+            match operand {
+                ast::SetExpr::SetOperation { left, right, .. } => {
+                    operands.extend([&**left, &**right]);
+                }
+                ast::SetExpr::Query(it) => operands.push(&it.body),
+                ast::SetExpr::Select(it) => {
+                    wildcards += usize::from(
+                        it.projection.iter().any(|it| matches!(it, ast::SelectItem::Wildcard(_))),
+                    );
+                }
+                _ => {}
+            }
+        }
+        self.wildcards = self.wildcards.max(wildcards);
+        ControlFlow::Continue(())
+    }
+
     fn pre_visit_select(&mut self, select: &mut ast::Select) -> ControlFlow<()> {
         let is_sorted = |it: &ast::TableWithJoins| matches!(&it.relation, ast::TableFactor::Derived { subquery, .. } if is_only_sorted(subquery));
         let find = |it: &ast::Expr| {
@@ -100,10 +139,9 @@ impl VisitorMut for Pitfalls<'_> {
         {
             self.warnings.insert(UNORDERED);
         }
-        for join in select.from.iter_mut().flat_map(|it| &mut it.joins) {
-            if let Some(ast::JoinConstraint::Using(names)) = constraint(&mut join.join_operator) {
-                self.shared.extend(names.iter().map(|it| it.to_string().to_ascii_lowercase()));
-            }
+        wildcard_names(select).for_each(|it| self.note(std::slice::from_ref(it)));
+        if has_join {
+            self.in_joins.extend(unqualified_names(select));
         }
         ControlFlow::Continue(())
     }
@@ -129,10 +167,7 @@ impl VisitorMut for Pitfalls<'_> {
             {
                 self.check_offset(text, data_type);
             }
-            ast::Expr::Identifier(name) => {
-                self.note(std::slice::from_ref(name));
-                self.unqualified.insert(name.value.clone());
-            }
+            ast::Expr::Identifier(name) => self.note(std::slice::from_ref(name)),
             ast::Expr::CompoundIdentifier(names) => self.note(names),
             _ => {}
         }
@@ -149,7 +184,6 @@ impl<'a> Pitfalls<'a> {
         let mut found = Self { parameters, zone, ..Self::default() };
         visit(statement, &mut found);
         found.warnings.extend(ignored_clause(statement));
-        found.unqualified.retain(|it| !found.shared.contains(&it.to_ascii_lowercase()));
         found
     }
 
@@ -170,11 +204,6 @@ impl<'a> Pitfalls<'a> {
     fn note(&mut self, names: &[ast::Ident]) {
         let unquoted = names.iter().filter(|it| it.quote_style.is_none());
         self.unquoted.extend(unquoted.map(|it| it.value.to_ascii_lowercase()));
-    }
-
-    /// Returns the number of ways in which the statement spells a name without a table.
-    fn spellings(&self, name: &str) -> usize {
-        self.unqualified.iter().filter(|it| it.eq_ignore_ascii_case(name)).count()
     }
 
     /// Returns the text of a literal or a parameter.
@@ -204,13 +233,7 @@ impl<'a> Pitfalls<'a> {
             }
         }
         let check = |expr: &Expr, node: &LogicalPlan| {
-            if let Some((outer, own)) = hidden_column(expr, node)
-                && self.spellings(outer) > 1
-            {
-                warn(format!(
-                    "`{outer}` is a column of the outer query: write \"{own}\" for that of the subquery"
-                ));
-            }
+            check_outer_name(expr, node)?;
             if let Some(warning) = self.warning(expr, node) {
                 warn(warning.to_owned());
             } else if self.has_spaceship
@@ -228,14 +251,20 @@ impl<'a> Pitfalls<'a> {
         };
         let checked = plan.apply_with_subqueries(|node| {
             let is_named = |name: &str| match node {
-                LogicalPlan::TableScan(_) => self.unquoted.contains(name),
-                _ => self.unquoted.contains(name) && self.spellings(name) > 0,
+                LogicalPlan::Join(_) => self.in_joins.contains(name),
+                _ => self.unquoted.contains(name),
             };
-            if let LogicalPlan::TableScan(_) | LogicalPlan::Join(_) = node {
+            if let LogicalPlan::TableScan(_)
+            | LogicalPlan::SubqueryAlias(_)
+            | LogicalPlan::Join(_) = node
+            {
                 check_case(&is_named, node.schema().fields(), &warn);
             }
             if looks_up_quotients(node) {
                 warn(QUOTIENTS.to_owned());
+            }
+            if self.wildcards > 1 && swaps_columns(node) {
+                warn(POSITIONS.to_owned());
             }
             if makes_numbers_text(node) {
                 warn(NUMBERS_AS_TEXT.to_owned());
@@ -320,6 +349,14 @@ impl<'a> Pitfalls<'a> {
     }
 }
 
+/// Returns whether the inputs of a union have a column name at different positions.
+fn swaps_columns(node: &LogicalPlan) -> bool {
+    let LogicalPlan::Union(union) = node else { return false };
+    let first = union.inputs[0].schema().fields();
+    let mut others = union.inputs[1..].iter().flat_map(|it| it.schema().fields().iter().zip(first));
+    others.any(|(own, above)| own.name() != above.name() && first.find(own.name()).is_some())
+}
+
 /// Warns if a name matches several columns or nested fields, of which it selects only one. `is_named` gets names in lower case.
 fn check_case(is_named: &impl Fn(&str) -> bool, fields: &Fields, warn: &impl Fn(String)) {
     let mut spellings = BTreeMap::new();
@@ -353,9 +390,20 @@ fn is_numeric_call(expr: &Expr) -> bool {
     matches!(origin::call(expr).0, "date_part" | "factorial" | "round" | "sign" | "sum")
 }
 
-/// Returns the name of an outer column, and that of a column of the subquery which differs from it only in case.
-fn hidden_column<'a>(expr: &'a Expr, node: &'a LogicalPlan) -> Option<(&'a str, &'a str)> {
-    let Expr::OuterReferenceColumn(_, Column { name, .. }) = expr else { return None };
+/// Rejects an outer column that is compared with itself or is all that a subquery selects, if that subquery has a column whose
+/// name differs only in case. A quoted name selects it, but that is not what `"id" IN (SELECT "id" FROM t)` means.
+fn check_outer_name(expr: &Expr, node: &LogicalPlan) -> Result<()> {
+    let value = match (expr, node) {
+        (Expr::BinaryExpr(it), _) if it.op == Operator::Eq && it.left == it.right => &*it.left,
+        (_, LogicalPlan::Projection(it)) if it.expr.len() == 1 => &it.expr[0],
+        _ => return Ok(()),
+    };
+    let Expr::OuterReferenceColumn(_, Column { name, .. }) = value else { return Ok(()) };
     let mut own = node.inputs().into_iter().flat_map(|it| it.schema().fields()).map(|it| it.name());
-    Some((name, own.find(|it| *it != name && it.eq_ignore_ascii_case(name))?))
+    match own.find(|it| *it != name && it.eq_ignore_ascii_case(name)) {
+        Some(own) => plan_err!(
+            "`{name}` is a column of the outer query\nwrite \"{own}\" for that of the subquery"
+        ),
+        None => Ok(()),
+    }
 }

@@ -20,7 +20,7 @@ use crate::limits::LOGS_OPENING_MAX;
 use crate::log::{Log, identity};
 use crate::moment::{self, Moment};
 use crate::schema::RecordSchema;
-use crate::statement::{lists_tables, made};
+use crate::statement::{lists_tables, made, quotes_table};
 use crate::tensors::zarr_store;
 
 impl Session {
@@ -56,6 +56,9 @@ impl Session {
             } else {
                 Some(self.find_file(&name).await.map_err(|error| explain(&error))?)
             };
+            if let Some(ResolvedTable::Log(log, _)) = &found {
+                self.check_spelling(statement, &name, log);
+            }
             if let Some(found) = found {
                 if !matches!(tables.get(&reference), Some(ResolvedTable::Log(..))) {
                     tables.insert(reference, found);
@@ -114,6 +117,14 @@ impl Session {
     /// Returns and clears the warnings about the files that statements have read.
     pub fn take_warnings(&mut self) -> BTreeSet<String> {
         std::mem::take(&mut self.warnings).read(Clone::clone)
+    }
+
+    /// Warns if a quoted name has opened a log that is spelled differently. Earlier releases accept that.
+    pub(crate) fn check_spelling(&self, statement: &Statement, name: &str, log: &Log) {
+        if log.name != name && log.name.eq_ignore_ascii_case(name) && quotes_table(statement, name)
+        {
+            self.warn(format!("this account has no log \"{name}\", so `{}` is used", log.name));
+        }
     }
 
     async fn find_file(&mut self, name: &str) -> Result<ResolvedTable> {

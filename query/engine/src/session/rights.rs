@@ -13,8 +13,7 @@ use pyralog_client::{Client, ClientError, ErrorCode, Permission, Rights, Scope, 
 use super::Session;
 use crate::catalog::Catalog;
 use crate::distributed::Distribution;
-use crate::failure::Failure;
-use crate::failure::refused;
+use crate::failure::{Failure, Status, refused};
 use crate::log::Log;
 use crate::materialized::definitions::Definition;
 use crate::moment;
@@ -56,6 +55,15 @@ pub(crate) async fn catalog_client(
             client => Ok(Some(client?).filter(is_allowed)),
         },
     }
+}
+
+fn cannot_open(log: &str, error: ClientError) -> Failure {
+    let failure = refused(error);
+    if failure.status() != Status::Unavailable {
+        return failure;
+    }
+    let message = format!("cannot open `{log}`: {}", failure.message());
+    failure.renamed(message)
 }
 
 impl Session {
@@ -103,7 +111,7 @@ impl Session {
         if rights.show(Scope::Log, name) {
             opened = match Log::open(client, name).await {
                 Err(ClientError::UnknownLog { .. } | ClientError::Name(_)) => None,
-                log => Some(log.map_err(refused)?),
+                log => Some(log.map_err(|error| cannot_open(name, error))?),
             };
         }
         let log = if let Some(log) = opened {

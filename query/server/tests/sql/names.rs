@@ -1,7 +1,10 @@
 //! Column names without quotes match in any letter case, also if the tables of a statement spell them differently.
 
+use pyralog_query::output::Format;
+
 use crate::databases::Shop;
 use crate::files::Local;
+use crate::server::Served;
 
 /// Returns the rows of a query on `p`, which has `id`, and `q`, which has `ID`, and then its warnings.
 fn run(query: &str) -> (String, String) {
@@ -26,6 +29,14 @@ fn each_name_belongs_to_the_tables_of_its_own_query() {
         ("SELECT id FROM q WHERE EXISTS (SELECT 1 FROM p WHERE id = q.id)", "2"),
         ("SELECT v FROM q WHERE EXISTS (SELECT 1 FROM range(3) WHERE value = id)", "20"),
         ("SELECT (SELECT max(id) FROM p WHERE id < s.n) FROM (SELECT 2 AS N) s", "1"),
+        ("SELECT count(*) FROM p WHERE EXISTS (SELECT 1 FROM q WHERE ID = id)", "1"),
+        ("SELECT ID FROM q WHERE ID IN (SELECT ID FROM (SELECT DISTINCT id FROM p) s)", "2"),
+        (
+            "SELECT Q.id, X.* FROM Q JOIN (SELECT id, 5 AS V FROM P) x ON x.id = q.id AND x.v < q.v",
+            "2,2,5",
+        ),
+        ("SELECT q.id FROM q JOIN p ON p.id = 4 - q.id ORDER BY id", "2 3"),
+        ("SELECT v AS V FROM q WHERE v > 20 GROUP BY v", "30"),
         ("SELECT count(*) FROM p WHERE EXISTS (SELECT 1 FROM q WHERE id = 3)", "2"),
         ("SELECT id, (SELECT max(id) FROM q) AS n FROM p GROUP BY id HAVING id > 1", "2,3"),
         ("SELECT m.id FROM p WHERE id < (SELECT min(id) FROM q)", "7"),
@@ -36,18 +47,54 @@ fn each_name_belongs_to_the_tables_of_its_own_query() {
 }
 
 #[test]
-fn an_exact_name_has_precedence_with_a_warning() {
+fn a_doubtful_name_causes_a_warning() {
     for (query, expected, warning) in [
         ("SELECT sum(id) FROM p, q", "6", "are different columns"),
+        ("SELECT sum(id) FROM (SELECT * FROM p, q) s", "6", "are different columns"),
+        ("SELECT * EXCLUDE (id, m) FROM p JOIN q ON p.id = q.id", "2,20", "are different columns"),
         (
-            "SELECT p.id FROM p WHERE EXISTS (SELECT 1 FROM q WHERE ID = id)",
-            "2",
-            "of the outer query",
+            "SELECT * FROM q WHERE v = 20 UNION ALL SELECT * FROM (SELECT v, ID FROM q) s WHERE false",
+            "2,20",
+            "BY NAME",
         ),
     ] {
         let (rows, warnings) = run(query);
         assert!(rows == expected && warnings.contains(warning), "{query}: {rows} {warnings}");
     }
+}
+
+#[test]
+fn a_quoted_name_does_not_silently_mean_the_outer_column() {
+    let sql =
+        r#"SELECT * FROM (SELECT 1 AS id) p WHERE "id" IN (SELECT "id" FROM (SELECT 2 AS ID) q)"#;
+    assert!(Local::new().csv(sql).contains("of the outer query"));
+}
+
+#[test]
+fn a_quoted_log_in_another_case_causes_a_warning() {
+    let served = Served::start();
+    served.fill("ord", 1, [r#"{"n":1}"#]);
+    let (mut session, _) = served.session();
+    for (sql, count) in [
+        ("SELECT n FROM ORD", 0),
+        (r#"SELECT n FROM "Ord""#, 1),
+        (r#"INSERT INTO "Ord" (n) VALUES (2)"#, 1),
+    ] {
+        served.ask_in(&mut session, sql, Format::Csv).unwrap();
+        assert_eq!(session.take_warnings().len(), count, "{sql}");
+    }
+}
+
+#[test]
+fn group_by_all_ignores_constants() {
+    assert_eq!(run("SELECT 'all' AS k, count(*) FROM q WHERE v > 99 GROUP BY ALL").0, "all,0");
+    assert_eq!(run("SELECT v, 0, count(*) FROM q WHERE v > 99 GROUP BY ALL").0, "");
+}
+
+#[test]
+fn an_order_in_a_piped_aggregation_is_rejected() {
+    let sql = "FROM range(3) |> AGGREGATE count(*) AS n GROUP BY value DESC";
+    assert!(Local::new().csv(sql).contains("ASC or DESC in AGGREGATE"));
 }
 
 #[test]

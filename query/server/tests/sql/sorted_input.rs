@@ -146,6 +146,18 @@ fn a_result_and_its_copies_keep_the_order_of_many_batches() {
 }
 
 #[test]
+fn the_elements_of_sorted_rows_keep_their_order_across_batches() {
+    let mut local = Local::new();
+    let found = local.csv(
+        "SET datafusion.execution.batch_size = 4;
+         SELECT unnest([3 * i, 3 * i + 1, 3 * i + 2]) AS e, row_number() OVER () AS n
+         FROM (SELECT i * 7 % 500 AS i FROM range(500) r(i) ORDER BY 1) s",
+    );
+    let expected: Vec<_> = (0..1500).map(|it| format!("{it},{}", it / 3 + 1)).collect();
+    assert_eq!(found.lines().skip(1).collect::<Vec<_>>(), expected);
+}
+
+#[test]
 fn limits_unnest_and_windows_without_keys_use_the_order_of_a_table() {
     check(
         "COPY (SELECT i FROM range(2000) r(i)) TO '@/t.parquet';

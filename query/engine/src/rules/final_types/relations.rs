@@ -270,7 +270,7 @@ fn are_decimals(own: &DataType, to: &DataType) -> bool {
 struct UnionColumn {
     types: Vec<DataType>,
     numbers: Vec<Operand>,
-    /// The type of a field that has only been null. It does not count beside a number, a time or a boolean.
+    /// The type of a field that has only been null. It counts only beside text.
     untyped: Option<DataType>,
     /// The structs and lists with such a part, by their position in `types`.
     partly_untyped: Vec<(usize, Kind)>,
@@ -319,7 +319,7 @@ impl UnionColumn {
             types[*at] = types.iter().fold(types[*at].clone(), |own, it| beside(own, kind, it));
         }
         types.retain(|it| !self.is_mixed || *it != DataType::Boolean);
-        if !types.iter().any(is_typed) {
+        if !types.iter().any(|it| is_typed(it) || it.is_nested()) {
             types.extend(self.untyped.clone());
         }
         Some((conversion, common_type(types.iter())?))
