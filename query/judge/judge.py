@@ -1,7 +1,7 @@
 """Run the same queries on the same records in DuckDB and Pyralog, and compare the results.
 
 Pyralog runs each query on three logs: one whose types every query infers again, one whose types are cached, and one
-with most records in a columnar copy.
+with most records in a columnar copy. On the second, the words of the query have random letter case.
 
 Usage: judge.py PROGRAM [QUERIES] [SEED] [SERVERS]. Prints each query whose results differ, and then exits with code 1.
 With several servers, every query is distributed if its plan allows that.
@@ -9,6 +9,7 @@ With several servers, every query is distributed if its plan allows that.
 
 import json
 import os
+import re
 import subprocess
 import sys
 import tempfile
@@ -202,6 +203,18 @@ def attempt(pyralog: Pyralog, sql: str) -> list[Row] | None:
         return None if any(limit in str(error).lower() for limit in limits) else [(str(error),)]
 
 
+def in_any_case(sql: str) -> str:
+    """Change the case of words at random, except in quotes and in the names of nested fields."""
+    random = Random(sql)
+
+    def change(word: re.Match[str]) -> str:
+        if word[0][0] in "'\"" or (sql[word.start() - 1] == "." and word[0] not in COLUMNS):
+            return word[0]
+        return random.choice([word[0].lower(), word[0].upper(), word[0].title()])
+
+    return re.sub(r"""'[^']*'|"[^"]*"|\b[A-Za-z_]\w*""", change, sql)
+
+
 def compare(pyralog: Pyralog, duck: duckdb.DuckDBPyConnection, questions: Questions, count: int) -> int:
     """Run `count` queries on both systems and print the differences. Return the exit code."""
     differences = refused = 0
@@ -212,7 +225,8 @@ def compare(pyralog: Pyralog, duck: duckdb.DuckDBPyConnection, questions: Questi
         except duckdb.Error:
             refused += 1  # DuckDB failed, for example on an overflow, so there is no reference result.
             continue
-        results = {log: attempt(pyralog, sql.replace(TABLE, log)) for log in (COLD, TABLE, COPIED)}
+        texts = {COLD: sql.replace(TABLE, COLD), TABLE: in_any_case(sql), COPIED: sql.replace(TABLE, COPIED)}
+        results = {log: attempt(pyralog, text) for log, text in texts.items()}
         if all(found is None for found in results.values()):
             refused += 1
             continue
@@ -220,7 +234,7 @@ def compare(pyralog: Pyralog, duck: duckdb.DuckDBPyConnection, questions: Questi
             if found != right:
                 differences += 1
                 other = next((pair for pair in zip_longest(found or [], right) if pair[0] != pair[1]), None)
-                print(f"{sql}\n  {log}: {len(found or [])} rows, DuckDB {len(right)}; first difference: {other}\n")
+                print(f"{texts[log]}\n  {len(found or [])} rows, DuckDB {len(right)}; first difference: {other}\n")
                 break
     print(f"{count} queries: {differences} differ from DuckDB, {refused} reach a limit or fail in DuckDB")
     return min(differences, 1)

@@ -11,6 +11,7 @@ use futures_util::future::BoxFuture;
 use pyralog_client::{Client, ClientConfig, ClientError, Security};
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::signal::unix::{SignalKind, signal};
+pub(crate) use tokio::sync::OnceCell;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 pub(crate) use tokio::time::Instant;

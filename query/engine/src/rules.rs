@@ -164,7 +164,7 @@ pub(crate) use physical::physical_rules;
 pub(crate) use planned_relations::{ChangedRelations, RelationChanges};
 pub(crate) use planning_cost::check_planning_cost;
 pub(crate) use portable::{portable_aggregates, portable_functions};
-pub(crate) use qualifiers::{mark_outer_columns, unmarked_column};
+pub(crate) use qualifiers::{mark_outer_columns, respell_qualifiers, unmarked_column};
 pub use row_subqueries::{ExpandRowTests, column_subqueries, distinct_names};
 pub use rows::{ExpandRowComparisons, elements as row_elements};
 pub(crate) use selects::each_own_expression;

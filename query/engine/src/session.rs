@@ -31,9 +31,8 @@ use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::Ident;
 use futures_util::StreamExt as _;
 use pyralog_client::{Client, ClientError, ErrorCode, ErrorReply, Rights};
-use tokio::sync::OnceCell;
 
-use crate::bridge;
+use crate::bridge::{self, OnceCell};
 use crate::cache::QueryCache;
 use crate::computed::physical_plan;
 use crate::distributed::{Coordinator, Distribution};

@@ -134,37 +134,38 @@ pub(crate) fn quotes_table(statement: &Statement, name: &str) -> bool {
     try_visit(&mut statement.clone(), &mut Search(name)).is_err()
 }
 
-/// Renames every unquoted occurrence of the column name `from` to `to`.
-pub(crate) fn rename(statement: &mut Statement, from: &str, to: &str) {
-    struct Rename<'a>(&'a str, &'a str);
-    impl Rename<'_> {
-        fn rename(&self, name: &mut Ident) {
-            if name.quote_style.is_none() && name.value == self.0 {
-                self.1.clone_into(&mut name.value);
-            }
-        }
-    }
-    impl VisitorMut for Rename<'_> {
+/// Calls `change` with the table, if it is written, and the unquoted name of each column. `is_table` tells a table from a column
+/// that has nested fields.
+pub(crate) fn each_name(
+    statement: &mut Statement,
+    is_table: impl Fn(&str) -> bool,
+    change: impl FnMut(Option<&str>, &mut String),
+) {
+    struct Names<T, F>(T, F);
+    impl<T: Fn(&str) -> bool, F: FnMut(Option<&str>, &mut String)> VisitorMut for Names<T, F> {
         type Break = ();
 
         fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
-            let idents = match expr {
+            let parts = match expr {
                 Expr::Identifier(ident) => std::slice::from_mut(ident),
                 Expr::CompoundIdentifier(idents) => idents.as_mut_slice(),
                 _ => return ControlFlow::Continue(()),
             };
-            for name in idents {
-                self.rename(name);
+            let table = parts[..parts.len() - 1].iter().position(|it| self.0(&it.value));
+            let (table, rest) = parts.split_at_mut(table.map_or(0, |it| it + 1));
+            if rest[0].quote_style.is_none() {
+                self.1(table.last().map(|it| &*it.value), &mut rest[0].value);
             }
             ControlFlow::Continue(())
         }
 
         fn pre_visit_select(&mut self, select: &mut Select) -> ControlFlow<()> {
-            wildcard_names(select).for_each(|it| self.rename(it));
+            let unquoted = wildcard_names(select).filter(|it| it.quote_style.is_none());
+            unquoted.for_each(|it| self.1(None, &mut it.value));
             ControlFlow::Continue(())
         }
     }
-    visit(statement, &mut Rename(from, to));
+    visit(statement, &mut Names(is_table, change));
 }
 
 /// Rewrites `a[name]` to `a['name']` wherever the name is unquoted, because result columns are named in the first form.
@@ -371,11 +372,12 @@ mod tests {
     }
 
     #[test]
-    fn only_unquoted_names_are_renamed() {
+    fn only_unquoted_names_of_columns_are_visited() {
         let mut statement =
-            parsed(r#"SELECT userid, t.userid, "userid" FROM userid AS t ORDER BY userid"#);
-        rename(&mut statement, "userid", "userId");
-        let expected = r#"SELECT userId, t.userId, "userid" FROM userid AS t ORDER BY userId"#;
+            parsed(r#"SELECT userid, t.userid, "userid", m.id FROM userid AS t ORDER BY userid"#);
+        each_name(&mut statement, |it| it == "t", |_, it| it.make_ascii_uppercase());
+        let expected =
+            r#"SELECT USERID, t.USERID, "userid", M.id FROM userid AS t ORDER BY USERID"#;
         assert_eq!(statement.to_string(), expected);
     }
 }

@@ -13,8 +13,8 @@ use std::ops::ControlFlow;
 use datafusion::common::Result as DfResult;
 use datafusion::sql::parser::{DFParser, DFParserBuilder, Statement};
 use datafusion::sql::sqlparser::ast::{
-    CastKind, DataType, ExactNumberInfo, Expr, Select, SelectFlavor, SelectItem, Value, VisitorMut,
-    WildcardAdditionalOptions,
+    CastKind, DataType, ExactNumberInfo, Expr, Ident, Select, SelectFlavor, SelectItem,
+    TableFactor, Value, VisitorMut, WildcardAdditionalOptions,
 };
 use datafusion::sql::sqlparser::keywords::{Keyword, RESERVED_FOR_TABLE_ALIAS};
 use datafusion::sql::sqlparser::parser::ParserError;
@@ -243,6 +243,17 @@ struct PreserveMeaning;
 
 impl VisitorMut for PreserveMeaning {
     type Break = ();
+
+    fn pre_visit_table_factor(&mut self, table: &mut TableFactor) -> ControlFlow<()> {
+        // In another case, the name would be that of a log.
+        if let TableFactor::Table { name, args: Some(_), .. } = table
+            && let lower = name.to_string().to_lowercase()
+            && matches!(&*lower, "generate_series" | "range")
+        {
+            *name = Ident::new(lower).into();
+        }
+        ControlFlow::Continue(())
+    }
 
     fn pre_visit_select(&mut self, select: &mut Select) -> ControlFlow<()> {
         // `FROM t` alone selects all columns, not none.

@@ -1,53 +1,33 @@
-//! Decides between an alias and a column of the same name in `GROUP BY`, `HAVING` and `QUALIFY`, as `DuckDB` does.
+//! Decides between an alias and a column of the same name in `HAVING`, as `DuckDB` does.
 
-use std::ops::ControlFlow::{self, Break, Continue};
+use std::ops::ControlFlow::{self, Continue};
 
 use datafusion::execution::SessionState;
 use datafusion::sql::parser::Statement;
-use datafusion::sql::sqlparser::ast::{Expr, Ident, Query, Select, SelectItem, VisitorMut};
+use datafusion::sql::sqlparser::ast::{Expr, Ident, Query, SelectItem, VisitorMut};
 
 use super::calls::planned_name;
 use super::clauses::is_same;
 use super::group_keys::{group_keys, written_keys};
 use super::selects::{column_name, each_own_expression, each_select};
-use crate::walk::{visit_expressions, walk_mut};
+use crate::walk::walk_mut;
 
-/// Resolves each alias whose own expression uses a column of that name, as in `sum(n) AS n` and `upper(kind) AS Kind`.
+/// Replaces the aliases in `HAVING` with their expressions, unless a column of that name can be meant, as in `HAVING sum(n) > 0`.
 pub(crate) fn resolve_shadowing_aliases(statement: &mut Statement, state: &SessionState) {
     each_select(statement, |select, _| {
-        let keys = select.having.iter().flat_map(|_| [written_keys(select), group_keys(select)]);
-        let keys = keys.flatten().map(unqualified_text).collect();
-        let mut aliases = Vec::new();
-        for item in select.projection.clone() {
-            let SelectItem::ExprWithAlias { expr, alias } = item else { continue };
-            let column = visit_expressions(&expr, |it| match it {
-                Expr::Identifier(name) if is_same(name, &alias) => Break(name.clone()),
-                _ => Continue(()),
-            });
-            let Break(column) = column else { continue };
-            if column != alias {
-                prefer_column(select, &alias, &column);
-            }
-            aliases.push((alias, expr));
+        if select.having.is_none() {
+            return;
         }
-        if !aliases.is_empty() {
-            let mut inline = InlineAliases { aliases, keys, state, scopes: Vec::new() };
-            let _flow = walk_mut(&mut select.having, &mut inline);
-        }
+        let keys = [written_keys(select), group_keys(select)].into_iter().flatten();
+        let keys = keys.map(unqualified_text).collect();
+        let aliases = select.projection.iter().filter_map(|item| match item {
+            SelectItem::ExprWithAlias { expr, alias } => Some((alias.clone(), expr.clone())),
+            _ => None,
+        });
+        let mut inline =
+            InlineAliases { aliases: aliases.collect(), keys, state, scopes: Vec::new() };
+        let _flow = walk_mut(&mut select.having, &mut inline);
     });
-}
-
-/// Gives an alias the spelling of the column in the clauses that prefer columns. The planner prefers the name whose case matches.
-fn prefer_column(select: &mut Select, alias: &Ident, column: &Ident) {
-    let mut respell = |expr: &mut Expr| {
-        if matches!(expr, Expr::Identifier(it) if it.quote_style.is_none() && it.value == alias.value)
-        {
-            *expr = Expr::Identifier(column.clone());
-        }
-    };
-    each_own_expression(&mut select.group_by, &mut respell);
-    each_own_expression(&mut select.having, &mut respell);
-    each_own_expression(&mut select.qualify, &mut respell);
 }
 
 /// Returns a text that is the same for the spellings of one expression.
@@ -94,7 +74,8 @@ impl VisitorMut for InlineAliases<'_> {
     fn post_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
         if !self.scopes.contains(&true)
             && let Expr::Identifier(name) = expr
-            && let Some((_, value)) = self.aliases.iter().find(|it| is_same(&it.0, name))
+            && let Some((_, value)) = (self.aliases.iter().filter(|it| is_same(&it.0, name)))
+                .min_by_key(|it| it.0.value != name.value)
         {
             *expr = Expr::Nested(Box::new(value.clone()));
         }

@@ -9,8 +9,8 @@ use std::ops::ControlFlow::{self, Continue};
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::helpers::attached_token::AttachedToken;
 use datafusion::sql::sqlparser::ast::{
-    CaseWhen, Expr, FunctionArg, FunctionArgExpr, FunctionArguments, Query, SelectItem, Value,
-    VisitorMut,
+    CaseWhen, Expr, FunctionArg, FunctionArgExpr, FunctionArguments, Ident, Query, SelectItem,
+    Value, VisitorMut,
 };
 
 use super::selects::{column_name, each_select, quoted};
@@ -39,10 +39,13 @@ impl VisitorMut for SeparateCalls {
     }
 
     fn post_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
-        let (Expr::Function(call), Some(calls)) = (&*expr, self.0.last_mut()) else {
+        let (Expr::Function(call), Some(calls)) = (&mut *expr, self.0.last_mut()) else {
             return Continue(());
         };
-        if call.over.is_none() && !FUNCTIONS.contains(&&*call.name.to_string().to_lowercase()) {
+        let name = call.name.to_string().to_lowercase();
+        if FUNCTIONS.contains(&&*name) {
+            call.name = Ident::new(name).into();
+        } else if call.over.is_none() {
             return Continue(());
         }
         let alike = calls.entry(planned_name(expr)).or_default();

@@ -16,6 +16,7 @@ use datafusion::sql::sqlparser::ast::{
 use super::calls::bare;
 use super::frames::mark_offsets;
 use super::group_keys::plain_keys;
+use super::qualifiers::has_table;
 use super::selects::{column_name, each_own_expression, each_select, quoted};
 use super::with::VOLATILE_FUNCTIONS;
 use super::with::reads;
@@ -329,7 +330,11 @@ pub(crate) fn bind_aliases(statement: &mut Statement) {
             match alike[..] {
                 [(alias, None), ..] => *name = quoted(&alias.value),
                 // Another table may have a column with exactly this spelling.
-                [(_, Some(column))] if has_join => *key = column.clone(),
+                [(_, Some(column @ Expr::CompoundIdentifier(parts)))]
+                    if has_join && parts.len() == 2 && has_table(&select.from, &parts[0]) =>
+                {
+                    *key = column.clone();
+                }
                 _ => {}
             }
         }

@@ -19,7 +19,39 @@ const OUTER: &str = "$outer";
 
 /// Marks the names that are qualified by a table of an enclosing query, except those of the columns in `missing`.
 pub(crate) fn mark_outer_columns(statement: &mut Statement, missing: &[Column]) {
-    visit(statement, &mut Qualifiers { scopes: Vec::new(), missing });
+    let change = |scopes: &[Scope], expr: &mut Expr| mark(expr, scopes, missing);
+    visit(statement, &mut Qualifiers { scopes: Vec::new(), change });
+}
+
+/// Gives each unquoted qualifier the letter case of the nearest table with that name, unless it can be a column.
+pub(crate) fn respell_qualifiers(statement: &mut Statement, is_column: impl Fn(&str) -> bool) {
+    let change = |scopes: &[Scope], expr: &mut Expr| {
+        let table = match expr {
+            Expr::CompoundIdentifier(names) => &mut names[0],
+            Expr::CompoundFieldAccess { root, .. } => {
+                let Expr::Identifier(name) = &mut **root else { return };
+                name
+            }
+            _ => return,
+        };
+        if let Some((_, [.., name])) = find_table(scopes, table)
+            && table.quote_style.is_none()
+            && name.value != table.value
+            && !is_column(&table.value)
+        {
+            table.value.clone_from(&name.value);
+        }
+    };
+    visit(statement, &mut Qualifiers { scopes: Vec::new(), change });
+}
+
+/// Returns whether `FROM` has a table with this name.
+pub(super) fn has_table(from: &[TableWithJoins], name: &Ident) -> bool {
+    let mut scope = Scope::default();
+    for tables in from {
+        scope.add(tables);
+    }
+    scope.position(name).is_some()
 }
 
 /// Returns a marked column as it was written, without its nested fields.
@@ -30,10 +62,11 @@ pub(crate) fn unmarked_column(column: &Column) -> Option<Column> {
     Some(Column::new(Some(TableReference::bare(&**table)), name))
 }
 
-struct Qualifiers<'a> {
+/// Calls `change` with each expression and its scopes.
+struct Qualifiers<F> {
     /// One scope for each query around the visited expression.
     scopes: Vec<Scope>,
-    missing: &'a [Column],
+    change: F,
 }
 
 #[derive(Default)]
@@ -69,27 +102,32 @@ impl Scope {
     }
 
     fn position(&self, name: &Ident) -> Option<usize> {
-        self.tables.iter().position(|it| it.last().is_some_and(|it| is_same(it, name)))
+        let names = || self.tables.iter().map(|it| it.last());
+        let exact = names().position(|it| it.is_some_and(|it| it.value == name.value));
+        exact.or_else(|| names().position(|it| it.is_some_and(|it| is_same(it, name))))
     }
 }
 
-impl Qualifiers<'_> {
-    /// Returns the schema to put before `table.column`, if the table belongs to an enclosing query.
-    fn schema(&self, table: &Ident, column: &Ident) -> Option<Ident> {
-        let (own, outer) = self.scopes.split_last()?;
-        let is_missing = |it: &Column| {
-            it.name == column.value
-                && it.relation.as_ref().is_some_and(|it| it.table() == table.value)
-        };
-        if own.position(table).is_some() || self.missing.iter().any(is_missing) {
-            return None;
-        }
-        let name = outer.iter().rev().find_map(|scope| {
-            let at = scope.position(table).filter(|at| scope.visible.is_none_or(|it| *at < it))?;
-            Some(&scope.tables[at])
-        })?;
-        Some(name.iter().nth_back(1).cloned().unwrap_or_else(|| Ident::with_quote('"', OUTER)))
-    }
+/// Returns the index of the innermost scope that has a table, and the table's name as it is written there.
+fn find_table<'a>(scopes: &'a [Scope], table: &Ident) -> Option<(usize, &'a [Ident])> {
+    scopes.iter().enumerate().rev().find_map(|(depth, scope)| {
+        let at = scope.position(table).filter(|at| scope.visible.is_none_or(|it| *at < it))?;
+        Some((depth, &*scope.tables[at]))
+    })
+}
+
+/// Returns the schema to put before `table.column`, if the table belongs to an enclosing query.
+fn outer_schema(
+    scopes: &[Scope],
+    missing: &[Column],
+    [table, column]: [&Ident; 2],
+) -> Option<Ident> {
+    let is_missing = |it: &Column| {
+        it.name == column.value && it.relation.as_ref().is_some_and(|it| it.table() == table.value)
+    };
+    let (depth, name) = find_table(scopes, table)?;
+    (depth + 1 < scopes.len() && !missing.iter().any(is_missing))
+        .then(|| name.iter().nth_back(1).cloned().unwrap_or_else(|| Ident::with_quote('"', OUTER)))
 }
 
 fn subscript(field: Ident) -> AccessExpr {
@@ -97,7 +135,7 @@ fn subscript(field: Ident) -> AccessExpr {
     AccessExpr::Subscript(Subscript::Index { index })
 }
 
-impl VisitorMut for Qualifiers<'_> {
+impl<F: FnMut(&[Scope], &mut Expr)> VisitorMut for Qualifiers<F> {
     type Break = ();
 
     fn pre_visit_query(&mut self, query: &mut Query) -> ControlFlow<()> {
@@ -138,33 +176,35 @@ impl VisitorMut for Qualifiers<'_> {
     }
 
     fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
-        match expr {
-            Expr::CompoundIdentifier(names) => {
-                if let [table, column, ..] = &names[..]
-                    && let Some(schema) = self.schema(table, column)
-                {
-                    names.insert(0, schema);
-                    // The planner finds the nested fields of an outer column only by subscripts.
-                    let access_chain: Vec<_> = names.drain(3..).map(subscript).collect();
-                    if !access_chain.is_empty() {
-                        *expr = Expr::CompoundFieldAccess {
-                            root: Box::new(expr.clone()),
-                            access_chain,
-                        };
-                    }
-                }
-            }
-            Expr::CompoundFieldAccess { root, access_chain } => {
-                if let (Expr::Identifier(table), [AccessExpr::Dot(Expr::Identifier(column)), ..]) =
-                    (&mut **root, &access_chain[..])
-                    && let Some(schema) = self.schema(table, column)
-                {
-                    let table = std::mem::replace(table, schema);
-                    access_chain.insert(0, AccessExpr::Dot(Expr::Identifier(table)));
-                }
-            }
-            _ => {}
-        }
+        (self.change)(&self.scopes, expr);
         Continue(())
+    }
+}
+
+fn mark(expr: &mut Expr, scopes: &[Scope], missing: &[Column]) {
+    match expr {
+        Expr::CompoundIdentifier(names) => {
+            if let [table, column, ..] = &names[..]
+                && let Some(schema) = outer_schema(scopes, missing, [table, column])
+            {
+                names.insert(0, schema);
+                // The planner finds the nested fields of an outer column only by subscripts.
+                let access_chain: Vec<_> = names.drain(3..).map(subscript).collect();
+                if !access_chain.is_empty() {
+                    *expr =
+                        Expr::CompoundFieldAccess { root: Box::new(expr.clone()), access_chain };
+                }
+            }
+        }
+        Expr::CompoundFieldAccess { root, access_chain } => {
+            if let (Expr::Identifier(table), [AccessExpr::Dot(Expr::Identifier(column)), ..]) =
+                (&mut **root, &access_chain[..])
+                && let Some(schema) = outer_schema(scopes, missing, [table, column])
+            {
+                let table = std::mem::replace(table, schema);
+                access_chain.insert(0, AccessExpr::Dot(Expr::Identifier(table)));
+            }
+        }
+        _ => {}
     }
 }

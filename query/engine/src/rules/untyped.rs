@@ -38,6 +38,7 @@ pub(super) fn column_kind(node: &LogicalPlan, index: usize) -> Option<Kind> {
 fn value_kind(value: &Expr, node: &LogicalPlan) -> Option<Kind> {
     match (value, call(value)) {
         (Expr::Alias(it), _) => value_kind(&it.expr, node),
+        (Expr::ScalarSubquery(it), _) => column_kind(&it.subquery, 0),
         (Expr::Column(column), _) => (node.inputs().into_iter())
             .find_map(|input| column_kind(input, input.schema().maybe_index_of_column(column)?)),
         (_, ("get_field", [parent, names @ ..])) => {

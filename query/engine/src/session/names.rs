@@ -1,29 +1,37 @@
 //! Resolves column names without quotes in any letter case. The planner accepts only the exact spelling.
 //!
-//! A name that it does not find is respelled throughout the statement. That is enough unless the tables of the statement spell the name
-//! in several ways. Then each occurrence is marked, and looked up in the tables of its own query.
+//! A name with one spelling among the statement's columns and aliases is respelled. One with several is [marked](marks), and looked up in the
+//! tables of its own query. If the planner still misses a name, such as that of an outer column, its spellings are tried in turn.
+
+mod marks;
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow::{self, Continue};
 use std::sync::Arc;
 
 use datafusion::common::{
-    Column, DFSchema, DataFusionError, Result, SchemaError, TableReference, schema_err,
+    Column, DataFusionError, Result, SchemaError, TableReference, schema_err,
 };
 use datafusion::execution::{FunctionRegistry as _, SessionState};
-use datafusion::logical_expr::planner::{ExprPlanner, PlannerResult, RawBinaryExpr};
-use datafusion::logical_expr::{Expr, LogicalPlan};
+use datafusion::logical_expr::LogicalPlan;
 use datafusion::sql::parser::Statement;
-use datafusion::sql::sqlparser::ast::{
-    self, AccessExpr, BinaryOperator, SelectItem, TableFactor, Value, VisitorMut,
-};
+use datafusion::sql::sqlparser::ast::{self, SelectItem, TableFactor, VisitorMut};
 
 use crate::limits::NAMES_MAX;
 use crate::rules;
-use crate::statement::{binary, quote_subscript, rename, visit};
+use crate::statement::{each_name, quote_subscript, visit};
+use marks::{AnyCase, mark_names};
 
-/// The operator that marks a name. Its right operand is the name as it was written, after its table if it has one.
-const ANY_CASE: &str = "$any_case";
+/// Respells the names of tables, and those of the columns that have only one spelling. The later rewrites can then compare expressions.
+pub(super) async fn unify_spellings(state: &SessionState, statement: &mut Statement) {
+    let names = Names::of(state, statement).await;
+    rules::respell_qualifiers(statement, |it| !alike(it, &names.columns).is_empty());
+    each_name(statement, names.is_table(), |_, written| {
+        if let [only] = alike(written, &names.columns)[..] {
+            only.clone_into(written);
+        }
+    });
+}
 
 /// Plans a statement in which an unquoted column name without an exact match is resolved case-insensitively.
 pub(super) async fn resolve_names(
@@ -32,10 +40,8 @@ pub(super) async fn resolve_names(
     is_on_tables: bool,
 ) -> Result<LogicalPlan> {
     let names = Names::of(state, &mut statement).await;
-    let (mut marked, mut marks) =
-        (statement.clone(), MarkNames { names: &names, is_needed: false });
-    visit(&mut marked, &mut marks);
-    if !marks.is_needed {
+    let mut marked = statement.clone();
+    if !mark_names(&mut marked, &names) {
         return plan_respelled(state, marked, &names, is_on_tables).await;
     }
     let mut with_marks = state.clone();
@@ -75,11 +81,15 @@ async fn plan_respelled(
         };
         let outer = rules::unmarked_column(field);
         let field = outer.as_ref().unwrap_or(field);
-        let before = statement.clone();
+        let (before, missing_table) =
+            (statement.clone(), field.relation.as_ref().map(TableReference::table));
         for (written, name) in names.respellings(field, valid_fields) {
-            if statement == before && tried.insert((written.to_owned(), name.to_owned())) {
-                // A quoted name is case-sensitive, and stays as it is.
-                rename(&mut statement, written, name);
+            if statement == before && tried.insert((field.flat_name(), name.to_owned())) {
+                each_name(&mut statement, names.is_table(), |table, own| {
+                    if own == written && (table.is_none() || table == missing_table) {
+                        name.clone_into(own);
+                    }
+                });
             }
         }
         if statement == before {
@@ -120,6 +130,10 @@ impl Names {
         names
     }
 
+    fn is_table(&self) -> impl Fn(&str) -> bool {
+        |name| self.tables.contains(name)
+    }
+
     /// Returns the replacements to try for a column that is not among the `valid` ones of its query, each as the old and the new name.
     fn respellings<'a>(
         &'a self,
@@ -133,7 +147,8 @@ impl Names {
         };
         let mut all = Vec::new();
         // The qualifier may itself be a column, with the name as one of its nested fields.
-        if let Some(parent) = missing.relation.as_ref().map(TableReference::table)
+        if let Some(parent) =
+            missing.relation.as_ref().map(|it| it.catalog().or(it.schema()).unwrap_or(it.table()))
             && !self.tables.contains(parent)
         {
             all.extend(only(parent, own.clone()));
@@ -188,124 +203,5 @@ impl VisitorMut for Names {
             _ => {}
         }
         Continue(())
-    }
-}
-
-/// Plans the marked names.
-#[derive(Debug)]
-struct AnyCase;
-
-impl ExprPlanner for AnyCase {
-    fn plan_binary_op(
-        &self,
-        expr: RawBinaryExpr,
-        schema: &DFSchema,
-    ) -> Result<PlannerResult<RawBinaryExpr>> {
-        if !matches!(&expr.op, BinaryOperator::Custom(name) if name == ANY_CASE) {
-            return Ok(PlannerResult::Original(expr));
-        }
-        let written = expr.right.as_literal().and_then(|it| it.try_as_str()?).unwrap_or_default();
-        let is_column = matches!(expr.left, Expr::Column(_) | Expr::OuterReferenceColumn(..));
-        let found = find_column(schema, written).filter(|_| is_column);
-        Ok(PlannerResult::Planned(found.map_or(expr.left, Expr::Column)))
-    }
-}
-
-/// Returns the column that has exactly this name, or else the only spelling of it among the tables, or else among the aliases.
-fn find_column(schema: &DFSchema, written: &str) -> Option<Column> {
-    let (table, name) = written.rsplit_once('.').map_or((None, written), |it| (Some(it.0), it.1));
-    let mut alike = schema.columns();
-    alike.retain(|it| {
-        let is_in =
-            |table| it.relation.as_ref().is_some_and(|it| it.table().eq_ignore_ascii_case(table));
-        it.name.eq_ignore_ascii_case(name) && table.is_none_or(is_in)
-    });
-    if alike.iter().any(|it| it.name == name) {
-        alike.retain(|it| it.name == name);
-    } else if alike.iter().any(|it| it.relation.is_some()) {
-        alike.retain(|it| it.relation.is_some());
-    }
-    match &alike[..] {
-        [only] => Some(only.clone()),
-        // The planner prefers an alias to the column of a table, and otherwise reports the ambiguity.
-        [first, rest @ ..] if table.is_none() && rest.iter().all(|it| it.name == first.name) => {
-            Some(Column::from_name(&first.name))
-        }
-        _ => None,
-    }
-}
-
-/// Returns the table and the name of a column, or a column and its nested field.
-fn column_name(expr: &ast::Expr) -> Option<(Option<&ast::Ident>, &ast::Ident)> {
-    match expr {
-        ast::Expr::Identifier(name) => Some((None, name)),
-        ast::Expr::CompoundIdentifier(parts) if let [table, name] = &parts[..] => {
-            Some((Some(table), name))
-        }
-        _ => None,
-    }
-}
-
-/// Marks the unquoted names that have several spellings. Also respells the table in `t.*`.
-struct MarkNames<'a> {
-    names: &'a Names,
-    is_needed: bool,
-}
-
-impl VisitorMut for MarkNames<'_> {
-    type Break = ();
-
-    fn pre_visit_select(&mut self, select: &mut ast::Select) -> ControlFlow<()> {
-        use ast::SelectItemQualifiedWildcardKind::ObjectName;
-        for item in &mut select.projection {
-            if let SelectItem::QualifiedWildcard(ObjectName(name), _) = item
-                && let [ast::ObjectNamePart::Identifier(table)] = &mut name.0[..]
-                && let ([spelling], None) =
-                    (&alike(&table.value, &self.names.tables)[..], table.quote_style)
-            {
-                (*spelling).clone_into(&mut table.value);
-            }
-        }
-        Continue(())
-    }
-
-    fn post_visit_expr(&mut self, expr: &mut ast::Expr) -> ControlFlow<()> {
-        if let Some((table, name)) = column_name(expr)
-            && name.quote_style.is_none()
-            && alike(&name.value, &self.names.columns).len() > 1
-        {
-            self.is_needed = true;
-            let written =
-                table.map_or(name.value.clone(), |it| format!("{}.{}", it.value, name.value));
-            let written = ast::Expr::value(Value::SingleQuotedString(written));
-            *expr = binary(expr.clone(), BinaryOperator::Custom(ANY_CASE.to_owned()), written);
-        } else if let ast::Expr::CompoundFieldAccess { root, access_chain } = expr {
-            // The planner joins these parts to one name.
-            if let Some(AccessExpr::Dot(_)) = access_chain.first() {
-                **root = unmarked(root).clone();
-            }
-            for step in access_chain {
-                if let AccessExpr::Dot(part) = step {
-                    *part = unmarked(part).clone();
-                }
-            }
-        } else if let ast::Expr::BinaryOp { left, right, .. } = expr
-            && let (ast::Expr::Identifier(a), ast::Expr::Identifier(b)) =
-                (unmarked(left), unmarked(right))
-            && (a.value != b.value && a.value.eq_ignore_ascii_case(&b.value))
-        {
-            // `ID = id` tells two columns apart by their case.
-            (**left, **right) = (unmarked(left).clone(), unmarked(right).clone());
-        }
-        Continue(())
-    }
-}
-
-fn unmarked(expr: &ast::Expr) -> &ast::Expr {
-    match expr {
-        ast::Expr::BinaryOp { left, op: BinaryOperator::Custom(mark), .. } if mark == ANY_CASE => {
-            left
-        }
-        other => other,
     }
 }

@@ -10,7 +10,7 @@ use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast;
 
 use super::defaults::Defaults;
-use super::names::resolve_names;
+use super::names::{resolve_names, unify_spellings};
 use super::pitfalls::Pitfalls;
 use super::time_zone::{self, IMPLIED_ZONE};
 use super::{Session, StatementRewrite};
@@ -161,6 +161,7 @@ impl Session {
         let is_on_tables = matches!(rewrite, Some(StatementRewrite(Some(_))));
         if !is_on_tables {
             visit(&mut statement, &mut rules::NormalizeIntervals);
+            Box::pin(unify_spellings(&state, &mut statement)).await;
             rules::bind_aliases(&mut statement);
         }
         rules::resolve_shadowing_aliases(&mut statement, &state);

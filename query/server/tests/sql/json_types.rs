@@ -164,6 +164,7 @@ fn a_nested_field_of_nulls_and_a_result_of_case_take_the_type_beside_them() {
         ("a", "(SELECT m.n AS a FROM @ UNION ALL SELECT m.n FROM t) u"),
         ("a", "(SELECT coalesce(n, n) AS a FROM @ UNION ALL SELECT n FROM t) u"),
         ("a", "(SELECT max(n) AS a FROM @ UNION ALL SELECT n FROM t) u"),
+        ("a", "(SELECT (SELECT max(n) FROM @) AS a UNION ALL SELECT n FROM t) u"),
         ("ifnull(e.n, t.n)", "t, @"),
         ("CASE WHEN coalesce(e.n, true) THEN t.n END", "t, @"),
         ("a.n", "(SELECT n AS a FROM @ UNION ALL SELECT m FROM t) u"),

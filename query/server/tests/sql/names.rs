@@ -47,6 +47,33 @@ fn each_name_belongs_to_the_tables_of_its_own_query() {
 }
 
 #[test]
+fn a_column_and_a_table_have_the_same_precedence_in_any_case() {
+    for (query, expected) in [
+        ("SELECT id / 9 AS id FROM q GROUP BY id", "0 0"),
+        ("SELECT coalesce(id, 0) AS id FROM q WHERE v = 20 GROUP BY ROLLUP (id) ORDER BY 1", "0 2"),
+        ("SELECT -id AS id FROM q QUALIFY row_number() OVER (ORDER BY id) = 1", "-2"),
+        ("SELECT -q.id AS id FROM q GROUP BY q.id HAVING id = 3", "-3"),
+        ("SELECT v, count(*) AS id FROM q GROUP BY v HAVING sum(id) = 3 AND id = 1", "30,1"),
+        ("SELECT v, count(*) AS ID FROM q GROUP BY v HAVING ID = 1 AND v = 20", "20,1"),
+        ("SELECT n / 9 AS n FROM (SELECT id AS N FROM q) GROUP BY n", "0 0"),
+        ("SELECT v FROM q s WHERE v IN (SELECT s.v FROM q S WHERE v > 20)", "30"),
+        ("SELECT MIN(V), max(v::DOUBLE) - min(V::DOUBLE) FROM q", "20,10.0"),
+        ("SELECT M.id AS ID FROM p WHERE id = 1 GROUP BY M.id", "7"),
+        (
+            "SELECT m.id FROM (SELECT {'id': -id} AS m FROM p) s JOIN q ON q.id = 1 - m.id ORDER BY id",
+            "-1 -2",
+        ),
+        (
+            "SELECT v FROM q WHERE EXISTS (SELECT 1 FROM p WHERE p.ID = q.id AND EXISTS (SELECT 1 FROM range(3) WHERE value = p.ID))",
+            "20",
+        ),
+        ("SELECT G.n FROM GENERATE_SERIES(1, 1) g(N)", "1"),
+    ] {
+        assert_eq!(run(query).0, expected, "{query}");
+    }
+}
+
+#[test]
 fn a_doubtful_name_causes_a_warning() {
     for (query, expected, warning) in [
         ("SELECT sum(id) FROM p, q", "6", "are different columns"),
