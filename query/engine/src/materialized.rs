@@ -262,7 +262,7 @@ impl Session {
         let Statement::Statement(statement) = statement else { return Ok(false) };
         match &**statement {
             SqlStatement::Drop { object_type: ObjectType::Table, if_exists, names, .. }
-                if names.iter().all(|name| !self.has_table(&dotted(name).into())) =>
+                if names.iter().all(|name| !self.has_table_named(&dotted(name))) =>
             {
                 self.drop_views(names, *if_exists).await?;
             }

@@ -220,7 +220,7 @@ impl Session {
         let listing = Box::pin(self.index_listing(statement)).await?;
         let written = listing.as_ref().unwrap_or(statement);
         let statement = &self.with_views(written)?;
-        if let Some(insert) = Insert::of(statement, |name| self.has_table(&name.into()))? {
+        if let Some(insert) = Insert::of(statement, |name| self.has_table_named(name))? {
             return self.insert(statement, &insert, sink).await;
         }
         if self.views.drop(statement) || Box::pin(self.change_views(statement)).await? {
@@ -302,6 +302,7 @@ impl Session {
     pub fn with_views(&self, statement: &Statement) -> Result<Statement, Failure> {
         let mut statement = self.prepared.expand(statement)?;
         self.views.expand(&mut statement)?;
+        self.respell_tables(&mut statement);
         Ok(statement)
     }
 

@@ -5,10 +5,10 @@ use std::ops::ControlFlow;
 use datafusion::common::TableReference;
 use datafusion::sql::parser::{CopyToSource, Statement};
 use datafusion::sql::sqlparser::ast::{
-    AccessExpr, BinaryOperator, ExcludeSelectItem, Expr, Function, FunctionArg, FunctionArgExpr,
-    FunctionArgumentList, FunctionArguments, Ident, ObjectName, ObjectNamePart, Select, SelectItem,
-    Statement as SqlStatement, Subscript, TableFactor, Value, ValueWithSpan, VisitMut, VisitorMut,
-    WildcardAdditionalOptions,
+    AccessExpr, AssignmentTarget, BinaryOperator, ExcludeSelectItem, Expr, Function, FunctionArg,
+    FunctionArgExpr, FunctionArgumentList, FunctionArguments, Ident, ObjectName, ObjectNamePart,
+    Select, SelectItem, Statement as SqlStatement, Subscript, TableFactor, Value, ValueWithSpan,
+    VisitMut, VisitorMut, WildcardAdditionalOptions,
 };
 use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan};
 
@@ -155,6 +155,27 @@ pub(crate) fn each_name(
             let (table, rest) = parts.split_at_mut(table.map_or(0, |it| it + 1));
             if rest[0].quote_style.is_none() {
                 self.1(table.last().map(|it| &*it.value), &mut rest[0].value);
+            }
+            ControlFlow::Continue(())
+        }
+
+        fn pre_visit_statement(&mut self, statement: &mut SqlStatement) -> ControlFlow<()> {
+            let targets: Vec<_> = match statement {
+                SqlStatement::Insert(it) => it.columns.iter_mut().collect(),
+                SqlStatement::Update(it) => (it.assignments.iter_mut())
+                    .flat_map(|it| match &mut it.target {
+                        AssignmentTarget::ColumnName(name) => std::slice::from_mut(name),
+                        AssignmentTarget::Tuple(names) => names,
+                    })
+                    .collect(),
+                _ => Vec::new(),
+            };
+            for target in targets {
+                if let [ObjectNamePart::Identifier(name @ Ident { quote_style: None, .. })] =
+                    &mut target.0[..]
+                {
+                    self.1(None, &mut name.value);
+                }
             }
             ControlFlow::Continue(())
         }

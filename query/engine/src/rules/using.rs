@@ -111,10 +111,12 @@ fn shares_columns(from: &mut TableWithJoins) -> bool {
 }
 
 pub(crate) fn constraint(operator: &mut JoinOperator) -> Option<&mut JoinConstraint> {
-    use JoinOperator::{FullOuter, Inner, Join, Left, LeftOuter, Right, RightOuter};
+    use JoinOperator::{
+        Anti, FullOuter, Inner, Join, Left, LeftAnti, LeftOuter, LeftSemi, Right, RightOuter, Semi,
+    };
     match operator {
         Join(it) | Inner(it) | Left(it) | LeftOuter(it) | Right(it) | RightOuter(it)
-        | FullOuter(it) => Some(it),
+        | FullOuter(it) | Semi(it) | LeftSemi(it) | Anti(it) | LeftAnti(it) => Some(it),
         _ => None,
     }
 }
@@ -314,10 +316,11 @@ impl Joins {
         let mut left = self.table(&mut from.relation)?;
         for join in &mut from.joins {
             let right = self.table(&mut join.relation)?;
-            left = match &mut join.join_operator {
+            let both = self.join(&left, &mut join.join_operator, &right)?;
+            left = match join.join_operator {
                 Semi(_) | Anti(_) | LeftSemi(_) | LeftAnti(_) => left,
                 RightSemi(_) | RightAnti(_) => right,
-                operator => self.join(&left, operator, &right)?,
+                _ => both,
             };
         }
         Ok(left)

@@ -107,6 +107,11 @@ impl Session {
         self.context.table_exist(reference.clone()).unwrap_or(false)
     }
 
+    /// Works like [`Self::has_table`] for a dotted name, which keeps its letter case.
+    pub(crate) fn has_table_named(&self, name: &str) -> bool {
+        self.has_table(&TableReference::parse_str_normalized(name, true))
+    }
+
     /// Creates the catalog and schema that a dotted log name implies.
     pub fn ensure_schema(&self, reference: &TableReference) {
         let Some(schema) = reference.schema() else { return };

@@ -1,9 +1,10 @@
-//! Resolves column names without quotes in any letter case. The planner accepts only the exact spelling.
+//! Resolves names without quotes in any letter case. The planner accepts only the exact spelling.
 //!
 //! A name with one spelling among the statement's columns and aliases is respelled. One with several is [marked](marks), and looked up in the
 //! tables of its own query. If the planner still misses a name, such as that of an outer column, its spellings are tried in turn.
 
 mod marks;
+mod tables;
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow::{self, Continue};

@@ -260,6 +260,14 @@ impl<'a> Pitfalls<'a> {
             {
                 check_case(&is_named, node.schema().fields(), &warn);
             }
+            // A subquery without an alias has no node of its own.
+            for input in
+                node.inputs().into_iter().filter(|it| matches!(it, LogicalPlan::Projection(_)))
+            {
+                let is_named =
+                    |name: &str| self.unquoted.contains(name) && reads_one_spelling(node, name);
+                check_case(&is_named, input.schema().fields(), &warn);
+            }
             if looks_up_quotients(node) {
                 warn(QUOTIENTS.to_owned());
             }
@@ -355,6 +363,14 @@ fn swaps_columns(node: &LogicalPlan) -> bool {
     let first = union.inputs[0].schema().fields();
     let mut others = union.inputs[1..].iter().flat_map(|it| it.schema().fields().iter().zip(first));
     others.any(|(own, above)| own.name() != above.name() && first.find(own.name()).is_some())
+}
+
+/// Returns whether a node other than a sort reads exactly one column with this name in any case.
+fn reads_one_spelling(node: &LogicalPlan, name: &str) -> bool {
+    let values = node.expressions();
+    let columns = values.iter().flat_map(Expr::column_refs).map(|it| &it.name);
+    let spellings: BTreeSet<_> = columns.filter(|it| it.eq_ignore_ascii_case(name)).collect();
+    spellings.len() == 1 && !matches!(node, LogicalPlan::Sort(_))
 }
 
 /// Warns if a name matches several columns or nested fields, of which it selects only one. `is_named` gets names in lower case.

@@ -25,6 +25,8 @@ fn each_name_belongs_to_the_tables_of_its_own_query() {
         ("SELECT id FROM q WHERE id NOT IN (SELECT id FROM p)", "3"),
         ("SELECT p.id, q.id, v FROM p JOIN q ON p.id = q.id", "2,2,20"),
         ("SELECT id, v FROM p JOIN q USING (id)", "2,20"),
+        ("SELECT * FROM q ANTI JOIN p USING (id)", "3,30"),
+        ("SELECT id FROM p SEMI JOIN q USING (id)", "2"),
         ("SELECT id FROM p WHERE EXISTS (SELECT 1 FROM q WHERE id = p.id)", "2"),
         ("SELECT id FROM q WHERE EXISTS (SELECT 1 FROM p WHERE id = q.id)", "2"),
         ("SELECT v FROM q WHERE EXISTS (SELECT 1 FROM range(3) WHERE value = id)", "20"),
@@ -77,6 +79,7 @@ fn a_column_and_a_table_have_the_same_precedence_in_any_case() {
 fn a_doubtful_name_causes_a_warning() {
     for (query, expected, warning) in [
         ("SELECT sum(id) FROM p, q", "6", "are different columns"),
+        ("SELECT sum(id) FROM (SELECT * FROM p, q)", "6", "are different columns"),
         ("SELECT sum(id) FROM (SELECT * FROM p, q) s", "6", "are different columns"),
         ("SELECT * EXCLUDE (id, m) FROM p JOIN q ON p.id = q.id", "2,20", "are different columns"),
         (
@@ -109,6 +112,21 @@ fn a_quoted_log_in_another_case_causes_a_warning() {
     ] {
         served.ask_in(&mut session, sql, Format::Csv).unwrap();
         assert_eq!(session.take_warnings().len(), count, "{sql}");
+    }
+}
+
+#[test]
+fn a_temporary_table_has_one_name_in_any_case() {
+    for (script, expected) in [
+        ("CREATE OR REPLACE TABLE rep AS SELECT 2 AS N", "2"),
+        ("DROP TABLE IF EXISTS REP; CREATE TABLE IF NOT EXISTS Rep AS SELECT 3 AS N", "3"),
+        ("CREATE TABLE IF NOT EXISTS rep AS SELECT 2 AS N", "1"),
+        ("INSERT INTO rep (n) VALUES (4); UPDATE REP SET n = n * 10", "50"),
+        ("INSERT INTO Rep WITH rep AS (SELECT 6 AS n) SELECT rep.n FROM rep", "7"),
+    ] {
+        let sql =
+            format!("CREATE TABLE Rep AS SELECT 1 AS N; {script}; SELECT sum(rep.n) AS s FROM REP");
+        assert_eq!(Local::new().csv(&sql), format!("s\n{expected}\n"), "{script}");
     }
 }
 

@@ -1,0 +1,60 @@
+//! Resolves the unquoted names of temporary tables in any letter case.
+
+use std::ops::ControlFlow::{self, Continue};
+
+use datafusion::sql::parser::{CopyToSource, Statement};
+use datafusion::sql::sqlparser::ast::{self, ObjectName, ObjectNamePart, ObjectType, VisitorMut};
+
+use super::alike;
+use crate::rules;
+use crate::session::{CATALOG, SCHEMA, Session};
+use crate::statement::visit;
+
+impl Session {
+    /// Gives each name of a temporary table the spelling with which it was created.
+    pub(in crate::session) fn respell_tables(&self, statement: &mut Statement) {
+        let schema = self.context.catalog(CATALOG).and_then(|it| it.schema(SCHEMA));
+        let mut tables = Tables(schema.map(|it| it.table_names()).unwrap_or_default());
+        if tables.0.is_empty() {
+            return;
+        }
+        if let Statement::CopyTo(copy) = statement
+            && let CopyToSource::Relation(name) = &mut copy.source
+        {
+            tables.respell(name);
+        }
+        visit(statement, &mut tables);
+        // A `WITH` query hides a table of the same name.
+        rules::respell_references(statement);
+    }
+}
+
+struct Tables(Vec<String>);
+
+impl Tables {
+    fn respell(&self, name: &mut ObjectName) {
+        if let [ObjectNamePart::Identifier(name)] = &mut name.0[..]
+            && let ([only], None) = (&alike(&name.value, &self.0)[..], name.quote_style)
+        {
+            (*only).clone_into(&mut name.value);
+        }
+    }
+}
+
+impl VisitorMut for Tables {
+    type Break = ();
+
+    fn pre_visit_statement(&mut self, statement: &mut ast::Statement) -> ControlFlow<()> {
+        if let ast::Statement::Drop { object_type: ObjectType::Table, names, .. } = statement {
+            for name in names {
+                self.respell(name);
+            }
+        }
+        Continue(())
+    }
+
+    fn pre_visit_relation(&mut self, name: &mut ObjectName) -> ControlFlow<()> {
+        self.respell(name);
+        Continue(())
+    }
+}
