@@ -74,14 +74,9 @@ async fn plan_respelled(
             Ok(plan) => return rules::correct_set_operations(plan),
             Err(error) => error,
         };
-        let DataFusionError::SchemaError(missing, _) = error.find_root() else {
-            return Err(error);
-        };
-        let SchemaError::FieldNotFound { field, valid_fields } = &**missing else {
-            return Err(error);
-        };
-        let outer = rules::unmarked_column(field);
-        let field = outer.as_ref().unwrap_or(field);
+        let Some((field, valid_fields)) = missing_column(&error) else { return Err(error) };
+        let outer = rules::unmarked_column(&field);
+        let field = outer.as_ref().unwrap_or(&field);
         let (before, missing_table) =
             (statement.clone(), field.relation.as_ref().map(TableReference::table));
         for (written, name) in names.respellings(field, valid_fields) {
@@ -102,12 +97,34 @@ async fn plan_respelled(
             // The outer log lacks the column, so the name can only be a nested field in the subquery.
             Some(column) if !is_on_tables => nested.push(column),
             Some(column) => {
-                let (field, valid_fields) = (Box::new(column), valid_fields.clone());
+                let (field, valid_fields) = (Box::new(column), valid_fields.to_vec());
                 return schema_err!(SchemaError::FieldNotFound { field, valid_fields });
             }
         }
     }
     rules::correct_set_operations(plan(statement, &nested).await?)
+}
+
+/// Returns the column that the planner has not found, and the columns of its query if the error lists them.
+fn missing_column(error: &DataFusionError) -> Option<(Column, &[Column])> {
+    match error.find_root() {
+        DataFusionError::SchemaError(missing, _) => match &**missing {
+            SchemaError::FieldNotFound { field, valid_fields } => {
+                Some(((**field).clone(), valid_fields))
+            }
+            _ => None,
+        },
+        // In `HAVING`, an unknown outer column is reported as one that is not grouped.
+        DataFusionError::Plan(text) if text.starts_with("Column in HAVING") => {
+            let column = Column::from_qualified_name_ignore_case(text.split('"').nth(1)?.replacen(
+                "$outer",
+                "\"$outer\"",
+                1,
+            ));
+            rules::unmarked_column(&column).map(|_| (column, &[][..]))
+        }
+        _ => None,
+    }
 }
 
 /// The names that a statement can refer to in any of its queries, including its aliases.

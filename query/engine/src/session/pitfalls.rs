@@ -234,6 +234,11 @@ impl<'a> Pitfalls<'a> {
         }
         let check = |expr: &Expr, node: &LogicalPlan| {
             check_outer_name(expr, node)?;
+            if let Some((outer, own)) = skipped_column(expr, node) {
+                warn(format!(
+                    "`{outer}` is a column of the outermost query: write \"{own}\" for that of the nearer one"
+                ));
+            }
             if let Some(warning) = self.warning(expr, node) {
                 warn(warning.to_owned());
             } else if self.has_spaceship
@@ -404,6 +409,23 @@ fn divide_differently(first: &Expr, second: &Expr, node: &LogicalPlan) -> bool {
 /// Returns whether a call gives a `numeric` or a double in `PostgreSQL`, even for integers.
 fn is_numeric_call(expr: &Expr) -> bool {
     matches!(origin::call(expr).0, "date_part" | "factorial" | "round" | "sign" | "sum")
+}
+
+/// Returns an outer column of a subquery that is not one of `node`, and a column of `node` whose name differs from it only in case.
+fn skipped_column<'a>(expr: &'a Expr, node: &'a LogicalPlan) -> Option<(&'a str, &'a str)> {
+    let subquery = match expr {
+        Expr::Exists(it) => &it.subquery,
+        Expr::InSubquery(it) => &it.subquery,
+        Expr::ScalarSubquery(it) => it,
+        _ => return None,
+    };
+    let own: Vec<_> =
+        node.inputs().into_iter().flat_map(|it| it.schema().fields()).map(|it| it.name()).collect();
+    subquery.outer_ref_columns.iter().find_map(|it| {
+        let Expr::OuterReferenceColumn(_, Column { name, .. }) = it else { return None };
+        let alike = own.iter().find(|it| it.eq_ignore_ascii_case(name))?;
+        (!own.contains(&name)).then_some((name.as_str(), alike.as_str()))
+    })
 }
 
 /// Rejects an outer column that is compared with itself or is all that a subquery selects, if that subquery has a column whose

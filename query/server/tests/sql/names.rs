@@ -69,6 +69,7 @@ fn a_column_and_a_table_have_the_same_precedence_in_any_case() {
             "SELECT v FROM q WHERE EXISTS (SELECT 1 FROM p WHERE p.ID = q.id AND EXISTS (SELECT 1 FROM range(3) WHERE value = p.ID))",
             "20",
         ),
+        ("SELECT (SELECT count(*) FROM p HAVING count(*) < q.id) FROM q WHERE v = 30", "2"),
         ("SELECT G.n FROM GENERATE_SERIES(1, 1) g(N)", "1"),
     ] {
         assert_eq!(run(query).0, expected, "{query}");
@@ -79,6 +80,11 @@ fn a_column_and_a_table_have_the_same_precedence_in_any_case() {
 fn a_doubtful_name_causes_a_warning() {
     for (query, expected, warning) in [
         ("SELECT sum(id) FROM p, q", "6", "are different columns"),
+        (
+            "SELECT id FROM p WHERE EXISTS (SELECT 1 FROM q WHERE EXISTS (SELECT 1 FROM range(2) WHERE value = id))",
+            "1",
+            "outermost query",
+        ),
         ("SELECT sum(id) FROM (SELECT * FROM p, q)", "6", "are different columns"),
         ("SELECT sum(id) FROM (SELECT * FROM p, q) s", "6", "are different columns"),
         ("SELECT * EXCLUDE (id, m) FROM p JOIN q ON p.id = q.id", "2,20", "are different columns"),
