@@ -25,6 +25,7 @@ from typing import Any
 
 import decimals
 import duckdb
+import names
 import operands
 import sources
 from questions import CODES, TABLE, WORDS, Questions, dialects
@@ -191,6 +192,7 @@ def main(program: str, questions: int = 1000, seed: int = 1, servers: int = 1) -
                 failed = compare(pyralog, duck, Questions(random), questions)
                 failed |= decimals.compare(pyralog.fetch, random, questions // 50)
                 failed |= operands.compare(pyralog.fetch, random, questions // 2)
+                failed |= names.compare(pyralog.fetch, random, questions // 4)
             return sources.compare(program, server, random, questions // 50) | failed
 
 

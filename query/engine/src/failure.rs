@@ -285,6 +285,10 @@ fn explain_text(status: Status, text: &str) -> Failure {
         return Failure::usage("a subquery is not supported in this place")
             .hint("run it as a separate query, or rewrite it as a join");
     }
+    if text.contains("QUALIFY clause requires window functions") {
+        return Failure::usage("QUALIFY uses neither a window function nor the alias of one")
+            .hint("if a column has the name of the alias, choose another alias");
+    }
     if text.contains("`retract_batch` is not implemented") {
         return Failure::usage("this aggregate is not supported in a sliding frame");
     }

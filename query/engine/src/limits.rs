@@ -152,8 +152,8 @@ pub const CARRIED_OPERANDS_MAX: usize = 32;
 /// The places that a factor contributes to the type of a product. That leaves 20 of 76 digits before the point.
 pub const FACTOR_FRACTION_DIGITS: i8 = 28;
 
-/// The maximum number of column names in one statement that are resolved case-insensitively.
-pub const NAMES_MAX: usize = 256;
+/// The maximum number of names in one statement that turn out to be nested fields, each of which costs another plan.
+pub const REPLANS_MAX: usize = 256;
 
 /// The maximum number of concurrent requests to the server while a query starts.
 pub const REQUESTS_MAX: usize = 32;

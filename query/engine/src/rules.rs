@@ -6,6 +6,7 @@ mod arguments;
 mod arithmetic;
 mod as_text;
 mod asof;
+mod binder;
 mod bytes;
 mod calls;
 mod carried;
@@ -125,6 +126,7 @@ pub(crate) use aggregates::CorrectAggregates;
 pub(crate) use aliases::resolve_shadowing_aliases;
 pub(crate) use arithmetic::{ExactArithmetic, MarkExactCasts};
 pub(crate) use asof::ASOF_MARKER;
+pub(crate) use binder::{TableColumns, bind_names, call_text};
 pub use bytes::parse_bytea;
 pub(crate) use calls::separate_items;
 pub(crate) use casts::contains;
@@ -133,7 +135,7 @@ pub(crate) use classes::{
     is_work_table, makes_numbers_text, mark_table, mark_table_columns, misread_columns,
     result_classes,
 };
-pub(crate) use clauses::{bind_aliases, order_by_aggregates};
+pub(crate) use clauses::order_by_aggregates;
 pub(crate) use converted_tables::{ConvertedTables, in_zone, without_jsonb};
 pub(crate) use counted::count_copies;
 pub(crate) use differences::output_durations;
@@ -164,10 +166,10 @@ pub(crate) use physical::physical_rules;
 pub(crate) use planned_relations::{ChangedRelations, RelationChanges};
 pub(crate) use planning_cost::check_planning_cost;
 pub(crate) use portable::{portable_aggregates, portable_functions};
-pub(crate) use qualifiers::{mark_outer_columns, respell_qualifiers, unmarked_column};
+pub(crate) use qualifiers::{mark_outer_columns, unmarked_column};
 pub use row_subqueries::{ExpandRowTests, column_subqueries, distinct_names};
 pub use rows::{ExpandRowComparisons, elements as row_elements};
-pub(crate) use selects::each_own_expression;
+pub(crate) use selects::{each_own_expression, select_from};
 pub use series::series_rows;
 pub(crate) use set_operands::NameMatchedItems;
 pub(crate) use sets::correct_set_operations;

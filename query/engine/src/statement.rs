@@ -1,14 +1,14 @@
-//! Inspects and rewrites statements before planning, for example to resolve the case of names and to expand `*`.
+//! Inspects and rewrites statements before planning, for example to expand `*`.
 
 use std::ops::ControlFlow;
 
 use datafusion::common::TableReference;
 use datafusion::sql::parser::{CopyToSource, Statement};
 use datafusion::sql::sqlparser::ast::{
-    AccessExpr, AssignmentTarget, BinaryOperator, ExcludeSelectItem, Expr, Function, FunctionArg,
-    FunctionArgExpr, FunctionArgumentList, FunctionArguments, Ident, ObjectName, ObjectNamePart,
-    Select, SelectItem, Statement as SqlStatement, Subscript, TableFactor, Value, ValueWithSpan,
-    VisitMut, VisitorMut, WildcardAdditionalOptions,
+    AccessExpr, BinaryOperator, ExcludeSelectItem, Expr, Function, FunctionArg, FunctionArgExpr,
+    FunctionArgumentList, FunctionArguments, Ident, ObjectName, ObjectNamePart, Select, SelectItem,
+    Statement as SqlStatement, Subscript, TableFactor, Value, ValueWithSpan, VisitMut, VisitorMut,
+    WildcardAdditionalOptions,
 };
 use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan};
 
@@ -96,24 +96,24 @@ pub(crate) fn wildcard_options(
     })
 }
 
-/// Returns the columns that the `*` of a select list exclude or replace.
-pub(crate) fn wildcard_names(select: &mut Select) -> impl Iterator<Item = &mut Ident> {
-    wildcard_options(select).flat_map(|options| {
-        let excluded = options.opt_exclude.iter_mut().flat_map(|it| match it {
-            ExcludeSelectItem::Single(name) => std::slice::from_mut(name),
-            ExcludeSelectItem::Multiple(names) => names,
-        });
-        let excluded = excluded.flat_map(|it| &mut it.0).filter_map(|it| match it {
-            ObjectNamePart::Identifier(name) => Some(name),
-            ObjectNamePart::Function(_) => None,
-        });
-        let excepted = options
-            .opt_except
-            .iter_mut()
-            .flat_map(|it| it.additional_elements.iter_mut().chain([&mut it.first_element]));
-        let replaced = options.opt_replace.iter_mut().flat_map(|it| &mut it.items);
-        excluded.chain(excepted).chain(replaced.map(|it| &mut it.column_name))
-    })
+/// Returns the columns that a `*` excludes or replaces.
+pub(crate) fn wildcard_names(
+    options: &mut WildcardAdditionalOptions,
+) -> impl Iterator<Item = &mut Ident> {
+    let excluded = options.opt_exclude.iter_mut().flat_map(|it| match it {
+        ExcludeSelectItem::Single(name) => std::slice::from_mut(name),
+        ExcludeSelectItem::Multiple(names) => names,
+    });
+    let excluded = excluded.flat_map(|it| &mut it.0).filter_map(|it| match it {
+        ObjectNamePart::Identifier(name) => Some(name),
+        ObjectNamePart::Function(_) => None,
+    });
+    let excepted = options
+        .opt_except
+        .iter_mut()
+        .flat_map(|it| it.additional_elements.iter_mut().chain([&mut it.first_element]));
+    let replaced = options.opt_replace.iter_mut().flat_map(|it| &mut it.items);
+    excluded.chain(excepted).chain(replaced.map(|it| &mut it.column_name))
 }
 
 /// Returns whether a statement has the name of a table in double quotes.
@@ -134,64 +134,10 @@ pub(crate) fn quotes_table(statement: &Statement, name: &str) -> bool {
     try_visit(&mut statement.clone(), &mut Search(name)).is_err()
 }
 
-/// Calls `change` with the table, if it is written, and the unquoted name of each column. `is_table` tells a table from a column
-/// that has nested fields.
-pub(crate) fn each_name(
-    statement: &mut Statement,
-    is_table: impl Fn(&str) -> bool,
-    change: impl FnMut(Option<&str>, &mut String),
-) {
-    struct Names<T, F>(T, F);
-    impl<T: Fn(&str) -> bool, F: FnMut(Option<&str>, &mut String)> VisitorMut for Names<T, F> {
-        type Break = ();
-
-        fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
-            let parts = match expr {
-                Expr::Identifier(ident) => std::slice::from_mut(ident),
-                Expr::CompoundIdentifier(idents) => idents.as_mut_slice(),
-                _ => return ControlFlow::Continue(()),
-            };
-            let table = parts[..parts.len() - 1].iter().position(|it| self.0(&it.value));
-            let (table, rest) = parts.split_at_mut(table.map_or(0, |it| it + 1));
-            if rest[0].quote_style.is_none() {
-                self.1(table.last().map(|it| &*it.value), &mut rest[0].value);
-            }
-            ControlFlow::Continue(())
-        }
-
-        fn pre_visit_statement(&mut self, statement: &mut SqlStatement) -> ControlFlow<()> {
-            let targets: Vec<_> = match statement {
-                SqlStatement::Insert(it) => it.columns.iter_mut().collect(),
-                SqlStatement::Update(it) => (it.assignments.iter_mut())
-                    .flat_map(|it| match &mut it.target {
-                        AssignmentTarget::ColumnName(name) => std::slice::from_mut(name),
-                        AssignmentTarget::Tuple(names) => names,
-                    })
-                    .collect(),
-                _ => Vec::new(),
-            };
-            for target in targets {
-                if let [ObjectNamePart::Identifier(name @ Ident { quote_style: None, .. })] =
-                    &mut target.0[..]
-                {
-                    self.1(None, &mut name.value);
-                }
-            }
-            ControlFlow::Continue(())
-        }
-
-        fn pre_visit_select(&mut self, select: &mut Select) -> ControlFlow<()> {
-            let unquoted = wildcard_names(select).filter(|it| it.quote_style.is_none());
-            unquoted.for_each(|it| self.1(None, &mut it.value));
-            ControlFlow::Continue(())
-        }
-    }
-    visit(statement, &mut Names(is_table, change));
-}
-
 /// Rewrites `a[name]` to `a['name']` wherever the name is unquoted, because result columns are named in the first form.
-pub(crate) fn quote_subscript(statement: &mut Statement, name: &str) {
-    struct Quote<'a>(&'a str);
+/// Returns whether there was one.
+pub(crate) fn quote_subscript(statement: &mut Statement, name: &str) -> bool {
+    struct Quote<'a>(&'a str, bool);
     impl VisitorMut for Quote<'_> {
         type Break = ();
 
@@ -204,12 +150,15 @@ pub(crate) fn quote_subscript(statement: &mut Statement, name: &str) {
                     && matches!(index, Expr::Identifier(ident) if ident.value == self.0 && ident.quote_style.is_none())
                 {
                     *index = Expr::value(Value::SingleQuotedString(self.0.to_owned()));
+                    self.1 = true;
                 }
             }
             ControlFlow::Continue(())
         }
     }
-    visit(statement, &mut Quote(name));
+    let mut quote = Quote(name, false);
+    visit(statement, &mut quote);
+    quote.1
 }
 
 /// Excludes the column `value` from every plain `*` over a single table, if `is_redundant` returns that the table's
@@ -390,15 +339,5 @@ mod tests {
             exclude_value_column(&mut statement, |table| table.ends_with("json"));
             assert_eq!(statement.to_string(), expected);
         }
-    }
-
-    #[test]
-    fn only_unquoted_names_of_columns_are_visited() {
-        let mut statement =
-            parsed(r#"SELECT userid, t.userid, "userid", m.id FROM userid AS t ORDER BY userid"#);
-        each_name(&mut statement, |it| it == "t", |_, it| it.make_ascii_uppercase());
-        let expected =
-            r#"SELECT USERID, t.USERID, "userid", M.id FROM userid AS t ORDER BY USERID"#;
-        assert_eq!(statement.to_string(), expected);
     }
 }

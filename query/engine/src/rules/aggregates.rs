@@ -1,7 +1,5 @@
 //! Corrects the type of `string_agg`, and the calls that would misread their `DISTINCT`, their `ORDER BY` or their position.
 
-use std::collections::HashSet;
-
 use datafusion::arrow::datatypes::DataType;
 use datafusion::common::{DFSchema, Result, ScalarValue, not_impl_err, plan_err};
 use datafusion::functions_aggregate::first_last::first_value_udaf;
@@ -90,9 +88,6 @@ pub(super) fn correct_arguments(expr: &mut Expr, schema: &DFSchema) -> Result<()
         Expr::AggregateFunction(AggregateFunction { func, params })
             if !params.order_by.is_empty() =>
         {
-            // `first_value` would panic at a repeated key.
-            let mut keys = HashSet::new();
-            params.order_by.retain(|it| keys.insert(it.expr.clone()));
             if func.name() == "any_value" {
                 (*func, params.distinct) = (first_value_udaf(), false);
                 params.null_treatment = Some(NullTreatment::IgnoreNulls);

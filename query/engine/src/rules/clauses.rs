@@ -16,7 +16,6 @@ use datafusion::sql::sqlparser::ast::{
 use super::calls::bare;
 use super::frames::mark_offsets;
 use super::group_keys::plain_keys;
-use super::qualifiers::has_table;
 use super::selects::{column_name, each_own_expression, each_select, quoted};
 use super::with::VOLATILE_FUNCTIONS;
 use super::with::reads;
@@ -304,41 +303,6 @@ fn order_by_position(query: &mut Query) {
             }
         }
     }
-}
-
-/// Gives each key of `ORDER BY` and `DISTINCT ON` that is an alias its exact name. The key could otherwise be resolved as an input column
-/// whose name differs from that alias only in case.
-pub(crate) fn bind_aliases(statement: &mut Statement) {
-    each_select(statement, |select, order| {
-        let mut keys = Vec::new();
-        if let Some(OrderBy { kind: OrderByKind::Expressions(all), .. }) = order {
-            keys.extend(all.iter_mut().map(|it| &mut it.expr));
-        }
-        if let Some(Distinct::On(all)) = &mut select.distinct {
-            keys.extend(all);
-        }
-        let has_join = select.from.len() > 1 || select.from.iter().any(|it| !it.joins.is_empty());
-        for key in keys {
-            let Expr::Identifier(name @ Ident { quote_style: None, .. }) = key else { continue };
-            let outputs = select.projection.iter().filter_map(|item| match item {
-                SelectItem::ExprWithAlias { alias, .. } => Some((alias, None)),
-                SelectItem::UnnamedExpr(value) => Some((column_name(value)?, Some(value))),
-                _ => None,
-            });
-            let mut alike: Vec<_> = outputs.filter(|it| is_same(it.0, name)).collect();
-            alike.sort_by_key(|it| it.0.value != name.value);
-            match alike[..] {
-                [(alias, None), ..] => *name = quoted(&alias.value),
-                // Another table may have a column with exactly this spelling.
-                [(_, Some(column @ Expr::CompoundIdentifier(parts)))]
-                    if has_join && parts.len() == 2 && has_table(&select.from, &parts[0]) =>
-                {
-                    *key = column.clone();
-                }
-                _ => {}
-            }
-        }
-    });
 }
 
 /// Lets a grouped query be sorted by the position of a computed item, such as `sum(n) + 1` or `key + 1`. The planner finds it only if it has an alias.

@@ -19,39 +19,7 @@ const OUTER: &str = "$outer";
 
 /// Marks the names that are qualified by a table of an enclosing query, except those of the columns in `missing`.
 pub(crate) fn mark_outer_columns(statement: &mut Statement, missing: &[Column]) {
-    let change = |scopes: &[Scope], expr: &mut Expr| mark(expr, scopes, missing);
-    visit(statement, &mut Qualifiers { scopes: Vec::new(), change });
-}
-
-/// Gives each unquoted qualifier the letter case of the nearest table with that name, unless it can be a column.
-pub(crate) fn respell_qualifiers(statement: &mut Statement, is_column: impl Fn(&str) -> bool) {
-    let change = |scopes: &[Scope], expr: &mut Expr| {
-        let table = match expr {
-            Expr::CompoundIdentifier(names) => &mut names[0],
-            Expr::CompoundFieldAccess { root, .. } => {
-                let Expr::Identifier(name) = &mut **root else { return };
-                name
-            }
-            _ => return,
-        };
-        if let Some((_, [.., name])) = find_table(scopes, table)
-            && table.quote_style.is_none()
-            && name.value != table.value
-            && !is_column(&table.value)
-        {
-            table.value.clone_from(&name.value);
-        }
-    };
-    visit(statement, &mut Qualifiers { scopes: Vec::new(), change });
-}
-
-/// Returns whether `FROM` has a table with this name.
-pub(super) fn has_table(from: &[TableWithJoins], name: &Ident) -> bool {
-    let mut scope = Scope::default();
-    for tables in from {
-        scope.add(tables);
-    }
-    scope.position(name).is_some()
+    visit(statement, &mut Qualifiers { scopes: Vec::new(), missing });
 }
 
 /// Returns a marked column as it was written, without its nested fields.
@@ -62,11 +30,10 @@ pub(crate) fn unmarked_column(column: &Column) -> Option<Column> {
     Some(Column::new(Some(TableReference::bare(&**table)), name))
 }
 
-/// Calls `change` with each expression and its scopes.
-struct Qualifiers<F> {
+struct Qualifiers<'a> {
     /// One scope for each query around the visited expression.
     scopes: Vec<Scope>,
-    change: F,
+    missing: &'a [Column],
 }
 
 #[derive(Default)]
@@ -135,7 +102,7 @@ fn subscript(field: Ident) -> AccessExpr {
     AccessExpr::Subscript(Subscript::Index { index })
 }
 
-impl<F: FnMut(&[Scope], &mut Expr)> VisitorMut for Qualifiers<F> {
+impl VisitorMut for Qualifiers<'_> {
     type Break = ();
 
     fn pre_visit_query(&mut self, query: &mut Query) -> ControlFlow<()> {
@@ -176,7 +143,7 @@ impl<F: FnMut(&[Scope], &mut Expr)> VisitorMut for Qualifiers<F> {
     }
 
     fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
-        (self.change)(&self.scopes, expr);
+        mark(expr, &self.scopes, self.missing);
         Continue(())
     }
 }

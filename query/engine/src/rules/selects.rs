@@ -111,7 +111,7 @@ pub(super) fn quoted(name: &str) -> Ident {
 }
 
 /// Returns a query that selects these items, which must be valid SQL.
-pub(super) fn select_from(items: &str, from: TableWithJoins) -> Box<Query> {
+pub(crate) fn select_from(items: &str, from: TableWithJoins) -> Box<Query> {
     let mut query = parse_query(items);
     if let SetExpr::Select(select) = &mut *query.body {
         select.from = vec![from];

@@ -3,6 +3,7 @@
 //! To find the order of an expression, `DataFusion` computes the range of each subexpression. That fails for keys such as
 //! `sqrt(x) + 1` and `upper(s) < 'a'`. Rows that are sorted by such a key then count as unsorted, and the plan is rejected.
 
+use std::collections::HashSet;
 use std::sync::Arc;
 
 use datafusion::common::{Column, DFSchema, Result};
@@ -50,6 +51,9 @@ impl Keys<'_> {
                 call.params.order_by.iter_mut().for_each(|it| self.replace(&mut it.expr));
             }
             Expr::AggregateFunction(call) => {
+                // `first_value` would panic at a repeated key. `DISTINCT ON` has become such calls by now.
+                let mut seen = HashSet::new();
+                call.params.order_by.retain(|it| seen.insert(it.expr.clone()));
                 call.params.order_by.iter_mut().for_each(|it| self.replace(&mut it.expr));
                 // With `DISTINCT`, a key must equal an argument.
                 call.params.args.iter_mut().for_each(|it| self.refer(it));

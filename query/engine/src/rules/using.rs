@@ -12,8 +12,8 @@ use datafusion::common::{
 use datafusion::logical_expr::LogicalPlan;
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{
-    BinaryOperator, ExcludeSelectItem, Expr, Ident, JoinConstraint, JoinOperator, ObjectName,
-    ObjectNamePart, OrderBy, OrderByKind, Select, SelectItem, TableAlias, TableFactor,
+    BinaryOperator, Distinct, ExcludeSelectItem, Expr, Ident, JoinConstraint, JoinOperator,
+    ObjectName, ObjectNamePart, OrderBy, OrderByKind, Select, SelectItem, TableAlias, TableFactor,
     TableWithJoins, Value, VisitMut, VisitorMut, WildcardAdditionalOptions,
 };
 
@@ -131,7 +131,8 @@ fn tables_of(from: &mut TableWithJoins) -> Vec<&mut TableFactor> {
     tables.collect()
 }
 
-fn name_subqueries(select: &mut Select) {
+/// Gives an alias to each subquery in `FROM` that has none.
+pub(super) fn name_subqueries(select: &mut Select) {
     for (table, number) in select.from.iter_mut().flat_map(tables_of).zip(1..) {
         if let TableFactor::Derived { alias: alias @ None, .. } = table {
             // The name cannot be written without quotes, so it hides no other.
@@ -290,19 +291,23 @@ impl Joins {
             }
         }
         separate_sides(&mut select.projection, &columns);
+        let distinct = select.distinct.take();
         replace_shared(select, &columns);
-        select.from = from;
-        let Some(OrderBy { kind: OrderByKind::Expressions(keys), .. }) = order else {
-            return Ok(());
-        };
+        (select.from, select.distinct) = (from, distinct);
+        let mut keys = Vec::new();
+        if let Some(Distinct::On(all)) = &mut select.distinct {
+            keys.extend(all);
+        }
+        if let Some(OrderBy { kind: OrderByKind::Expressions(all), .. }) = order {
+            keys.extend(all.iter_mut().map(|it| &mut it.expr));
+        }
         let outputs = select.projection.iter().filter_map(|item| match item {
             SelectItem::ExprWithAlias { alias, .. } => Some(alias),
             SelectItem::UnnamedExpr(expr) => column_name(expr),
             _ => None,
         });
         for key in keys {
-            let is_key =
-                |it: &&Ident| matches!(&key.expr, Expr::Identifier(name) if is_same(it, name));
+            let is_key = |it: &&Ident| matches!(&*key, Expr::Identifier(name) if is_same(it, name));
             if outputs.clone().filter(is_key).count() != 1 {
                 replace_shared(key, &columns);
             }

@@ -1,13 +1,13 @@
 //! Warns of the expressions that have another meaning here than in `PostgreSQL` and `DuckDB`, because earlier releases gave them that one.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
 use chrono::{DateTime, NaiveTime};
 use datafusion::arrow::array::timezone::Tz;
-use datafusion::arrow::datatypes::{DataType, Fields};
+use datafusion::arrow::datatypes::DataType;
 use datafusion::common::tree_node::{TreeNode as _, TreeNodeRecursion};
-use datafusion::common::{Column, Result, ScalarValue, plan_err};
+use datafusion::common::{Result, ScalarValue, plan_err};
 use datafusion::logical_expr::utils::merge_schema;
 use datafusion::logical_expr::{
     BinaryExpr, Distinct, Expr, ExprSchemable as _, LogicalPlan, Operator, SortExpr,
@@ -19,10 +19,10 @@ use crate::mixed::parse_timestamp;
 use crate::origin::{self, comes_from, is_computed_from};
 use crate::padded;
 use crate::rules::{
-    IMPLICIT, constraint, each_own_expression, is_integral_quotient, looks_up_quotients,
-    makes_numbers_text, misread_columns, searches_quotients,
+    IMPLICIT, is_integral_quotient, looks_up_quotients, makes_numbers_text, misread_columns,
+    searches_quotients,
 };
-use crate::statement::{visit, wildcard_names};
+use crate::statement::visit;
 use crate::table_order::skips_unordered_rows;
 use crate::time_text::{to_rfc_3339, with_offset};
 use crate::walk::visit_expressions;
@@ -42,7 +42,7 @@ const NUMBERS_AS_TEXT: &str = "a UNION, CASE or ifnull has both text and numbers
 const POSITIONS: &str = "UNION matches the columns of `*` by position, but its inputs have them in different orders: write UNION BY NAME";
 const UNENFORCED: &str = "a temporary table does not enforce PRIMARY KEY or UNIQUE";
 
-/// The operators and names of a statement that its plan no longer shows.
+/// The operators of a statement that its plan no longer shows.
 #[derive(Default)]
 pub(super) struct Pitfalls<'a> {
     parameters: &'a [ScalarValue],
@@ -52,10 +52,6 @@ pub(super) struct Pitfalls<'a> {
     has_spaceship: bool,
     /// Whether an operand of `<=>` has the text of a vector.
     has_vector_text: bool,
-    /// The names without quotes, in lower case.
-    unquoted: BTreeSet<String>,
-    /// Those of them that a query with a join uses without a table.
-    in_joins: BTreeSet<String>,
     /// The session's time zone, if casts convert a time with an offset to it.
     zone: Option<String>,
     /// The warnings that do not depend on the plan.
@@ -69,23 +65,6 @@ fn ignored_clause(statement: &Statement) -> Option<&'static str> {
     let mut options = table.columns.iter().flat_map(|it| &it.options);
     let has_key = options.any(|it| matches!(it.option, PrimaryKey(_) | Unique(_)));
     (has_key || !table.constraints.is_empty()).then_some(UNENFORCED)
-}
-
-/// Returns the names in a query that have neither quotes nor a table, and that are not in `USING`, in lower case.
-fn unqualified_names(select: &mut ast::Select) -> BTreeSet<String> {
-    let excluded = wildcard_names(select).filter(|it| it.quote_style.is_none());
-    let mut names: BTreeSet<_> = excluded.map(|it| it.value.to_ascii_lowercase()).collect();
-    each_own_expression(select, |expr| {
-        if let ast::Expr::Identifier(name @ ast::Ident { quote_style: None, .. }) = expr {
-            names.insert(name.value.to_ascii_lowercase());
-        }
-    });
-    for join in select.from.iter_mut().flat_map(|it| &mut it.joins) {
-        if let Some(ast::JoinConstraint::Using(shared)) = constraint(&mut join.join_operator) {
-            names.retain(|name| shared.iter().all(|it| !it.to_string().eq_ignore_ascii_case(name)));
-        }
-    }
-    names
 }
 
 /// Returns whether a subquery has an `ORDER BY` that no limit depends on.
@@ -139,10 +118,6 @@ impl VisitorMut for Pitfalls<'_> {
         {
             self.warnings.insert(UNORDERED);
         }
-        wildcard_names(select).for_each(|it| self.note(std::slice::from_ref(it)));
-        if has_join {
-            self.in_joins.extend(unqualified_names(select));
-        }
         ControlFlow::Continue(())
     }
 
@@ -167,8 +142,6 @@ impl VisitorMut for Pitfalls<'_> {
             {
                 self.check_offset(text, data_type);
             }
-            ast::Expr::Identifier(name) => self.note(std::slice::from_ref(name)),
-            ast::Expr::CompoundIdentifier(names) => self.note(names),
             _ => {}
         }
         ControlFlow::Continue(())
@@ -201,11 +174,6 @@ impl<'a> Pitfalls<'a> {
         }
     }
 
-    fn note(&mut self, names: &[ast::Ident]) {
-        let unquoted = names.iter().filter(|it| it.quote_style.is_none());
-        self.unquoted.extend(unquoted.map(|it| it.value.to_ascii_lowercase()));
-    }
-
     /// Returns the text of a literal or a parameter.
     fn text<'b>(&'b self, expr: &'b ast::Expr) -> Option<&'b str> {
         let ast::Expr::Value(literal) = expr else { return None };
@@ -233,12 +201,6 @@ impl<'a> Pitfalls<'a> {
             }
         }
         let check = |expr: &Expr, node: &LogicalPlan| {
-            check_outer_name(expr, node)?;
-            if let Some((outer, own)) = skipped_column(expr, node) {
-                warn(format!(
-                    "`{outer}` is a column of the outermost query: write \"{own}\" for that of the nearer one"
-                ));
-            }
             if let Some(warning) = self.warning(expr, node) {
                 warn(warning.to_owned());
             } else if self.has_spaceship
@@ -255,24 +217,6 @@ impl<'a> Pitfalls<'a> {
             self.check_keys(keys, node, &warn)
         };
         let checked = plan.apply_with_subqueries(|node| {
-            let is_named = |name: &str| match node {
-                LogicalPlan::Join(_) => self.in_joins.contains(name),
-                _ => self.unquoted.contains(name),
-            };
-            if let LogicalPlan::TableScan(_)
-            | LogicalPlan::SubqueryAlias(_)
-            | LogicalPlan::Join(_) = node
-            {
-                check_case(&is_named, node.schema().fields(), &warn);
-            }
-            // A subquery without an alias has no node of its own.
-            for input in
-                node.inputs().into_iter().filter(|it| matches!(it, LogicalPlan::Projection(_)))
-            {
-                let is_named =
-                    |name: &str| self.unquoted.contains(name) && reads_one_spelling(node, name);
-                check_case(&is_named, input.schema().fields(), &warn);
-            }
             if looks_up_quotients(node) {
                 warn(QUOTIENTS.to_owned());
             }
@@ -370,33 +314,6 @@ fn swaps_columns(node: &LogicalPlan) -> bool {
     others.any(|(own, above)| own.name() != above.name() && first.find(own.name()).is_some())
 }
 
-/// Returns whether a node other than a sort reads exactly one column with this name in any case.
-fn reads_one_spelling(node: &LogicalPlan, name: &str) -> bool {
-    let values = node.expressions();
-    let columns = values.iter().flat_map(Expr::column_refs).map(|it| &it.name);
-    let spellings: BTreeSet<_> = columns.filter(|it| it.eq_ignore_ascii_case(name)).collect();
-    spellings.len() == 1 && !matches!(node, LogicalPlan::Sort(_))
-}
-
-/// Warns if a name matches several columns or nested fields, of which it selects only one. `is_named` gets names in lower case.
-fn check_case(is_named: &impl Fn(&str) -> bool, fields: &Fields, warn: &impl Fn(String)) {
-    let mut spellings = BTreeMap::new();
-    for field in fields {
-        let (name, key) = (field.name(), field.name().to_ascii_lowercase());
-        if !is_named(&key) {
-            continue;
-        }
-        if let Some(other) = spellings.insert(key, name).filter(|it| *it != name) {
-            warn(format!(
-                "`{other}` and `{name}` are different columns: put one in double quotes, or write coalesce(\"{other}\", \"{name}\")"
-            ));
-        }
-        if let DataType::Struct(nested) = field.data_type() {
-            check_case(is_named, nested, warn);
-        }
-    }
-}
-
 /// Returns whether of two quotients of integers, only the second has a fraction. `PostgreSQL` and `DuckDB` treat both alike.
 fn divide_differently(first: &Expr, second: &Expr, node: &LogicalPlan) -> bool {
     matches!(first, Expr::BinaryExpr(it) if it.op == Operator::Divide) && {
@@ -409,39 +326,4 @@ fn divide_differently(first: &Expr, second: &Expr, node: &LogicalPlan) -> bool {
 /// Returns whether a call gives a `numeric` or a double in `PostgreSQL`, even for integers.
 fn is_numeric_call(expr: &Expr) -> bool {
     matches!(origin::call(expr).0, "date_part" | "factorial" | "round" | "sign" | "sum")
-}
-
-/// Returns an outer column of a subquery that is not one of `node`, and a column of `node` whose name differs from it only in case.
-fn skipped_column<'a>(expr: &'a Expr, node: &'a LogicalPlan) -> Option<(&'a str, &'a str)> {
-    let subquery = match expr {
-        Expr::Exists(it) => &it.subquery,
-        Expr::InSubquery(it) => &it.subquery,
-        Expr::ScalarSubquery(it) => it,
-        _ => return None,
-    };
-    let own: Vec<_> =
-        node.inputs().into_iter().flat_map(|it| it.schema().fields()).map(|it| it.name()).collect();
-    subquery.outer_ref_columns.iter().find_map(|it| {
-        let Expr::OuterReferenceColumn(_, Column { name, .. }) = it else { return None };
-        let alike = own.iter().find(|it| it.eq_ignore_ascii_case(name))?;
-        (!own.contains(&name)).then_some((name.as_str(), alike.as_str()))
-    })
-}
-
-/// Rejects an outer column that is compared with itself or is all that a subquery selects, if that subquery has a column whose
-/// name differs only in case. A quoted name selects it, but that is not what `"id" IN (SELECT "id" FROM t)` means.
-fn check_outer_name(expr: &Expr, node: &LogicalPlan) -> Result<()> {
-    let value = match (expr, node) {
-        (Expr::BinaryExpr(it), _) if it.op == Operator::Eq && it.left == it.right => &*it.left,
-        (_, LogicalPlan::Projection(it)) if it.expr.len() == 1 => &it.expr[0],
-        _ => return Ok(()),
-    };
-    let Expr::OuterReferenceColumn(_, Column { name, .. }) = value else { return Ok(()) };
-    let mut own = node.inputs().into_iter().flat_map(|it| it.schema().fields()).map(|it| it.name());
-    match own.find(|it| *it != name && it.eq_ignore_ascii_case(name)) {
-        Some(own) => plan_err!(
-            "`{name}` is a column of the outer query\nwrite \"{own}\" for that of the subquery"
-        ),
-        None => Ok(()),
-    }
 }

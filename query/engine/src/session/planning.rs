@@ -10,7 +10,7 @@ use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast;
 
 use super::defaults::Defaults;
-use super::names::{resolve_names, unify_spellings};
+use super::names::{Spellings, bind_names, plan_bound};
 use super::pitfalls::Pitfalls;
 use super::time_zone::{self, IMPLIED_ZONE};
 use super::{Session, StatementRewrite};
@@ -34,6 +34,7 @@ impl Session {
         let is_on_tables = matches!(rewrite, Some(StatementRewrite(Some(_))));
         let zone = Some(self.time_zone()).filter(|_| !is_on_tables);
         let pitfalls = Pitfalls::of(&mut statement, &self.parameters, zone);
+        let spellings = Spellings::of(&mut statement);
         let defaults = Defaults::of(&statement);
         let plan = Box::pin(self.plan_with_cells(state, statement, rewrite)).await;
         // The limit may have failed a step whose errors are ignored or reworded.
@@ -48,6 +49,7 @@ impl Session {
         defaults.record(&mut plan);
         self.plan_defaults(&mut plan, rewrite).await?;
         rules::convert_stored(&mut plan, &self.time_zone())?;
+        spellings.check(&plan, |it| self.warn(it))?;
         pitfalls.check(&plan, |it| self.warn(it))?;
         Box::pin(check_files(&plan, &self.context, |it| self.warn(it))).await?;
         push_down_slices(plan)
@@ -159,12 +161,11 @@ impl Session {
         names_fields: bool,
     ) -> Result<LogicalPlan> {
         let is_on_tables = matches!(rewrite, Some(StatementRewrite(Some(_))));
+        rules::resolve_shadowing_aliases(&mut statement, &state);
         if !is_on_tables {
             visit(&mut statement, &mut rules::NormalizeIntervals);
-            Box::pin(unify_spellings(&state, &mut statement)).await;
-            rules::bind_aliases(&mut statement);
+            Box::pin(bind_names(&state, &mut statement)).await?;
         }
-        rules::resolve_shadowing_aliases(&mut statement, &state);
         let written = (!is_on_tables && is_query(&statement)).then(|| statement.clone());
         rules::before_planning(&mut statement, &state)?;
         rules::order_by_aggregates(&mut statement, &state);
@@ -187,7 +188,7 @@ impl Session {
             plan.schema().fields().iter().any(|it| it.name().contains([' ', '(']));
         if let Some(written) =
             written.filter(|_| !names_fields && (is_rewritten || has_computed_name))
-            && let Ok(uncorrected) = Box::pin(resolve_names(&state, written, false)).await
+            && let Ok(uncorrected) = Box::pin(plan_bound(&state, written, false)).await
         {
             return Ok(with_names(plan, uncorrected.schema()));
         }
@@ -238,6 +239,8 @@ impl Session {
         }
         if let Some(rewrites) = rewrites {
             (rewrites.statement)(self, &mut statement);
+            // These rewrites name the columns of series.
+            Box::pin(bind_names(&state, &mut statement)).await?;
         } else {
             visit(&mut statement, &mut rules::ExpandRowTests);
             visit(&mut statement, &mut rules::MarkExactCasts);
@@ -249,7 +252,7 @@ impl Session {
         }
         visit(&mut statement, &mut rules::ExpandRowComparisons::BySortOrder);
         if let Some(rewrites) = rewrites {
-            return (rewrites.plan)(Box::pin(resolve_names(&state, statement, true)).await?);
+            return (rewrites.plan)(Box::pin(plan_bound(&state, statement, true)).await?);
         }
         let zone = state.config_options().execution.time_zone.as_deref();
         let mut planner = rules::FinalTypes::mark(&mut statement, &self.parameters, zone);
@@ -280,7 +283,7 @@ async fn with_final_types(
 ) -> Result<LogicalPlan> {
     let mut state = state.clone();
     state.register_expr_planner(Arc::new(planner.clone()))?;
-    rules::unify_unions(Box::pin(resolve_names(&state, statement.clone(), false)).await?)
+    rules::unify_unions(Box::pin(plan_bound(&state, statement.clone(), false)).await?)
 }
 
 fn is_query(statement: &Statement) -> bool {

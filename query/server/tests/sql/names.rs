@@ -41,6 +41,16 @@ fn each_name_belongs_to_the_tables_of_its_own_query() {
         ("SELECT v AS V FROM q WHERE v > 20 GROUP BY v", "30"),
         ("SELECT count(*) FROM p WHERE EXISTS (SELECT 1 FROM q WHERE id = 3)", "2"),
         ("SELECT id, (SELECT max(id) FROM q) AS n FROM p GROUP BY id HAVING id > 1", "2,3"),
+        (
+            "SELECT id FROM p WHERE EXISTS (SELECT 1 FROM q WHERE EXISTS (SELECT 1 FROM range(3) WHERE value = id))",
+            "1 2",
+        ),
+        ("SELECT count(*) FROM (SELECT 9 AS Value) s WHERE 1 IN (SELECT Value FROM range(2))", "1"),
+        (
+            "FROM q |> EXTEND V + 1 AS w |> AS t |> WHERE T.id = 2 |> AGGREGATE sum(W) AS n |> SELECT N",
+            "21",
+        ),
+        ("SELECT COLUMN1 FROM (VALUES (1)) UNION BY NAME SELECT 2 AS b ORDER BY B", ",2 1,"),
         ("SELECT m.id FROM p WHERE id < (SELECT min(id) FROM q)", "7"),
         ("SELECT sum(id) AS id FROM q WHERE id > (SELECT min(id) FROM p) ORDER BY id", "5"),
     ] {
@@ -70,6 +80,16 @@ fn a_column_and_a_table_have_the_same_precedence_in_any_case() {
             "20",
         ),
         ("SELECT (SELECT count(*) FROM p HAVING count(*) < q.id) FROM q WHERE v = 30", "2"),
+        ("SELECT -n AS n FROM (SELECT v AS n FROM q) QUALIFY rank() OVER (ORDER BY n) = 1", "-20"),
+        ("SELECT sum(n) AS n FROM (SELECT v AS n FROM q) HAVING sum(n) = 50", "50"),
+        ("SELECT n * 2 AS n FROM (SELECT v / 10 AS n FROM q) GROUP BY n HAVING n = 2", "4"),
+        ("SELECT sum(q.v + n) FROM (SELECT 1 AS v, 2 AS n), q", "54"),
+        (
+            "SELECT count(*) FROM (SELECT DISTINCT ON (id) 0 AS id FROM p FULL JOIN q USING (id)) s",
+            "1",
+        ),
+        ("SELECT DISTINCT ON (id) id / 9 AS id, v FROM q ORDER BY id, ID, v DESC", "0,30"),
+        ("SELECT Q.* EXCLUDE (id) FROM p JOIN q ON p.id = q.id", "20"),
         ("SELECT G.n FROM GENERATE_SERIES(1, 1) g(N)", "1"),
     ] {
         assert_eq!(run(query).0, expected, "{query}");
@@ -80,11 +100,6 @@ fn a_column_and_a_table_have_the_same_precedence_in_any_case() {
 fn a_doubtful_name_causes_a_warning() {
     for (query, expected, warning) in [
         ("SELECT sum(id) FROM p, q", "6", "are different columns"),
-        (
-            "SELECT id FROM p WHERE EXISTS (SELECT 1 FROM q WHERE EXISTS (SELECT 1 FROM range(2) WHERE value = id))",
-            "1",
-            "outermost query",
-        ),
         ("SELECT sum(id) FROM (SELECT * FROM p, q)", "6", "are different columns"),
         ("SELECT sum(id) FROM (SELECT * FROM p, q) s", "6", "are different columns"),
         ("SELECT * EXCLUDE (id, m) FROM p JOIN q ON p.id = q.id", "2,20", "are different columns"),
@@ -97,6 +112,29 @@ fn a_doubtful_name_causes_a_warning() {
         let (rows, warnings) = run(query);
         assert!(rows == expected && warnings.contains(warning), "{query}: {rows} {warnings}");
     }
+}
+
+#[test]
+fn a_name_with_two_meanings_is_rejected() {
+    for (sql, message) in [
+        (
+            "SELECT (SELECT id FROM (SELECT 1 AS id) a, (SELECT 2 AS id) b) FROM (SELECT 3 AS id) c",
+            "Ambiguous",
+        ),
+        (
+            "SELECT rank() OVER (ORDER BY id) AS qty FROM (SELECT 1 AS id, 2 AS Qty) QUALIFY qty = 1",
+            "QUALIFY uses neither",
+        ),
+    ] {
+        let found = Local::new().csv(sql);
+        assert!(found.starts_with("error") && found.contains(message), "{sql}: {found}");
+    }
+}
+
+#[test]
+fn a_recursive_query_reads_its_own_columns_in_any_case() {
+    let sql = "WITH RECURSIVE t AS (SELECT 1 AS N UNION ALL SELECT T.n + 1 FROM t WHERE n < 3) SELECT sum(n) AS s FROM t";
+    assert_eq!(Local::new().csv(sql), "s\n6\n");
 }
 
 #[test]

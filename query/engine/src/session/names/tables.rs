@@ -5,7 +5,6 @@ use std::ops::ControlFlow::{self, Continue};
 use datafusion::sql::parser::{CopyToSource, Statement};
 use datafusion::sql::sqlparser::ast::{self, ObjectName, ObjectNamePart, ObjectType, VisitorMut};
 
-use super::alike;
 use crate::rules;
 use crate::session::{CATALOG, SCHEMA, Session};
 use crate::statement::visit;
@@ -34,9 +33,12 @@ struct Tables(Vec<String>);
 impl Tables {
     fn respell(&self, name: &mut ObjectName) {
         if let [ObjectNamePart::Identifier(name)] = &mut name.0[..]
-            && let ([only], None) = (&alike(&name.value, &self.0)[..], name.quote_style)
+            && name.quote_style.is_none()
+            && let [only] =
+                self.0.iter().filter(|it| it.eq_ignore_ascii_case(&name.value)).collect::<Vec<_>>()
+                    [..]
         {
-            (*only).clone_into(&mut name.value);
+            name.value.clone_from(only);
         }
     }
 }
