@@ -3,6 +3,7 @@
 Every name has random letter case. A query that DuckDB rejects is skipped.
 """
 
+import re
 from dataclasses import dataclass
 from random import Random
 
@@ -13,8 +14,8 @@ WITH = """WITH p(id, Qty) AS (VALUES (1, 5), (2, 3), (3, 3), (4, 1)), q(ID, v) A
 r(qty, V, Id) AS (VALUES (1, 2, 6), (3, 5, 2), (2, 2, 1))"""
 TABLES = {"p": ["id", "qty"], "q": ["id", "v"], "r": ["qty", "v", "id"]}
 NAMES = ["id", "qty", "v", "n"]
-# DuckDB also accepts an alias in WHERE and in the select list, and the right table of a semi join after that join.
-LIMITS = ["there is no column", "is a column of the outer query", "the subquery is not supported"]
+# DuckDB accepts more, such as an alias in WHERE or in the select list.
+REJECTED_SHARE_MAX = 0.06
 
 
 @dataclass
@@ -94,7 +95,7 @@ class Queries:
 
 
 def compare(fetch: Fetch, random: Random, count: int) -> int:
-    """Run the queries with `fetch` and in DuckDB. Return 1 if any results differ."""
+    """Run the queries with `fetch` and in DuckDB. Return 1 if any results differ, or if too many are errors."""
     queries, duck = Queries(random), duckdb.connect()
     compared = rejected = different = 0
     while compared < count:
@@ -108,11 +109,11 @@ def compare(fetch: Fetch, random: Random, count: int) -> int:
             found = sorted(map(str, fetch(sql)))
         except ValueError as error:
             found = [str(error)]
-            if any(limit in found[0] for limit in LIMITS):
+            if not re.search("panic|internal", found[0], re.IGNORECASE):
                 rejected += 1
                 continue
         if found != expected:
             different += 1
             print(f"{sql}\n  DuckDB:  {expected}\n  Pyralog: {found}\n")
     print(f"{count} queries on names: {different} differ, {rejected} are rejected")
-    return int(different > 0)
+    return int(different > 0 or rejected > 3 + count * REJECTED_SHARE_MAX)

@@ -386,9 +386,17 @@ fn explain_schema(error: &SchemaError) -> Failure {
     if field.relation.is_none() && field.name.eq_ignore_ascii_case("all") {
         return failure.hint("instead of ORDER BY ALL, write the positions: ORDER BY 1, 2");
     }
-    if let Some(other) =
-        valid_fields.iter().find(|it| it.name == field.name && it.relation.is_some())
-    {
+    let alike = || valid_fields.iter().filter(|it| it.name.eq_ignore_ascii_case(&field.name));
+    if let Some((a, b)) = alike().zip(alike().skip(1)).find(|(a, b)| a.name != b.name) {
+        return failure.hint(format!(
+            "`{}` and `{}` are different columns: write one of them",
+            a.name, b.name
+        ));
+    }
+    let is_meant = |it: &&Column| {
+        it.name == field.name || field.relation.is_some() && it.relation != field.relation
+    };
+    if let Some(other) = alike().filter(is_meant).find(|it| it.relation.is_some()) {
         return failure.hint(format!("did you mean `{}`?", other.flat_name()));
     }
     let names: Vec<&str> = valid_fields.iter().map(Column::name).collect();

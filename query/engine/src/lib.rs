@@ -65,6 +65,7 @@ mod stores;
 mod syntax;
 mod table;
 mod table_order;
+mod temporary;
 pub mod tensors;
 mod time_text;
 mod to_char;
@@ -93,7 +94,7 @@ pub use mixed::{classified_items, is_mixed};
 pub use rules::{
     ExpandRowComparisons, builds_json, compared_operands, free_names, is_of_doubles, is_volatile,
 };
-pub use rules::{ExpandRowTests, column_subqueries, distinct_names, row_elements};
+pub use rules::{ExpandRowTests, column_subqueries, constraint, distinct_names, row_elements};
 pub use rules::{
     MATCHED, QUOTED_OFFSET, TRUE_DIVIDE, add_matched_columns, range_offsets, scale_interval,
     table_name,

@@ -188,7 +188,8 @@ pub(crate) use text_parts::TextParts;
 pub(crate) use time_limit::TimeLimitedOperators;
 pub(crate) use unnest::only_unnests;
 pub(crate) use unsigned::is_integral_quotient;
-pub(crate) use using::{constraint, merge_using_columns};
+pub use using::constraint;
+pub(crate) use using::merge_using_columns;
 pub use whole_row::{MATCHED, add_matched_columns, table_name};
 pub(crate) use wildcards::CheckReplacedNames;
 pub(crate) use with::respell_references;
@@ -230,6 +231,7 @@ pub(crate) fn scalar_functions() -> impl Iterator<Item = ScalarUDF> {
 /// Returns all analyzer rules, in order.
 pub(crate) fn all() -> Vec<Arc<dyn AnalyzerRule + Send + Sync>> {
     vec![
+        Arc::new(Rule("replace_rows", crate::temporary::plan_change)),
         // The collection of a call is planned separately, so it must not have passed the other rules.
         Arc::new(Rule("bind_collections", crate::search::text::bind_collections)),
         Arc::new(Rule("order_like_input", sorted_input::rewrite)),

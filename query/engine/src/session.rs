@@ -46,7 +46,6 @@ use crate::found::{ResolvedTable, Tables};
 pub use crate::inference::ProgressListener;
 use crate::insert::Insert;
 use crate::limits::RUNS_MAX;
-use crate::rules;
 use crate::scan::records_read;
 use crate::search::settings::SearchSettings;
 use crate::settings::Settings;
@@ -55,6 +54,7 @@ pub use crate::syntax::{parse, parse_statement, parse_with};
 use crate::table_order::is_in_order;
 use crate::usage::{Extent, Usage};
 pub use crate::views::{Definition, Definitions, Views};
+use crate::{rules, temporary};
 pub use embedding::{Rewrites, SchemaProbe, StatementRewrite};
 use missing::{hint_from_logs, is_missing_field};
 pub(crate) use rights::catalog_client;
@@ -509,7 +509,7 @@ impl Session {
             }
             _ => self.context.clone(),
         };
-        let (mut state, plan) = Box::pin(context.execute_logical_plan(plan)).await?.into_parts();
+        let (mut state, plan) = Box::pin(temporary::execute(&context, plan)).await?.into_parts();
         if is_single {
             state = self.single_stream_state();
         }

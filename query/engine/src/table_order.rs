@@ -1,9 +1,7 @@
 //! Finds the plans whose results depend on the order of the records in a log or a file.
 
 use datafusion::common::tree_node::TreeNodeRecursion;
-use datafusion::logical_expr::{
-    DdlStatement, Distinct, DmlStatement, LogicalPlan, SkipType, WriteOp,
-};
+use datafusion::logical_expr::{DdlStatement, Distinct, LogicalPlan, SkipType};
 
 use crate::rules::{has_no_keys, is_sorted, needs_order, only_unnests};
 
@@ -40,7 +38,7 @@ fn has_table_order(plan: &LogicalPlan) -> bool {
         | LogicalPlan::Explain(_)
         | LogicalPlan::Analyze(_)
         | LogicalPlan::Ddl(DdlStatement::CreateMemoryTable(_))
-        | LogicalPlan::Dml(DmlStatement { op: WriteOp::Insert(_), .. })
+        | LogicalPlan::Dml(_)
         | LogicalPlan::Copy(_) => plan.inputs().into_iter().all(has_table_order),
         _ => false,
     }

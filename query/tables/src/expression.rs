@@ -152,7 +152,10 @@ impl Scope<'_> {
         }
         let (state, (schema, inputs)) = (&self.planner.state, self.schema()?);
         let logical = state.create_logical_expr_from_sql_expr(
-            ExprWithAlias { expr: resolve(expr, &self.planner.time_zone), alias: None },
+            ExprWithAlias {
+                expr: resolve(expr, self.tables, &self.planner.time_zone),
+                alias: None,
+            },
             &schema,
         )?;
         let logical =
@@ -243,13 +246,19 @@ impl Scope<'_> {
 }
 
 /// Normalizes the names of an expression, and replaces its parameters and the current time with inputs.
-fn resolve(expr: &Expr, time_zone: &Arc<str>) -> Expr {
+fn resolve(expr: &Expr, tables: &[(&str, &Table)], time_zone: &Arc<str>) -> Expr {
     let mut expr = crate::json::syntax::adapted(expr);
     let flow = visit_expressions_mut(&mut expr, |expr| {
         adapt_expression(expr);
         match expr {
             Expr::Identifier(column) => *column = quoted(&dialect::name(column)),
-            Expr::CompoundIdentifier(names) => names[0] = quoted(&dialect::name(&names[0])),
+            Expr::CompoundIdentifier(names) => {
+                // The names of nested fields keep their case.
+                let has_table = tables.iter().any(|it| it.0 == dialect::name(&names[0]));
+                for part in names.iter_mut().take(1 + usize::from(has_table)) {
+                    *part = quoted(&dialect::name(part));
+                }
+            }
             _ if parameter(expr).is_some() => *expr = Expr::Identifier(quoted(&expr.to_string())),
             _ => {}
         }

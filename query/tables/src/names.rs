@@ -1,11 +1,14 @@
 //! Handles the names that the engine would resolve differently from `PostgreSQL`.
 
+use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{
-    Expr, Ident, ObjectName, ObjectNamePart, Statement as Sql, VisitorMut,
+    Expr, Ident, JoinConstraint, ObjectName, ObjectNamePart, Query, Select, SelectItem,
+    SelectItemQualifiedWildcardKind, Statement as Sql, TableAlias, TableFactor, VisitorMut,
 };
+use pyralog_engine::constraint;
 use pyralog_engine::session::Views;
 use pyralog_engine::statement::visit;
 use pyralog_engine::walk::visit_relations;
@@ -14,9 +17,51 @@ use crate::catalog::Catalog;
 use crate::dialect::{last_name, name};
 use crate::error::{Result, fail};
 
-/// Converts an unquoted name to lower case if the database has both spellings.
+/// Reads an unquoted name only as lower case if a statement on tables has two names that differ only in case. Other
+/// unquoted names match in any case, as they do for logs.
 pub(crate) fn resolve(statement: &mut Statement, catalog: &Catalog) {
-    visit(statement, &mut Names(catalog));
+    let (mut stored, mut defined, mut exact) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
+    let mut collect = |ident: &mut Ident, role| {
+        if ident.quote_style.is_some() {
+            exact.insert(ident.value.clone());
+        } else if role == Role::Definition {
+            defined.insert(name(ident));
+        }
+        if role == Role::Table {
+            for table in
+                [ident.value.clone(), name(ident)].iter().filter_map(|it| catalog.tables.get(it))
+            {
+                stored.extend(table.visible().map(|it| it.1).chain([&*table.name]));
+            }
+        }
+    };
+    visit(statement, &mut Names(&mut collect));
+    let lower_case = |it: &str| Some(it.to_lowercase()).filter(|lower| lower != it);
+    let of_stored =
+        stored.iter().filter_map(|it| lower_case(it)).filter(|it| stored.contains(&**it));
+    let of_exact = exact.iter().filter_map(|it| lower_case(it));
+    let of_exact = of_exact.filter(|it| stored.contains(&**it) || defined.contains(it));
+    let contested: BTreeSet<_> = of_stored.chain(of_exact).collect();
+    let mut fold = |ident: &mut Ident, _| {
+        if ident.quote_style.is_none() && contested.contains(&name(ident)) {
+            (ident.value, ident.quote_style) = (name(ident), Some('"'));
+        }
+    };
+    if !stored.is_empty() && !contested.is_empty() {
+        visit(statement, &mut Names(&mut fold));
+    }
+}
+
+/// Returns whether a statement reads a table with a capital letter in quotes. It may be mistaken for a `WITH` query until [`resolve`] has run.
+pub(crate) fn quotes_a_capital(statement: &Statement) -> bool {
+    let find = |table: &ObjectName| {
+        if last_name(table).contains(char::is_uppercase) {
+            ControlFlow::Break(())
+        } else {
+            ControlFlow::Continue(())
+        }
+    };
+    matches!(statement, Statement::Statement(sql) if visit_relations(sql, find).is_break())
 }
 
 /// Rejects a name that stands for both a view and a table. A query would read the view, but a change would affect the table.
@@ -36,45 +81,88 @@ pub(crate) fn check_views(sql: &Sql, views: &Views, catalog: &Catalog) -> Result
     found.or_else(|| visit_relations(sql, check).break_value()).map_or(Ok(()), Err)
 }
 
-struct Names<'a>(&'a Catalog);
-
-fn fold(ident: &mut Ident, has_both: impl Fn([&str; 2]) -> bool) {
-    let lower = name(ident);
-    if lower != ident.value && has_both([&lower, &ident.value]) {
-        ident.value = lower;
-    }
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Role {
+    Table,
+    /// An alias, or the name of a `WITH` query.
+    Definition,
+    Reference,
 }
 
+/// Calls a function with the names of tables, columns and aliases.
+struct Names<'a>(&'a mut dyn FnMut(&mut Ident, Role));
+
 impl Names<'_> {
-    fn fold_table(&self, table: &mut Ident) {
-        fold(table, |names| names.iter().all(|it| self.0.tables.contains_key(*it)));
+    fn last_part(&mut self, name: &mut ObjectName, role: Role) {
+        if let Some(ObjectNamePart::Identifier(last)) = name.0.last_mut() {
+            self.0(last, role);
+        }
     }
 
-    fn fold_column(&self, column: &mut Ident) {
-        fold(column, |names| {
-            self.0.tables.values().any(|table| names.iter().all(|it| table.find_slot(it).is_some()))
-        });
+    fn alias(&mut self, alias: &mut TableAlias) {
+        for name in alias.columns.iter_mut().map(|it| &mut it.name).chain([&mut alias.name]) {
+            self.0(name, Role::Definition);
+        }
     }
 }
 
 impl VisitorMut for Names<'_> {
     type Break = ();
 
-    fn pre_visit_relation(&mut self, relation: &mut ObjectName) -> ControlFlow<()> {
-        if let Some(ObjectNamePart::Identifier(table)) = relation.0.last_mut() {
-            self.fold_table(table);
+    fn pre_visit_query(&mut self, query: &mut Query) -> ControlFlow<()> {
+        for it in query.with.iter_mut().flat_map(|it| &mut it.cte_tables) {
+            self.alias(&mut it.alias);
         }
         ControlFlow::Continue(())
     }
 
-    fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
-        match expr {
-            Expr::Identifier(column) => self.fold_column(column),
-            Expr::CompoundIdentifier(names) if names.len() == 2 => {
-                self.fold_table(&mut names[0]);
-                self.fold_column(&mut names[1]);
+    fn pre_visit_select(&mut self, select: &mut Select) -> ControlFlow<()> {
+        use SelectItemQualifiedWildcardKind::ObjectName;
+        for item in &mut select.projection {
+            match item {
+                SelectItem::ExprWithAlias { alias, .. } => self.0(alias, Role::Definition),
+                SelectItem::QualifiedWildcard(ObjectName(it), _) => {
+                    self.last_part(it, Role::Reference);
+                }
+                _ => {}
             }
-            _ => {}
+        }
+        for join in select.from.iter_mut().flat_map(|it| &mut it.joins) {
+            if let Some(JoinConstraint::Using(names)) = constraint(&mut join.join_operator) {
+                for name in names {
+                    self.last_part(name, Role::Reference);
+                }
+            }
+        }
+        ControlFlow::Continue(())
+    }
+
+    fn pre_visit_table_factor(&mut self, table: &mut TableFactor) -> ControlFlow<()> {
+        use TableFactor::{Derived, Function, NestedJoin, Table, UNNEST};
+        if let Table { alias: Some(alias), .. }
+        | Derived { alias: Some(alias), .. }
+        | Function { alias: Some(alias), .. }
+        | NestedJoin { alias: Some(alias), .. }
+        | UNNEST { alias: Some(alias), .. } = table
+        {
+            self.alias(alias);
+        }
+        ControlFlow::Continue(())
+    }
+
+    fn pre_visit_relation(&mut self, relation: &mut ObjectName) -> ControlFlow<()> {
+        self.last_part(relation, Role::Table);
+        ControlFlow::Continue(())
+    }
+
+    fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
+        let parts = match expr {
+            Expr::Identifier(name) => std::slice::from_mut(name),
+            Expr::CompoundIdentifier(names) => names,
+            _ => &mut [],
+        };
+        for part in parts.iter_mut().take(2) {
+            self.0(part, Role::Reference);
         }
         ControlFlow::Continue(())
     }

@@ -16,7 +16,8 @@ use datafusion::sql::sqlparser::ast::{
     Query, TableFactor, TableObject, UpdateTableFromKind, VisitMut, VisitorMut,
 };
 
-use crate::statement::{dotted, visit};
+use super::selects::quoted;
+use crate::statement::{call, dotted, visit};
 use crate::walk::walk_mut;
 use scope::{Column, Columns, Scope, qualified, respell, respell_column};
 
@@ -95,6 +96,27 @@ impl Binder<'_> {
         Some(found[0].clone())
     }
 
+    /// Returns the value of a column of `USING` in a subquery or a lateral table. The rewrite of its join does not look there.
+    fn outer_value(&mut self, column: &Column) -> Option<Expr> {
+        let has_column = |it: &&Scope| it.inputs.contains(column);
+        let is_own = self.scopes.last().is_some_and(|it| has_column(&it) && !it.is_lateral);
+        if column.sources.is_empty() || is_own {
+            return None;
+        }
+        let inputs = &self.scopes.iter().rfind(has_column)?.inputs;
+        let mut values = Vec::new();
+        for Column { table, name, .. } in &column.sources {
+            values.push(match table {
+                Some(table) => Expr::CompoundIdentifier(vec![quoted(table), quoted(name)]),
+                None => Expr::Identifier(quoted(name)),
+            });
+            if table.is_none() && inputs.iter().filter(|it| it.name == *name).count() > 1 {
+                self.ambiguous.get_or_insert_with(|| name.clone());
+            }
+        }
+        if values.len() > 1 { Some(call("coalesce", values)) } else { values.pop() }
+    }
+
     /// Binds `root.a.b[i].c`, of which `root.a.b` is one name.
     fn access(&mut self, root: &mut Expr, steps: &mut [AccessExpr]) {
         let first = match root {
@@ -132,7 +154,11 @@ impl Binder<'_> {
     /// Binds an expression as a whole, or returns false if the visitor must bind its operands.
     fn expression(&mut self, expr: &mut Expr) -> bool {
         match expr {
-            Expr::Identifier(name) => drop(self.column(None, name)),
+            Expr::Identifier(name) => {
+                if let Some(value) = self.column(None, name).and_then(|it| self.outer_value(&it)) {
+                    *expr = value;
+                }
+            }
             Expr::CompoundIdentifier(parts) => drop(self.name(parts)),
             Expr::CompoundFieldAccess { root, access_chain } => self.access(root, access_chain),
             Expr::Lambda(it) => {

@@ -1,25 +1,27 @@
 //! Rewrites or rejects the clauses that the parser accepts and the planner would ignore.
 
+use std::collections::BTreeSet;
 use std::ops::ControlFlow::{self, Break, Continue};
 
 use datafusion::common::{DataFusionError, not_impl_datafusion_err, plan_datafusion_err};
 use datafusion::execution::SessionState;
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{
-    ColumnOption, Cte, Distinct, DuplicateTreatment, Expr, Fetch, Function, FunctionArg,
-    FunctionArgExpr, FunctionArgumentClause, FunctionArguments, GroupByExpr, Ident, JoinOperator,
-    LimitClause, NamedWindowDefinition, NamedWindowExpr, OrderBy, OrderByKind, OrderByOptions,
-    PipeOperator, Query, Select, SelectItem, SetExpr, Statement as Sql, TableFactor, Value,
-    VisitorMut, WindowSpec, WindowType,
+    Assignment, AssignmentTarget, ColumnOption, Cte, Distinct, DuplicateTreatment, Expr, Fetch,
+    Function, FunctionArg, FunctionArgExpr, FunctionArgumentClause, FunctionArguments, GroupByExpr,
+    Ident, JoinConstraint, JoinOperator, LimitClause, NamedWindowDefinition, NamedWindowExpr,
+    OrderBy, OrderByKind, OrderByOptions, PipeOperator, Query, Select, SelectItem, SetExpr,
+    Statement as Sql, TableFactor, Value, VisitorMut, WindowSpec, WindowType,
 };
 
 use super::calls::bare;
 use super::frames::mark_offsets;
 use super::group_keys::plain_keys;
 use super::selects::{column_name, each_own_expression, each_select, quoted};
+use super::set_operands::is_by_name;
 use super::with::VOLATILE_FUNCTIONS;
 use super::with::reads;
-use crate::statement::{arguments, wildcard_options};
+use crate::statement::{arguments, dotted, wildcard_options};
 use crate::walk::visit_expressions;
 
 type Flow = ControlFlow<DataFusionError>;
@@ -68,6 +70,18 @@ impl VisitorMut for CheckClauses<'_> {
 
     fn pre_visit_statement(&mut self, statement: &mut Sql) -> Flow {
         use ColumnOption::{Collation, Generated, Identity};
+        if let Sql::Update(update) = statement {
+            let mut targets = BTreeSet::new();
+            let name = |it: &Assignment| match &it.target {
+                AssignmentTarget::ColumnName(name) => dotted(name),
+                AssignmentTarget::Tuple(_) => it.to_string(),
+            };
+            if let Some(name) =
+                update.assignments.iter().map(name).find(|it| !targets.insert(it.clone()))
+            {
+                return Break(plan_datafusion_err!("UPDATE sets `{name}` twice"));
+            }
+        }
         let Sql::CreateTable(table) = statement else { return Continue(()) };
         let mut options = table.columns.iter().flat_map(|it| &it.options);
         reject([(
@@ -77,25 +91,26 @@ impl VisitorMut for CheckClauses<'_> {
     }
 
     fn pre_visit_query(&mut self, query: &mut Query) -> Flow {
-        let mut recursive =
-            query.with.iter().filter(|it| it.recursive).flat_map(|it| &it.cte_tables);
+        let recursive = query.with.iter().filter(|it| it.recursive).flat_map(|it| &it.cte_tables);
         let is_limited = |it: &Cte| {
             (it.query.limit_clause.is_some() || it.query.fetch.is_some())
                 && reads(&*it.query, &it.alias.name) > 0
         };
+        let matches_names = |it: &Cte| {
+            matches!(*it.query.body, SetExpr::SetOperation { set_quantifier, .. } if is_by_name(set_quantifier))
+                && reads(&*it.query, &it.alias.name) > 0
+        };
         reject([
+            (recursive.clone().any(matches_names), "BY NAME in a recursive query"),
             (
-                recursive.any(is_limited),
+                recursive.clone().any(is_limited),
                 "LIMIT in a recursive query\nlimit the query that reads it",
-            ),
-            (
-                query.pipe_operators.iter().any(sorts_groups),
-                "ASC or DESC in AGGREGATE\nadd |> ORDER BY after it",
             ),
             (query.settings.is_some(), "SETTINGS"),
             (query.format_clause.is_some(), "FORMAT"),
             (query.for_clause.is_some(), "FOR JSON, XML or BROWSE"),
         ])?;
+        query.pipe_operators.iter().try_for_each(check_pipe)?;
         fetch_as_limit(query)?;
         if let Some(OrderBy { kind: OrderByKind::Expressions(keys), .. }) = &mut query.order_by {
             // The planner would take a position in parentheses for a constant.
@@ -134,6 +149,16 @@ impl VisitorMut for CheckClauses<'_> {
         } else if has_only_constant_keys(&select.projection, self.state) {
             // `GROUP BY ALL` then has no keys, so an empty input still gives one row.
             select.group_by = GroupByExpr::Expressions(Vec::new(), Vec::new());
+        } else if select.having.is_some()
+            && let Some(values) = selected_values(&select.projection)
+        {
+            // `HAVING` would not find a key that has an alias.
+            let keys = values
+                .into_iter()
+                .zip(1..)
+                .filter(|it| !contains(it.0, &|it| is_aggregate(it, self.state)));
+            select.group_by =
+                GroupByExpr::Expressions(keys.map(|it| number(it.1)).collect(), Vec::new());
         }
         for join in select.from.iter_mut().flat_map(|it| &mut it.joins) {
             match &join.join_operator {
@@ -214,23 +239,47 @@ impl VisitorMut for CheckClauses<'_> {
     }
 }
 
-fn sorts_groups(operator: &PipeOperator) -> bool {
-    matches!(operator, PipeOperator::Aggregate { full_table_exprs, group_by_expr }
-        if full_table_exprs.iter().chain(group_by_expr).any(|it| it.order_by != OrderByOptions::default()))
+fn check_pipe(operator: &PipeOperator) -> Flow {
+    use JoinOperator::{FullOuter, Right, RightOuter};
+    match operator {
+        PipeOperator::Aggregate { full_table_exprs, group_by_expr } => reject([
+            (
+                full_table_exprs
+                    .iter()
+                    .chain(group_by_expr)
+                    .any(|it| it.order_by != OrderByOptions::default()),
+                "ASC or DESC in AGGREGATE\nadd |> ORDER BY after it",
+            ),
+            (
+                group_by_expr.iter().any(|it| position(&it.expr.expr).is_some()),
+                "a position in the GROUP BY of AGGREGATE\nwrite the name of the column",
+            ),
+        ]),
+        PipeOperator::Join(join) => reject([(
+            matches!(&join.join_operator, FullOuter(it) | Right(it) | RightOuter(it) if !matches!(it, JoinConstraint::On(_))),
+            "a right or full join with USING or NATURAL after |>\nwrite ON",
+        )]),
+        _ => Continue(()),
+    }
 }
 
 /// Returns whether a select list has aggregates, and otherwise only constants.
 fn has_only_constant_keys(items: &[SelectItem], state: &SessionState) -> bool {
     let has_aggregate = |item: &Expr| contains(item, &|it| is_aggregate(it, state));
     let is_variable = |it: &Expr| column_name(it).is_some() || is_unrepeatable(it);
+    selected_values(items).is_some_and(|all| {
+        all.iter().any(|it| has_aggregate(it))
+            && all.iter().all(|it| has_aggregate(it) || !contains(it, &is_variable))
+    })
+}
+
+/// Returns the expressions of a select list, unless it has a `*`.
+fn selected_values(items: &[SelectItem]) -> Option<Vec<&Expr>> {
     let values = items.iter().map(|item| match item {
         SelectItem::UnnamedExpr(expr) | SelectItem::ExprWithAlias { expr, .. } => Some(expr),
         _ => None,
     });
-    values.collect::<Option<Vec<_>>>().is_some_and(|all| {
-        all.iter().any(|it| has_aggregate(it))
-            && all.iter().all(|it| has_aggregate(it) || !contains(it, &is_variable))
-    })
+    values.collect()
 }
 
 fn is_aggregate(expr: &Expr, state: &SessionState) -> bool {

@@ -21,7 +21,7 @@ use datafusion::logical_expr::expr::SetQuantifier;
 use datafusion::logical_expr::utils::{conjunction, split_conjunction_owned};
 use datafusion::logical_expr::{
     Aggregate, BinaryExpr, ColumnarValue, Distinct, Expr, Join, LogicalPlan, LogicalPlanBuilder,
-    Operator, Projection, Sort, Volatility, WriteOp, binary_expr, create_udf, lit, not, when,
+    Operator, Projection, Sort, Volatility, binary_expr, create_udf, lit, not, when,
 };
 use datafusion::optimizer::AnalyzerRule;
 use datafusion::optimizer::analyzer::type_coercion::TypeCoercion;
@@ -53,15 +53,6 @@ impl AnalyzerRule for JoinSubqueries {
 }
 
 fn rewrite(node: LogicalPlan, names: &AliasGenerator) -> Result<Transformed<LogicalPlan>> {
-    // `DataFusion` takes only the filters of such a statement, and would ignore the condition of a join.
-    let is_joined = |it: &LogicalPlan| {
-        Ok(matches!(it, LogicalPlan::Join(_)) || it.expressions().iter().any(has_subquery))
-    };
-    if matches!(&node, LogicalPlan::Dml(it) if matches!(it.op, WriteOp::Delete | WriteOp::Update))
-        && node.exists(is_joined)?
-    {
-        return unsupported("it is in DELETE or UPDATE");
-    }
     let is_lateral = matches!(&node, LogicalPlan::Join(join) if is_lateral(join));
     if !is_lateral && !node.expressions().iter().any(has_subquery) {
         return Ok(Transformed::no(node));

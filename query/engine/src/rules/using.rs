@@ -110,7 +110,8 @@ fn shares_columns(from: &mut TableWithJoins) -> bool {
         })
 }
 
-pub(crate) fn constraint(operator: &mut JoinOperator) -> Option<&mut JoinConstraint> {
+/// Returns the condition of a join, if it can have `USING`.
+pub fn constraint(operator: &mut JoinOperator) -> Option<&mut JoinConstraint> {
     use JoinOperator::{
         Anti, FullOuter, Inner, Join, Left, LeftAnti, LeftOuter, LeftSemi, Right, RightOuter, Semi,
     };
@@ -197,10 +198,15 @@ impl JoinColumn {
     }
 
     fn item(&self) -> SelectItem {
-        match self.value() {
-            expr @ Expr::Function(_) => SelectItem::ExprWithAlias { expr, alias: self.name() },
-            column => SelectItem::UnnamedExpr(column),
+        if self.needs_alias() {
+            SelectItem::ExprWithAlias { expr: self.value(), alias: self.name() }
+        } else {
+            SelectItem::UnnamedExpr(self.value())
         }
+    }
+
+    fn needs_alias(&self) -> bool {
+        !matches!(&self.sources[..], [column] if column.name == self.position.name)
     }
 
     fn merged(&self, operator: &JoinOperator, right: &Self) -> Self {
@@ -250,9 +256,9 @@ fn replace_shared(node: &mut impl VisitMut, columns: &[JoinColumn]) {
     });
 }
 
-/// Renames `a.id` if the computed `id` of a full join is selected too, because the planner rejects these names together.
+/// Renames `a.id` if the shared `id` has an alias, as in a full join, and is selected too, because the planner rejects these names together.
 fn separate_sides(items: &mut [SelectItem], columns: &[JoinColumn]) {
-    for column in columns.iter().filter(|it| it.sources.len() > 1) {
+    for column in columns.iter().filter(|it| it.needs_alias()) {
         let is_selected = items.contains(&column.item());
         for (item, position) in items.iter_mut().zip(1..).filter(|_| is_selected) {
             if let SelectItem::UnnamedExpr(expr) = item

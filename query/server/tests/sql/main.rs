@@ -45,6 +45,7 @@ mod server;
 mod shared_cache;
 mod short;
 mod sorted_input;
+mod temporary;
 mod tensors;
 mod text_indexes;
 mod wide_rows;

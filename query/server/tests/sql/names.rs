@@ -90,6 +90,14 @@ fn a_column_and_a_table_have_the_same_precedence_in_any_case() {
         ),
         ("SELECT DISTINCT ON (id) id / 9 AS id, v FROM q ORDER BY id, ID, v DESC", "0,30"),
         ("SELECT Q.* EXCLUDE (id) FROM p JOIN q ON p.id = q.id", "20"),
+        (
+            "SELECT id FROM p FULL JOIN q USING (id) WHERE 3 IN (SELECT value FROM range(4) WHERE value = id)",
+            "3",
+        ),
+        ("SELECT n FROM p RIGHT JOIN q USING (id), unnest([id]) u(n) ORDER BY n", "2 3"),
+        ("SELECT (SELECT id + 1) FROM p a JOIN p b USING (id) ORDER BY 1", "2 3"),
+        ("SELECT id FROM (SELECT * FROM p RIGHT JOIN q USING (id)) s ORDER BY id", "2 3"),
+        ("SELECT coalesce(v, 0) AS v, count(*) FROM q GROUP BY ALL HAVING v = 20", "20,1"),
         ("SELECT G.n FROM GENERATE_SERIES(1, 1) g(N)", "1"),
     ] {
         assert_eq!(run(query).0, expected, "{query}");
@@ -100,6 +108,7 @@ fn a_column_and_a_table_have_the_same_precedence_in_any_case() {
 fn a_doubtful_name_causes_a_warning() {
     for (query, expected, warning) in [
         ("SELECT sum(id) FROM p, q", "6", "are different columns"),
+        (r#"SELECT id FROM p WHERE EXISTS (SELECT 1 FROM q WHERE "id" = 1)"#, "1", "outer query"),
         ("SELECT sum(id) FROM (SELECT * FROM p, q)", "6", "are different columns"),
         ("SELECT sum(id) FROM (SELECT * FROM p, q) s", "6", "are different columns"),
         ("SELECT * EXCLUDE (id, m) FROM p JOIN q ON p.id = q.id", "2,20", "are different columns"),
@@ -181,9 +190,38 @@ fn group_by_all_ignores_constants() {
 }
 
 #[test]
-fn an_order_in_a_piped_aggregation_is_rejected() {
-    let sql = "FROM range(3) |> AGGREGATE count(*) AS n GROUP BY value DESC";
-    assert!(Local::new().csv(sql).contains("ASC or DESC in AGGREGATE"));
+fn a_clause_that_would_be_misread_is_rejected() {
+    for (sql, message) in [
+        ("FROM range(3) |> AGGREGATE count(*) AS n GROUP BY value DESC", "ASC or DESC"),
+        ("FROM range(3) |> AGGREGATE count(*) AS n GROUP BY 1", "a position"),
+        ("FROM range(3) a |> FULL JOIN range(4) b USING (value)", "full join"),
+        ("WITH RECURSIVE t AS (SELECT 1 AS a UNION BY NAME SELECT a FROM t) FROM t", "BY NAME"),
+    ] {
+        let found = Local::new().csv(sql);
+        assert!(found.starts_with("error") && found.contains(message), "{sql}: {found}");
+    }
+}
+
+#[test]
+fn quotes_tell_names_apart_in_a_statement_on_tables() {
+    let shop = Shop::new(
+        r#"USE shop; CREATE TABLE a (id INT PRIMARY KEY, "Name" TEXT, "Val" INT, val INT);
+        INSERT INTO a VALUES (1, 'b', 0, 0), (2, 'C', 0, 0); CREATE TABLE "B" ("Id" INT); INSERT INTO "B" VALUES (2)"#,
+    );
+    for (sql, expected) in [
+        (r#"SELECT id FROM a t WHERE NOT EXISTS (SELECT 1 FROM a "T" WHERE "T".id > t.id)"#, "2"),
+        (r#"SELECT lower("Name") AS Name FROM a ORDER BY "Name" LIMIT 1"#, "c"),
+        (r#"SELECT id FROM a WHERE EXISTS (SELECT 1 FROM "B" WHERE "Id" > Id * 1)"#, "1"),
+        (r#"WITH B AS (SELECT 5 AS n) SELECT n + "Id" AS n FROM "B", b"#, "7"),
+        ("SELECT max(name) AS name FROM a", "b"),
+        (
+            r#"INSERT INTO a VALUES (1, '', 5, 6) ON CONFLICT (id) DO UPDATE SET "Val" = excluded.Val RETURNING "Val""#,
+            "6",
+        ),
+    ] {
+        let found = shop.run(sql).unwrap();
+        assert_eq!(found.lines().skip(1).collect::<Vec<_>>(), [expected], "{sql}");
+    }
 }
 
 #[test]

@@ -308,6 +308,7 @@ impl Connection {
         let needs_tables = lists_tables(statement, &references)
             || !has_no_tables(&references)
                 && !references.iter().all(|name| session.has_table(name))
+            || references.is_empty() && names::quotes_a_capital(statement)
             || self.view_for_functions(session, statement, state).await?.is_some();
         let needs_view = needs_tables
             || state.open.is_some() && clock::is_read_by(&session.with_views(statement)?);

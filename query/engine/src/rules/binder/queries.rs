@@ -110,7 +110,7 @@ impl Binder<'_> {
                         outputs.insert(Column::unqualified(&alias.value));
                     }
                     SelectItem::UnnamedExpr(expr) => match own.selected(expr) {
-                        Some(column) => drop(outputs.insert(Column { is_merged: false, ..column })),
+                        Some(column) => drop(outputs.insert(column)),
                         None => implied.extend(implied_name(expr).map(Column::unqualified)),
                     },
                     _ => {}
@@ -141,8 +141,8 @@ impl Binder<'_> {
     /// Returns the column of an item that is nothing else.
     fn selected(&mut self, item: &mut Expr) -> Option<Column> {
         match item {
-            Expr::Identifier(name) => self.column(None, name),
-            Expr::CompoundIdentifier(parts) => self.name(parts),
+            Expr::Identifier(name) => self.column(None, name).map(|it| it.selected()),
+            Expr::CompoundIdentifier(parts) => self.name(parts).map(|it| it.selected()),
             Expr::Nested(inner) => self.selected(inner),
             _ => None,
         }
@@ -198,16 +198,21 @@ impl Binder<'_> {
     fn join(&mut self, left: Columns, join: &mut Join, earlier: &Columns) -> Columns {
         use JoinOperator::{Anti, LeftAnti, LeftSemi, RightAnti, RightSemi, Semi};
         let right = self.table(&mut join.relation, &(earlier | &left));
-        let unshared = match constraint(&mut join.join_operator) {
-            Some(JoinConstraint::Natural) => others(right.clone(), &left),
+        let names: Vec<_> = match constraint(&mut join.join_operator) {
+            Some(JoinConstraint::Natural) => left.iter().map(|it| Ident::new(&it.name)).collect(),
             Some(JoinConstraint::Using(names)) => {
-                let names = names.iter().filter_map(|it| it.0.last()?.as_ident());
-                &right - &names.flat_map(|it| find(&right, None, it)).cloned().collect()
+                names.iter().filter_map(|it| it.0.last()?.as_ident().cloned()).collect()
             }
-            _ => right.clone(),
+            _ => Vec::new(),
         };
-        let merged = right.difference(&unshared).map(|it| Column { is_merged: true, ..it.clone() });
-        let both = merged.chain(left.union(&unshared).cloned()).collect();
+        let mut both = &left | &right;
+        for name in &names {
+            if let ([a], [b]) = (&find(&left, None, name)[..], &find(&right, None, name)[..]) {
+                both.retain(|it| it != *a && it != *b);
+                both.insert(Column { is_merged: true, ..b.selected() });
+                both.insert(a.shared(b, &join.join_operator));
+            }
+        }
         let both = self.within(Scope::reading(both), |own| own.bind(&mut join.join_operator));
         match join.join_operator {
             Semi(_) | Anti(_) | LeftSemi(_) | LeftAnti(_) => left,
@@ -219,7 +224,7 @@ impl Binder<'_> {
     fn table(&mut self, table: &mut TableFactor, earlier: &Columns) -> Columns {
         use TableFactor::{Derived, Function, NestedJoin, Table, UNNEST};
         let (call, mut columns) = (call_text(table), Columns::new());
-        let lateral = || Scope::reading(earlier.clone());
+        let lateral = || Scope { is_lateral: true, ..Scope::reading(earlier.clone()) };
         match table {
             Table { name, args: None, .. } => {
                 let name_of = |it: &Ident| matches!(&name.0[..], [ObjectNamePart::Identifier(name)] if is_same(name, it));
@@ -288,7 +293,7 @@ fn wildcard(
     inputs: &Columns,
 ) -> Columns {
     let selected = inputs.iter().filter(|it| it.is_in(table));
-    let mut columns = selected.map(|it| Column { is_merged: false, ..it.clone() }).collect();
+    let mut columns = selected.map(Column::selected).collect();
     let mut named = Vec::new();
     for name in wildcard_names(options) {
         respell_column(name, &columns);

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use datafusion::sql::sqlparser::ast::{Ident, TableAlias};
+use datafusion::sql::sqlparser::ast::{Ident, JoinOperator, TableAlias};
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Column {
@@ -10,11 +10,32 @@ pub(super) struct Column {
     pub(super) name: String,
     /// Whether `USING` has merged it into another column, so that only a qualified name finds it.
     pub(super) is_merged: bool,
+    /// If `USING` has merged others into it, its unqualified name means the first of these columns that is not null.
+    pub(super) sources: Vec<Self>,
 }
 
 impl Column {
     pub(super) fn unqualified(name: &str) -> Self {
-        Self { table: None, name: name.to_owned(), is_merged: false }
+        Self { table: None, name: name.to_owned(), is_merged: false, sources: Vec::new() }
+    }
+
+    /// Returns the column of a query that selects this one.
+    pub(super) fn selected(&self) -> Self {
+        Self { table: self.table.clone(), ..Self::unqualified(&self.name) }
+    }
+
+    /// Returns the column that results if a join has this one and `right` in `USING`.
+    pub(super) fn shared(&self, right: &Self, join: &JoinOperator) -> Self {
+        use JoinOperator::{FullOuter, Right, RightOuter};
+        let sources = |it: &Self| {
+            if it.sources.is_empty() { vec![it.selected()] } else { it.sources.clone() }
+        };
+        let sources = match join {
+            Right(_) | RightOuter(_) => sources(right),
+            FullOuter(_) => [sources(self), sources(right)].concat(),
+            _ => sources(self),
+        };
+        Self { sources, ..self.clone() }
     }
 
     /// Returns whether the column belongs to `table` or, without one, whether `*` selects it.
@@ -38,6 +59,8 @@ pub(super) struct Scope {
     pub(super) outputs: Columns,
     /// The names of the nested fields and casts in the select list. Only an enclosing query sees them.
     pub(super) implied: Columns,
+    /// Whether this is the scope of a table function's arguments or of a lateral subquery.
+    pub(super) is_lateral: bool,
 }
 
 impl Scope {
