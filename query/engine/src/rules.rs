@@ -180,6 +180,7 @@ pub(crate) use source_text::{
 pub(crate) use spelling::{SpelledLiterals, exact_texts};
 pub(crate) use statistics::statistics;
 pub(crate) use stored_values::{convert_stored, mark_inserted};
+pub(crate) use subquery::has_subquery;
 pub(crate) use sum::sum_placeholders;
 pub(crate) use table_functions::NameTableFunctions;
 pub(crate) use text_casts::NormalizeIntervals;

@@ -13,17 +13,24 @@ use datafusion::arrow::compute::{cast_with_options, filter_record_batch, not};
 use datafusion::arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use datafusion::catalog::{Session, TableProvider};
 use datafusion::common::format::DEFAULT_CAST_OPTIONS;
-use datafusion::common::{Column, Result, internal_err, not_impl_err};
+use datafusion::common::{Result, internal_err, not_impl_err};
 use datafusion::datasource::sink::{DataSink, DataSinkExec};
 use datafusion::datasource::{MemTable, TableType, provider_as_source, source_as_provider};
 use datafusion::execution::{SendableRecordBatchStream, TaskContext};
+use datafusion::functions_window::expr_fn::row_number;
 use datafusion::logical_expr::dml::InsertOp;
 use datafusion::logical_expr::{
-    DdlStatement, Expr, ExprSchemable as _, LogicalPlan, LogicalPlanBuilder, WriteOp, lit, when,
+    DdlStatement, Expr, ExprSchemable as _, LogicalPlan, LogicalPlanBuilder, WriteOp, ident, lit,
+    when,
 };
 use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan};
 use datafusion::prelude::{DataFrame, SessionContext};
 use futures_util::TryStreamExt as _;
+
+use crate::rules::has_subquery;
+
+/// The column that numbers the old rows.
+const POSITION: &str = "__position";
 
 /// The last column of the query. It is true for the rows that the statement changes.
 const MATCHED: &str = "__matched";
@@ -55,7 +62,8 @@ pub(crate) fn plan_change(node: LogicalPlan) -> Result<LogicalPlan> {
         );
     }
     let old: Vec<_> = rows.schema().columns().into_iter().map(Expr::Column).collect();
-    let matched = Expr::Column(Column::from_name(MATCHED));
+    let matched = ident(MATCHED);
+    let column = |at| format!("__column_{at}");
     let mut outputs = Vec::new();
     for (at, own) in old.iter().enumerate() {
         let value = match values.map(|it| it[at].clone().unalias()).filter(|it| it != own) {
@@ -66,11 +74,25 @@ pub(crate) fn plan_change(node: LogicalPlan) -> Result<LogicalPlan> {
             }
             None => own.clone(),
         };
-        outputs.push(value.alias(format!("__column_{at}")));
+        outputs.push(value.alias(column(at)));
     }
-    let query = LogicalPlanBuilder::from(rows.clone())
-        .project(old.into_iter().chain([condition.is_true().alias(MATCHED)]))?
-        .project(outputs.into_iter().chain([matched]))?;
+    outputs.push(matched);
+    let (mut query, mut kept) = (LogicalPlanBuilder::from(rows.clone()), old);
+    // A subquery becomes a join, which can reorder the rows.
+    let position = outputs.iter().chain([&condition]).any(has_subquery).then(|| ident(POSITION));
+    if let Some(position) = &position {
+        query = query.window([row_number().alias(POSITION)])?;
+        kept.push(position.clone());
+    }
+    query = query.project(kept.into_iter().chain([condition.is_true().alias(MATCHED)]))?;
+    if let Some(position) = position {
+        let columns: Vec<_> =
+            (0..outputs.len() - 1).map(column).chain([MATCHED.to_owned()]).collect();
+        query =
+            query.project(outputs.into_iter().chain([position.clone()]))?.sort_by([position])?;
+        outputs = columns.into_iter().map(ident).collect();
+    }
+    let query = query.project(outputs)?;
     let target = provider_as_source(Arc::new(Replacement::new(table, deletes)));
     LogicalPlanBuilder::insert_into(query.build()?, change.table_name, target, InsertOp::Overwrite)?
         .build()

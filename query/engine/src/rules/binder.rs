@@ -6,7 +6,7 @@
 mod queries;
 mod scope;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow::{self, Continue};
 
 use datafusion::common::{Result, SchemaError, schema_err};
@@ -24,15 +24,24 @@ use scope::{Column, Columns, Scope, qualified, respell, respell_column};
 /// Maps the name of each table, and the [`call_text`] of each table function, to the names of its columns.
 pub(crate) type TableColumns = BTreeMap<String, Vec<String>>;
 
-/// Respells the names of a statement. An unknown name stays as it is, and the planner reports it.
+/// Respells the names of a statement, and returns the warnings about them. An unknown name stays as it is, and the planner reports it.
 ///
 /// # Errors
 /// Fails if a name is ambiguous in a subquery, where the planner would take it for a column of an outer query.
-pub(crate) fn bind_names(statement: &mut Statement, tables: &TableColumns) -> Result<()> {
-    let mut binder =
-        Binder { tables, queries: Vec::new(), scopes: Vec::new(), skipped: 0, ambiguous: None };
+pub(crate) fn bind_names(
+    statement: &mut Statement,
+    tables: &TableColumns,
+) -> Result<BTreeSet<String>> {
+    let mut binder = Binder {
+        tables,
+        queries: Vec::new(),
+        scopes: Vec::new(),
+        skipped: 0,
+        ambiguous: None,
+        warnings: BTreeSet::new(),
+    };
     visit(statement, &mut binder);
-    binder.ambiguous.map_or(Ok(()), |name| {
+    binder.ambiguous.map_or(Ok(binder.warnings), |name| {
         let field = Box::new(datafusion::common::Column::from_name(name));
         schema_err!(SchemaError::AmbiguousReference { field })
     })
@@ -59,6 +68,7 @@ struct Binder<'a> {
     /// How deep the visitor is in a node that has been bound as a whole.
     skipped: usize,
     ambiguous: Option<String>,
+    warnings: BTreeSet<String>,
 }
 
 impl Binder<'_> {
@@ -85,8 +95,23 @@ impl Binder<'_> {
 
     fn column(&mut self, table: Option<&mut Ident>, name: &mut Ident) -> Option<Column> {
         let mut scopes = self.scopes.iter().rev();
-        let found =
-            scopes.by_ref().map(|it| it.find(table.as_deref(), name)).find(|it| !it.is_empty())?;
+        let (depth, found) =
+            (scopes.by_ref().map(|it| it.find(table.as_deref(), name)).enumerate())
+                .find(|it| !it.1.is_empty())?;
+        // Only quotes can skip a nearer column.
+        let any_case = |it: &Ident| Ident::new(&it.value);
+        let mut nearer = self.scopes.iter().rev().take(depth);
+        let is_nearer = |it: &'_ Scope| {
+            it.find(table.as_deref().map(any_case).as_ref(), &any_case(name))
+                .first()
+                .map(|it| it.name.clone())
+        };
+        if let Some(own) = nearer.find_map(is_nearer) {
+            self.warnings.insert(format!(
+                "`{}` is a column of the outer query: write \"{own}\" for that of the subquery",
+                name.value
+            ));
+        }
         respell(name, found.iter().map(|it| &it.name));
         if let Some(table) = table {
             respell(table, found.iter().flat_map(|it| &it.table));
@@ -144,11 +169,12 @@ impl Binder<'_> {
         }
     }
 
-    /// Returns whether two operands, as in `ID = id`, tell two columns apart by their case.
-    fn differ_in_case(&self, left: &Expr, right: &Expr) -> bool {
-        let (Expr::Identifier(a), Expr::Identifier(b)) = (left, right) else { return false };
-        let exists = |name: &Ident| self.scopes.iter().any(|it| it.has_exactly(&name.value));
-        a.value != b.value && a.value.eq_ignore_ascii_case(&b.value) && exists(a) && exists(b)
+    /// Returns the names of two operands that tell two columns apart by their case, as in `ID = id`. These are read as if they had quotes.
+    fn differing_in_case<'e>(&self, left: &'e Expr, right: &'e Expr) -> Option<[&'e str; 2]> {
+        let (Expr::Identifier(a), Expr::Identifier(b)) = (left, right) else { return None };
+        let names @ [a, b] = [&*a.value, &*b.value];
+        let exists = |name| self.scopes.iter().any(|it| it.has_exactly(name));
+        (a != b && a.eq_ignore_ascii_case(b) && exists(a) && exists(b)).then_some(names)
     }
 
     /// Binds an expression as a whole, or returns false if the visitor must bind its operands.
@@ -165,7 +191,13 @@ impl Binder<'_> {
                 let parameters = it.params.iter().map(|it| Column::unqualified(&it.name.value));
                 self.within(Scope::reading(parameters.collect()), |own| own.bind(&mut it.body));
             }
-            Expr::BinaryOp { left, right, .. } => return self.differ_in_case(left, right),
+            Expr::BinaryOp { left, right, .. }
+                if let Some(names) = self.differing_in_case(left, right) =>
+            {
+                for name in names {
+                    self.column(None, &mut quoted(name));
+                }
+            }
             _ => return false,
         }
         true
@@ -184,7 +216,7 @@ impl Binder<'_> {
         use UpdateTableFromKind::{AfterSet, BeforeSet};
         let respell_all = |targets: &mut [ObjectName], columns: &Columns| {
             for target in targets {
-                if let [ObjectNamePart::Identifier(name)] = &mut target.0[..] {
+                if let Some(ObjectNamePart::Identifier(name)) = target.0.last_mut() {
                     respell_column(name, columns);
                 }
             }

@@ -13,9 +13,10 @@ use datafusion::arrow::compute::{CastOptions, cast_with_options, nullif};
 use datafusion::arrow::datatypes::{
     DataType, Decimal128Type, Decimal256Type, FieldRef, Float64Type,
 };
+use datafusion::arrow::util::display::array_value_to_string;
 use datafusion::common::config::ConfigOptions;
 use datafusion::common::tree_node::Transformed;
-use datafusion::common::{Result, ScalarValue, exec_err, plan_err};
+use datafusion::common::{Result, exec_err, plan_err};
 use datafusion::logical_expr::{Cast, Expr, ExprSchemable as _, LogicalPlan, TryCast, cast};
 use datafusion::optimizer::AnalyzerRule;
 use datafusion::optimizer::analyzer::type_coercion::TypeCoercion;
@@ -45,12 +46,8 @@ impl AnalyzerRule for CheckedCoercion {
             Ok(())
         })?;
         change_lossy_casts(TypeCoercion::new().analyze(plan, options)?, |cast, from| {
-            let to = cast.field.data_type().clone();
-            check_fields(&from, &to)?;
-            let name = format!("fitting_places_of_{to}");
-            let check = move |all: &ArrayRef| check_places(all, &to).map(|()| Arc::clone(all));
-            *cast.expr = conversion(&name, [from.clone(), from], check)
-                .call(vec![std::mem::take(&mut *cast.expr)]);
+            check_fields(&from, cast.field.data_type())?;
+            forbid_rounding(cast, from);
             Ok(())
         })
     }
@@ -58,6 +55,15 @@ impl AnalyzerRule for CheckedCoercion {
     fn name(&self) -> &'static str {
         "type_coercion"
     }
+}
+
+/// Makes a cast from the type `from` fail for the values that it would round.
+pub(super) fn forbid_rounding(cast: &mut Cast, from: DataType) {
+    let to = cast.field.data_type().clone();
+    let name = format!("fitting_places_of_{to}");
+    let check = move |all: &ArrayRef| check_places(all, &to).map(|()| Arc::clone(all));
+    *cast.expr =
+        conversion(&name, [from.clone(), from], check).call(vec![std::mem::take(&mut *cast.expr)]);
 }
 
 /// Calls `change` with each cast that is not [`EXPLICIT`] and may lose something, and with the type of its operand. Such a cast drops
@@ -135,7 +141,7 @@ pub(crate) fn contains(data_type: &DataType, test: fn(&DataType) -> bool) -> boo
     test(data_type) || parts(data_type).iter().any(|it| contains(it.data_type(), test))
 }
 
-/// Fails if a float or text has more places than the decimal at its position in `to`, or an integer more digits than the float.
+/// Fails if a float or text has more places than the decimal at its position in `to`, or if an integer or a float there would round a number.
 fn check_places(values: &ArrayRef, to: &DataType) -> Result<()> {
     if let DataType::Decimal128(_, scale) | DataType::Decimal256(_, scale) = *to
         && has_free_places(values.data_type())
@@ -148,22 +154,35 @@ fn check_places(values: &ArrayRef, to: &DataType) -> Result<()> {
             );
         }
     }
-    if to.is_floating() && is_long_integer(values.data_type()) {
+    let from = values.data_type();
+    if to.is_floating() && is_long_integer(from)
+        || to.is_integer() && (from.is_floating() || from.is_decimal())
+    {
         let convert = |values: &ArrayRef, to: &DataType| {
             cast_with_options(values, to, &CastOptions::default())
         };
         let rounded = cmp::distinct(&convert(&convert(values, to)?, values.data_type())?, values)?;
         if let Some(row) = rounded.values().set_indices().next() {
-            let integer = ScalarValue::try_from_array(values, row)?;
+            let number = array_value_to_string(values, row)?;
+            if to.is_integer() {
+                return exec_err!("{number} has a fraction, but its field is an integer\nround it");
+            }
             return exec_err!(
-                "{integer} is combined with a float, which would round it\ncast both to DOUBLE, or to a decimal"
+                "{number} is combined with a float, which would round it\ncast both to DOUBLE, or to a decimal"
             );
         }
     }
+    let is_struct = matches!(from, DataType::Struct(_));
     let own = parts(values.data_type()).iter().zip(values.to_data().child_data().to_vec());
     own.enumerate().try_for_each(|(index, (field, values))| {
-        let target = parts(to).iter().find(|it| it.name() == field.name()).or(parts(to).get(index));
-        target.map_or(Ok(()), |it| check_places(&make_array(values), it.data_type()))
+        let Some(to) = counterpart(field, index, to) else { return Ok(()) };
+        let (values, options) = (make_array(values), CastOptions::default());
+        if let (true, DataType::Float64, &DataType::Decimal128(_, scale)) = (is_struct, field.data_type(), to)
+            && *cast_with_options(&values, to, &options)? != *shortest_decimals(&values, (to, scale), &options)?
+        {
+            return exec_err!("the field `{}` is a double with too many digits for a decimal\ncast it in the struct", field.name());
+        }
+        check_places(&values, to)
     })
 }
 
@@ -195,6 +214,17 @@ fn rewrite(node: LogicalPlan, session_zone: Option<&str>) -> Result<LogicalPlan>
             return Ok(expr);
         };
         let to = field.data_type();
+        match value.get_type(&schema) {
+            Ok(DataType::Float64) if *to == DataType::Float32 => {
+                **value = fitting_real(std::mem::take(value), is_try);
+            }
+            Ok(from) if from.is_nested() && drops_zone(&from, to) => {
+                return plan_err!(
+                    "instants in a list or a struct cannot be cast to local times\ncast each of them to TIMESTAMP"
+                );
+            }
+            _ => {}
+        }
         if (element(to).is_floating() || element(to).is_decimal())
             && let Ok(from) = value.get_type(&schema)
             && let Some(exact) = convert_number(
@@ -209,6 +239,37 @@ fn rewrite(node: LogicalPlan, session_zone: Option<&str>) -> Result<LogicalPlan>
         normalize_text(value, to, &schema, session_zone)?;
         Ok(expr)
     })
+}
+
+/// Returns whether a cast removes a zone other than UTC from a timestamp at any depth. Arrow would keep the time of day in UTC.
+fn drops_zone(from: &DataType, to: &DataType) -> bool {
+    if let (DataType::Timestamp(_, Some(zone)), DataType::Timestamp(_, None)) = (from, to) {
+        return !matches!(&**zone, "UTC" | "+00:00");
+    }
+    parts(from).iter().enumerate().any(|(index, own)| {
+        counterpart(own, index, to).is_some_and(|it| drops_zone(own.data_type(), it))
+    })
+}
+
+/// Returns the type that a cast to `to` gives to a part of a nested value.
+fn counterpart<'t>(part: &FieldRef, index: usize, to: &'t DataType) -> Option<&'t DataType> {
+    let found = parts(to).iter().find(|it| it.name() == part.name()).or(parts(to).get(index));
+    found.map(|it| it.data_type())
+}
+
+/// Makes the doubles that a `REAL` would turn into infinity an error, or null for `TRY_CAST`.
+fn fitting_real(double: Expr, is_try: bool) -> Expr {
+    let name = if is_try { "try_fitting_real" } else { "fitting_real" };
+    let check = conversion(name, [DataType::Float64, DataType::Float64], move |all| {
+        #[expect(clippy::cast_possible_truncation, reason = "this detects the overflow")]
+        let overflows = |it: f64| it.is_finite() && (it as f32).is_infinite();
+        let are_large = BooleanArray::from_unary(all.as_primitive::<Float64Type>(), overflows);
+        if !is_try && are_large.true_count() > 0 {
+            return exec_err!("a number is out of range for the type REAL\nuse DOUBLE");
+        }
+        Ok(nullif(all, &are_large)?)
+    });
+    check.call(vec![double])
 }
 
 /// Returns an exact conversion between a float and a decimal of more than 15 digits, or between lists of them.

@@ -7,11 +7,11 @@ use datafusion::common::{DataFusionError, not_impl_datafusion_err, plan_datafusi
 use datafusion::execution::SessionState;
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{
-    Assignment, AssignmentTarget, ColumnOption, Cte, Distinct, DuplicateTreatment, Expr, Fetch,
-    Function, FunctionArg, FunctionArgExpr, FunctionArgumentClause, FunctionArguments, GroupByExpr,
-    Ident, JoinConstraint, JoinOperator, LimitClause, NamedWindowDefinition, NamedWindowExpr,
-    OrderBy, OrderByKind, OrderByOptions, PipeOperator, Query, Select, SelectItem, SetExpr,
-    Statement as Sql, TableFactor, Value, VisitorMut, WindowSpec, WindowType,
+    AssignmentTarget, ColumnOption, Cte, Distinct, DuplicateTreatment, Expr, Fetch, Function,
+    FunctionArg, FunctionArgExpr, FunctionArgumentClause, FunctionArguments, GroupByExpr, Ident,
+    JoinConstraint, JoinOperator, LimitClause, NamedWindowDefinition, NamedWindowExpr, OrderBy,
+    OrderByKind, OrderByOptions, PipeOperator, Query, Select, SelectItem, SetExpr,
+    Statement as Sql, TableFactor, Update, Value, VisitorMut, WindowSpec, WindowType,
 };
 
 use super::calls::bare;
@@ -21,7 +21,7 @@ use super::selects::{column_name, each_own_expression, each_select, quoted};
 use super::set_operands::is_by_name;
 use super::with::VOLATILE_FUNCTIONS;
 use super::with::reads;
-use crate::statement::{arguments, dotted, wildcard_options};
+use crate::statement::{arguments, wildcard_options};
 use crate::walk::visit_expressions;
 
 type Flow = ControlFlow<DataFusionError>;
@@ -71,16 +71,7 @@ impl VisitorMut for CheckClauses<'_> {
     fn pre_visit_statement(&mut self, statement: &mut Sql) -> Flow {
         use ColumnOption::{Collation, Generated, Identity};
         if let Sql::Update(update) = statement {
-            let mut targets = BTreeSet::new();
-            let name = |it: &Assignment| match &it.target {
-                AssignmentTarget::ColumnName(name) => dotted(name),
-                AssignmentTarget::Tuple(_) => it.to_string(),
-            };
-            if let Some(name) =
-                update.assignments.iter().map(name).find(|it| !targets.insert(it.clone()))
-            {
-                return Break(plan_datafusion_err!("UPDATE sets `{name}` twice"));
-            }
+            check_assignments(update)?;
         }
         let Sql::CreateTable(table) = statement else { return Continue(()) };
         let mut options = table.columns.iter().flat_map(|it| &it.options);
@@ -149,14 +140,14 @@ impl VisitorMut for CheckClauses<'_> {
         } else if has_only_constant_keys(&select.projection, self.state) {
             // `GROUP BY ALL` then has no keys, so an empty input still gives one row.
             select.group_by = GroupByExpr::Expressions(Vec::new(), Vec::new());
-        } else if select.having.is_some()
-            && let Some(values) = selected_values(&select.projection)
+        } else if let Some(values) = selected_values(&select.projection)
+            && (select.having.is_some() || values.iter().any(|it| contains(it, &is_window)))
         {
-            // `HAVING` would not find a key that has an alias.
+            // `HAVING` would not find a key that has an alias, and a window would become a key.
             let keys = values
                 .into_iter()
                 .zip(1..)
-                .filter(|it| !contains(it.0, &|it| is_aggregate(it, self.state)));
+                .filter(|it| !contains(it.0, &|it| is_aggregate(it, self.state) || is_window(it)));
             select.group_by =
                 GroupByExpr::Expressions(keys.map(|it| number(it.1)).collect(), Vec::new());
         }
@@ -239,6 +230,28 @@ impl VisitorMut for CheckClauses<'_> {
     }
 }
 
+/// Rejects the targets of `SET` that the planner would misread. It looks only at the last part of each name.
+fn check_assignments(update: &Update) -> Flow {
+    let TableFactor::Table { name: table, alias, .. } = &update.table.relation else {
+        return Continue(());
+    };
+    let own =
+        || table.0.iter().filter_map(|it| it.as_ident()).chain(alias.iter().map(|it| &it.name));
+    let mut targets = BTreeSet::new();
+    for assignment in &update.assignments {
+        let AssignmentTarget::ColumnName(target) = &assignment.target else { continue };
+        let mut parts = target.0.iter().rev().filter_map(|it| it.as_ident());
+        if let Some(column) = parts.next().filter(|it| !targets.insert(&it.value)) {
+            return Break(plan_datafusion_err!("UPDATE sets `{}` twice", column.value));
+        }
+        reject([(
+            !parts.all(|part| own().any(|it| is_same(it, part))),
+            "a nested field or another table in SET\nassign the whole column",
+        )])?;
+    }
+    Continue(())
+}
+
 fn check_pipe(operator: &PipeOperator) -> Flow {
     use JoinOperator::{FullOuter, Right, RightOuter};
     match operator {
@@ -280,6 +293,10 @@ fn selected_values(items: &[SelectItem]) -> Option<Vec<&Expr>> {
         _ => None,
     });
     values.collect()
+}
+
+fn is_window(expr: &Expr) -> bool {
+    matches!(expr, Expr::Function(call) if call.over.is_some())
 }
 
 fn is_aggregate(expr: &Expr, state: &SessionState) -> bool {

@@ -4,18 +4,25 @@
 
 use std::sync::Arc;
 
+use datafusion::arrow::datatypes::DataType;
 use datafusion::common::{DFSchema, Result};
 use datafusion::logical_expr::{Expr, ExprSchemable as _, LogicalPlan, WriteOp, cast};
 use datafusion::sql::parser::Statement;
-use datafusion::sql::sqlparser::ast::{self, SelectItem, SetExpr};
+use datafusion::sql::sqlparser::ast::helpers::attached_token::AttachedToken;
+use datafusion::sql::sqlparser::ast::{self, CaseWhen, SelectItem, SetExpr, Value};
 
 use super::arithmetic::{STORED, mark};
-use super::casts::check_fields;
+use super::casts::{check_fields, contains, forbid_rounding};
 use super::{as_text, in_zone};
 
-/// Marks the outputs of the query of an `INSERT`, so that only the cast to its column rounds a quotient.
+const UNITS: &str = "a number is stored as a date or a time, or the reverse, and counts days or nanoseconds since 1970: convert it with to_timestamp, to_date or extract";
+
+/// Marks the outputs of the query of an `INSERT`, so that only the cast to its column rounds a quotient. Also prepares the values of an `UPDATE`.
 pub(crate) fn mark_inserted(statement: &mut Statement) {
     let Statement::Statement(statement) = statement else { return };
+    if let ast::Statement::Update(update) = &mut **statement {
+        update.assignments.iter_mut().for_each(|it| enclose_subquery(&mut it.value));
+    }
     let ast::Statement::Insert(ast::Insert { source: Some(query), .. }) = &mut **statement else {
         return;
     };
@@ -32,6 +39,24 @@ pub(crate) fn mark_inserted(statement: &mut Statement) {
     }
 }
 
+/// Puts a value that is a subquery in a `CASE`. The planner would move the cast to the column into the subquery.
+fn enclose_subquery(value: &mut ast::Expr) {
+    match value {
+        ast::Expr::Nested(inner) => enclose_subquery(inner),
+        ast::Expr::Subquery(_) => {
+            let condition = ast::Expr::value(Value::Boolean(true));
+            *value = ast::Expr::Case {
+                case_token: AttachedToken::empty(),
+                end_token: AttachedToken::empty(),
+                operand: None,
+                conditions: vec![CaseWhen { condition, result: value.clone() }],
+                else_result: None,
+            };
+        }
+        _ => {}
+    }
+}
+
 fn mark_item(item: &mut SelectItem) {
     use ast::Expr::{CompoundIdentifier, Identifier};
     if let SelectItem::UnnamedExpr(value) | SelectItem::ExprWithAlias { expr: value, .. } = item
@@ -45,7 +70,11 @@ fn mark_item(item: &mut SelectItem) {
 ///
 /// # Errors
 /// Fails if a struct has a field that its column lacks.
-pub(crate) fn convert_stored(plan: &mut LogicalPlan, zone: &str) -> Result<()> {
+pub(crate) fn convert_stored(
+    plan: &mut LogicalPlan,
+    zone: &str,
+    warn: &dyn Fn(String),
+) -> Result<()> {
     let LogicalPlan::Dml(change) = plan else { return Ok(()) };
     let (WriteOp::Insert(_) | WriteOp::Update, LogicalPlan::Projection(columns)) =
         (&change.op, Arc::make_mut(&mut change.input))
@@ -54,24 +83,32 @@ pub(crate) fn convert_stored(plan: &mut LogicalPlan, zone: &str) -> Result<()> {
     };
     // The planner casts to the types of the table in both of these nodes.
     for value in &mut columns.expr {
-        convert(value, columns.input.schema(), zone)?;
+        convert(value, columns.input.schema(), zone, warn)?;
     }
     if let LogicalPlan::Values(all) = Arc::make_mut(&mut columns.input) {
         let schema = DFSchema::empty();
-        all.values.iter_mut().flatten().try_for_each(|it| convert(it, &schema, zone))?;
+        all.values.iter_mut().flatten().try_for_each(|it| convert(it, &schema, zone, warn))?;
     }
     Ok(())
 }
 
-fn convert(value: &mut Expr, schema: &DFSchema, zone: &str) -> Result<()> {
+fn convert(value: &mut Expr, schema: &DFSchema, zone: &str, warn: &dyn Fn(String)) -> Result<()> {
     match value {
-        Expr::Alias(alias) => convert(&mut alias.expr, schema, zone)?,
+        Expr::Alias(alias) => convert(&mut alias.expr, schema, zone, warn)?,
         Expr::Cast(outer) if outer.field.data_type().is_string() => {
             as_text::convert(&mut outer.expr, schema);
         }
         Expr::Cast(outer) => {
             if let Ok(from) = outer.expr.get_type(schema) {
-                check_fields(&from, outer.field.data_type())?;
+                let to = outer.field.data_type();
+                check_fields(&from, to)?;
+                if from.is_numeric() && to.is_temporal() || from.is_temporal() && to.is_numeric() {
+                    warn(UNITS.to_owned());
+                }
+                // Only the casts of scalars and lists are corrected to round.
+                if from != *to && contains(&from, |it| matches!(it, DataType::Struct(_))) {
+                    forbid_rounding(outer, from);
+                }
             }
             let zoned = in_zone(outer.field.data_type(), zone);
             if zoned != *outer.field.data_type() {

@@ -91,7 +91,7 @@ fn subquery(expr: &Expr) -> Option<Arc<LogicalPlan>> {
     }
 }
 
-pub(super) fn has_subquery(expr: &Expr) -> bool {
+pub(crate) fn has_subquery(expr: &Expr) -> bool {
     expr.exists(|it| Ok(subquery(it).is_some())).unwrap_or(false)
 }
 

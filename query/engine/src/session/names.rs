@@ -3,7 +3,7 @@
 mod spellings;
 mod tables;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow::{self, Continue};
 
 use datafusion::common::{Column, DataFusionError, Result, SchemaError, schema_err};
@@ -18,8 +18,11 @@ use crate::rules::{self, TableColumns};
 use crate::statement::{quote_subscript, visit};
 pub(super) use spellings::Spellings;
 
-/// Gives each unquoted name of a statement the spelling of its column.
-pub(super) async fn bind_names(state: &SessionState, statement: &mut Statement) -> Result<()> {
+/// Gives each unquoted name of a statement the spelling of its column, and returns the warnings about its names.
+pub(super) async fn bind_names(
+    state: &SessionState,
+    statement: &mut Statement,
+) -> Result<BTreeSet<String>> {
     let mut tables = TableColumns::new();
     for name in state.resolve_table_references(statement).unwrap_or_default() {
         if let Ok(schema) = state.schema_for_ref(name.clone())

@@ -48,7 +48,7 @@ impl Session {
         }
         defaults.record(&mut plan);
         self.plan_defaults(&mut plan, rewrite).await?;
-        rules::convert_stored(&mut plan, &self.time_zone())?;
+        rules::convert_stored(&mut plan, &self.time_zone(), &|it| self.warn(it))?;
         spellings.check(&plan, |it| self.warn(it))?;
         pitfalls.check(&plan, |it| self.warn(it))?;
         Box::pin(check_files(&plan, &self.context, |it| self.warn(it))).await?;
@@ -164,7 +164,9 @@ impl Session {
         rules::resolve_shadowing_aliases(&mut statement, &state);
         if !is_on_tables {
             visit(&mut statement, &mut rules::NormalizeIntervals);
-            Box::pin(bind_names(&state, &mut statement)).await?;
+            for warning in Box::pin(bind_names(&state, &mut statement)).await? {
+                self.warn(warning);
+            }
         }
         let written = (!is_on_tables && is_query(&statement)).then(|| statement.clone());
         rules::before_planning(&mut statement, &state)?;
@@ -239,7 +241,7 @@ impl Session {
         }
         if let Some(rewrites) = rewrites {
             (rewrites.statement)(self, &mut statement);
-            // These rewrites name the columns of series.
+            // These rewrites name the columns of series. Quotes work as in `PostgreSQL`, so they need no warning.
             Box::pin(bind_names(&state, &mut statement)).await?;
         } else {
             visit(&mut statement, &mut rules::ExpandRowTests);

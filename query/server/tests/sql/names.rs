@@ -31,7 +31,6 @@ fn each_name_belongs_to_the_tables_of_its_own_query() {
         ("SELECT id FROM q WHERE EXISTS (SELECT 1 FROM p WHERE id = q.id)", "2"),
         ("SELECT v FROM q WHERE EXISTS (SELECT 1 FROM range(3) WHERE value = id)", "20"),
         ("SELECT (SELECT max(id) FROM p WHERE id < s.n) FROM (SELECT 2 AS N) s", "1"),
-        ("SELECT count(*) FROM p WHERE EXISTS (SELECT 1 FROM q WHERE ID = id)", "1"),
         ("SELECT ID FROM q WHERE ID IN (SELECT ID FROM (SELECT DISTINCT id FROM p) s)", "2"),
         (
             "SELECT Q.id, X.* FROM Q JOIN (SELECT id, 5 AS V FROM P) x ON x.id = q.id AND x.v < q.v",
@@ -98,6 +97,8 @@ fn a_column_and_a_table_have_the_same_precedence_in_any_case() {
         ("SELECT (SELECT id + 1) FROM p a JOIN p b USING (id) ORDER BY 1", "2 3"),
         ("SELECT id FROM (SELECT * FROM p RIGHT JOIN q USING (id)) s ORDER BY id", "2 3"),
         ("SELECT coalesce(v, 0) AS v, count(*) FROM q GROUP BY ALL HAVING v = 20", "20,1"),
+        (r#"SELECT "ID" FROM p LEFT JOIN q USING (id) ORDER BY 1"#, "1 2"),
+        ("SELECT v, count(*) OVER () FROM q GROUP BY ALL ORDER BY v", "20,2 30,2"),
         ("SELECT G.n FROM GENERATE_SERIES(1, 1) g(N)", "1"),
     ] {
         assert_eq!(run(query).0, expected, "{query}");
@@ -107,6 +108,14 @@ fn a_column_and_a_table_have_the_same_precedence_in_any_case() {
 #[test]
 fn a_doubtful_name_causes_a_warning() {
     for (query, expected, warning) in [
+        ("SELECT count(*) FROM p WHERE EXISTS (SELECT 1 FROM q WHERE ID = id)", "1", "outer query"),
+        (
+            r#"SELECT id FROM p t WHERE EXISTS (SELECT 1 FROM q t WHERE t."id" = 1)"#,
+            "1",
+            "outer query",
+        ),
+        (r#"SELECT -id AS id FROM q ORDER BY "ID""#, "-2 -3", "not the selected column"),
+        ("SELECT *, -v AS id FROM q ORDER BY ID", "2,20,-20 3,30,-30", "not the selected column"),
         ("SELECT sum(id) FROM p, q", "6", "are different columns"),
         (r#"SELECT id FROM p WHERE EXISTS (SELECT 1 FROM q WHERE "id" = 1)"#, "1", "outer query"),
         ("SELECT sum(id) FROM (SELECT * FROM p, q)", "6", "are different columns"),

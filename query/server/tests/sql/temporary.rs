@@ -20,6 +20,9 @@ fn a_change_affects_exactly_the_matching_rows() {
         ("UPDATE t SET n = 6 / (id - 1) WHERE id > 1", "1,7 2,6 3,3"),
         ("UPDATE t x SET n = NULL WHERE lower(x.s) = 'paid' OR lower(s) = 'open'", "1, 2,7 3,7"),
         ("UPDATE t SET n = (SELECT sum(id) FROM t) WHERE id = 3", "1,7 2,7 3,6"),
+        ("UPDATE t SET n = (SELECT count(*) FROM t u WHERE u.id = t.id - 1)", "1,0 2,1 3,1"),
+        ("DELETE FROM t WHERE EXISTS (SELECT 1 FROM t u WHERE u.id = t.id + 2)", "2,7 3,7"),
+        ("UPDATE t SET T.N = 1", "1,1 2,1 3,1"),
         ("INSERT INTO t (id) VALUES (4)", "1,7 2,7 3,7 4,"),
     ] {
         let found = Local::new().csv(&format!("{TABLE}; {change}; SELECT id, n FROM t"));
@@ -36,6 +39,7 @@ fn a_plan_or_a_failure_changes_nothing() {
     for (change, message) in [
         ("UPDATE t SET n = 6 / (3 - id)", "zero"),
         ("UPDATE t SET n = 1, N = 2", "twice"),
+        ("UPDATE t SET d.id = 1", "nested field"),
         ("DELETE FROM t LIMIT 1", "LIMIT"),
     ] {
         let found = local.csv(change);
@@ -49,4 +53,47 @@ fn a_plan_or_a_failure_changes_nothing() {
 fn a_declared_column_stays_not_null() {
     let sql = "CREATE TABLE t (n INT NOT NULL); INSERT INTO t VALUES (1); UPDATE t SET n = NULL";
     assert!(Local::new().csv(sql).contains("non-nullable"));
+}
+
+#[test]
+fn a_stored_value_is_not_silently_changed() {
+    for (script, message) in [
+        (
+            "CREATE TABLE t AS SELECT {'n': 1} AS s; INSERT INTO t SELECT {'n': 9.99}",
+            "has a fraction",
+        ),
+        (
+            "CREATE TABLE t AS SELECT [{'n': 1}] AS s; UPDATE t SET s = [{'n': 9.99}]",
+            "has a fraction",
+        ),
+        (
+            "CREATE TABLE t AS SELECT {'n': 1::DECIMAL(8, 2)} AS s; UPDATE t SET s = {'n': 1.005}",
+            "more places",
+        ),
+        (
+            "CREATE TABLE t AS SELECT {'n': 1::DECIMAL(38, 2)} AS s; UPDATE t SET s = {'n': 12345678901234567.89}",
+            "too many digits",
+        ),
+        ("CREATE TABLE t (r REAL); INSERT INTO t VALUES (1e300)", "out of range"),
+        ("SET TIME ZONE 'Asia/Tokyo'; SELECT [now()]::TIMESTAMP[]", "local times"),
+        ("CREATE TABLE t (d DATE); INSERT INTO t VALUES (20260101)", "since 1970"),
+    ] {
+        let mut local = Local::new();
+        let found = local.csv(script) + &local.warnings();
+        assert!(found.contains(message), "{script}: {found}");
+    }
+    let sql = "SELECT TRY_CAST(1e300 AS REAL) IS NULL AS a, 'inf'::DOUBLE::REAL AS b";
+    assert_eq!(Local::new().csv(sql), "a,b\ntrue,inf\n");
+}
+
+#[test]
+fn a_text_column_gets_cells_as_they_are_written() {
+    let mut local = Local::new();
+    local.write("plain.csv", "id,code\n1,3.10\n2,10\n");
+    local.write("commas.csv", "id;code\n2;1.234,50\n");
+    local.csv("CREATE TABLE t (id INT, s TEXT); INSERT INTO t SELECT * FROM '@/plain.csv'");
+    assert_eq!(local.csv("SELECT s FROM t"), "s\n3.10\n10\n");
+    local
+        .csv("UPDATE t SET s = (SELECT code FROM '@/commas.csv' x WHERE x.id = t.id) WHERE id = 2");
+    assert_eq!(local.csv("SELECT s FROM t"), "s\n3.10\n\"1.234,50\"\n");
 }

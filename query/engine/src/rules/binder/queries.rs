@@ -159,6 +159,9 @@ impl Binder<'_> {
             while let Expr::Nested(inner) = key {
                 key = inner;
             }
+            if let Expr::Identifier(name) = key {
+                self.warnings.extend(skipped_output(name, &scope.outputs));
+            }
             if let Expr::Identifier(name) = key
                 && let found @ [_, ..] = &find(&scope.outputs, None, name)[..]
             {
@@ -303,6 +306,19 @@ fn wildcard(
     let replaced = options.opt_replace.iter().flat_map(|it| &it.items);
     columns.extend(replaced.map(|it| Column::unqualified(&it.column_name.value)));
     columns
+}
+
+/// Returns a warning if its exact spelling keeps a key from meaning a selected column.
+fn skipped_output(key: &Ident, outputs: &Columns) -> Option<String> {
+    let name = &key.value;
+    let other = outputs.iter().find(|it| it.name != *name && it.name.eq_ignore_ascii_case(name))?;
+    // With quotes, the choice between two selected columns is deliberate. Without, a single one matches.
+    (outputs.iter().any(|it| it.name == *name) == key.quote_style.is_none()).then(|| {
+        format!(
+            "the key `{name}` is not the selected column `{0}`: write \"{0}\" for that one",
+            other.name
+        )
+    })
 }
 
 /// Returns the name that an enclosing query may use for a nested field or a cast.

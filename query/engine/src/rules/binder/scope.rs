@@ -97,8 +97,13 @@ pub(super) fn find<'a>(
     table: Option<&Ident>,
     name: &Ident,
 ) -> Vec<&'a Column> {
-    let mut found: Vec<_> =
-        columns.iter().filter(|it| matches(name, &it.name) && it.is_in(table)).collect();
+    // Each spelling of a column of `USING` means the shared one.
+    let is_shared =
+        table.is_none() && columns.iter().any(|it| it.is_merged && it.name == name.value);
+    let has_name = |it: &Column| {
+        matches(name, &it.name) || is_shared && it.name.eq_ignore_ascii_case(&name.value)
+    };
+    let mut found: Vec<_> = columns.iter().filter(|it| has_name(it) && it.is_in(table)).collect();
     let mut prefer = |is_exact: &dyn Fn(&&Column) -> bool| {
         if found.iter().any(is_exact) {
             found.retain(is_exact);

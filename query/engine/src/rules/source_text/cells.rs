@@ -22,7 +22,7 @@ use crate::statement::arguments_mut;
 use crate::walk::visit_expressions;
 
 /// The operator that marks an operand of a text function or a pattern, and the name of its cast.
-const PARSED: &str = "$parsed";
+pub(super) const PARSED: &str = "$parsed";
 
 /// The same for an operand that is converted to text, whatever its type.
 pub(super) const CONVERTED: &str = "$converted";

@@ -8,9 +8,11 @@ use std::sync::Arc;
 use datafusion::arrow::array::{AsArray as _, StringViewArray};
 use datafusion::arrow::datatypes::DataType;
 use datafusion::common::Result;
-use datafusion::logical_expr::{DdlStatement, Expr, LogicalPlan, Projection, WriteOp, cast};
+use datafusion::logical_expr::{
+    DdlStatement, Expr, ExprSchemable as _, LogicalPlan, Projection, WriteOp, cast,
+};
 
-use super::cells::{CONVERTED, CellText};
+use super::cells::{CONVERTED, CellText, PARSED};
 use super::trace::Trace;
 use crate::file::is_json_number;
 use crate::function::conversion;
@@ -58,10 +60,11 @@ impl StoredCells {
     }
 }
 
-/// Marks the converted cells that an `INSERT` stores in columns of plain text.
+/// Marks the cells that an `INSERT` or `UPDATE` stores in columns of plain text.
 pub(super) fn mark_inserted_cells(mut plan: LogicalPlan, trace: &Trace) -> Result<LogicalPlan> {
     if let LogicalPlan::Dml(insert) = &mut plan
-        && let (WriteOp::Insert(_), LogicalPlan::Projection(rows)) = (&insert.op, &*insert.input)
+        && let (WriteOp::Insert(_) | WriteOp::Update, LogicalPlan::Projection(rows)) =
+            (&insert.op, &*insert.input)
     {
         let mut values = rows.expr.clone();
         for (value, column) in values.iter_mut().zip(insert.target.schema().fields()) {
@@ -71,9 +74,14 @@ pub(super) fn mark_inserted_cells(mut plan: LogicalPlan, trace: &Trace) -> Resul
             };
             if column.data_type().is_string()
                 && !is_mixed(column)
-                && trace.cells(&own, &insert.input)?.iter().any(|it| it.1.is_converted)
+                && let cells = trace.cells(&own, &insert.input)?
+                && let is_converted = cells.iter().any(|it| it.1.is_converted)
+                && (is_converted
+                    || !cells.is_empty() && own.get_type(rows.input.schema())?.is_floating())
             {
-                let text = CellText::default().marked(own, CONVERTED, rows.input.schema());
+                // A conversion would give a plain `3.10` the text of its value.
+                let marker = if is_converted { CONVERTED } else { PARSED };
+                let text = CellText::default().marked(own, marker, rows.input.schema());
                 *value = cast(text, column.data_type().clone()).alias(column.name());
             }
         }

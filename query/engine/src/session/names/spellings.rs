@@ -20,8 +20,6 @@ pub(in crate::session) struct Spellings {
     unquoted: BTreeSet<String>,
     /// Those of them that a query with a join uses without a table.
     in_joins: BTreeSet<String>,
-    /// The names that have quotes, but no table.
-    quoted: BTreeSet<String>,
 }
 
 impl Spellings {
@@ -64,42 +62,11 @@ impl Spellings {
                     |name: &str| self.unquoted.contains(name) && reads_one_spelling(node, name);
                 check_case(&is_named, input.schema().fields(), &warn);
             }
-            node.apply_expressions(|it| it.apply(|it| self.check_outer_name(it, node, &warn)))
+            let check =
+                |it: &Expr| check_outer_name(it, node).map(|()| TreeNodeRecursion::Continue);
+            node.apply_expressions(|it| it.apply(check))
         });
         checked.map(drop)
-    }
-
-    /// Warns if a quoted name has selected an outer column, although the subquery has one that differs only in case. Fails if that
-    /// column is compared with itself, or is all that the subquery selects, as in `"id" IN (SELECT "id" FROM t)`.
-    fn check_outer_name(
-        &self,
-        expr: &Expr,
-        node: &LogicalPlan,
-        warn: impl Fn(String),
-    ) -> Result<TreeNodeRecursion> {
-        let (value, is_mistake) = match (expr, node) {
-            (Expr::BinaryExpr(it), _) if it.op == Operator::Eq && it.left == it.right => {
-                (&*it.left, true)
-            }
-            (_, LogicalPlan::Projection(it)) => (expr, it.expr.len() == 1 && it.expr[0] == *expr),
-            _ => (expr, false),
-        };
-        let own =
-            || node.inputs().into_iter().flat_map(|it| it.schema().fields()).map(|it| it.name());
-        if let Expr::OuterReferenceColumn(_, Column { name, .. }) = value
-            && self.quoted.contains(name)
-            && let Some(own) = own().find(|it| *it != name && it.eq_ignore_ascii_case(name))
-        {
-            let (fact, hint) = (
-                format!("`{name}` is a column of the outer query"),
-                format!("write \"{own}\" for that of the subquery"),
-            );
-            if is_mistake {
-                return plan_err!("{fact}\n{hint}");
-            }
-            warn(format!("{fact}: {hint}"));
-        }
-        Ok(TreeNodeRecursion::Continue)
     }
 }
 
@@ -118,9 +85,6 @@ impl VisitorMut for Spellings {
 
     fn pre_visit_expr(&mut self, expr: &mut ast::Expr) -> ControlFlow<()> {
         match expr {
-            ast::Expr::Identifier(name) if name.quote_style.is_some() => {
-                self.quoted.insert(name.value.clone());
-            }
             ast::Expr::Identifier(name) => self.note(std::slice::from_ref(name)),
             ast::Expr::CompoundIdentifier(names) => self.note(names),
             _ => {}
@@ -171,5 +135,23 @@ fn check_case(is_named: &impl Fn(&str) -> bool, fields: &Fields, warn: &impl Fn(
         if let DataType::Struct(nested) = field.data_type() {
             check_case(is_named, nested, warn);
         }
+    }
+}
+
+/// Rejects an outer column that is compared with itself or is all that a subquery selects, if that subquery has a column whose
+/// name differs only in case. A quoted name selects it, but that is not what `"id" IN (SELECT "id" FROM t)` means.
+fn check_outer_name(expr: &Expr, node: &LogicalPlan) -> Result<()> {
+    let value = match (expr, node) {
+        (Expr::BinaryExpr(it), _) if it.op == Operator::Eq && it.left == it.right => &*it.left,
+        (_, LogicalPlan::Projection(it)) if it.expr.len() == 1 => &it.expr[0],
+        _ => return Ok(()),
+    };
+    let Expr::OuterReferenceColumn(_, Column { name, .. }) = value else { return Ok(()) };
+    let mut own = node.inputs().into_iter().flat_map(|it| it.schema().fields()).map(|it| it.name());
+    match own.find(|it| *it != name && it.eq_ignore_ascii_case(name)) {
+        Some(own) => plan_err!(
+            "`{name}` is a column of the outer query\nwrite \"{own}\" for that of the subquery"
+        ),
+        None => Ok(()),
     }
 }
