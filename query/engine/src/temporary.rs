@@ -61,41 +61,41 @@ pub(crate) fn plan_change(node: LogicalPlan) -> Result<LogicalPlan> {
             "LIMIT or a join in UPDATE or DELETE\nselect the rows with a subquery in WHERE"
         );
     }
-    let old: Vec<_> = rows.schema().columns().into_iter().map(Expr::Column).collect();
-    let matched = ident(MATCHED);
-    let column = |at| format!("__column_{at}");
+    let query = new_rows(rows, condition, values.map(Vec::as_slice), &table.schema())?;
+    let target = provider_as_source(Arc::new(Replacement::new(table, deletes)));
+    LogicalPlanBuilder::insert_into(query, change.table_name, target, InsertOp::Overwrite)?.build()
+}
+
+/// Returns all rows in their order, with the new values in those that match, and with the column [`MATCHED`].
+fn new_rows(
+    rows: &LogicalPlan,
+    condition: Expr,
+    values: Option<&[Expr]>,
+    table: &Schema,
+) -> Result<LogicalPlan> {
+    let mut old: Vec<_> = rows.schema().columns().into_iter().map(Expr::Column).collect();
     let mut outputs = Vec::new();
     for (at, own) in old.iter().enumerate() {
         let value = match values.map(|it| it[at].clone().unalias()).filter(|it| it != own) {
             Some(new) => {
-                let own =
-                    own.clone().cast_to(table.schema().field(at).data_type(), rows.schema())?;
-                when(matched.clone(), new).otherwise(own)?
+                let own = own.clone().cast_to(table.field(at).data_type(), rows.schema())?;
+                when(ident(MATCHED), new).otherwise(own)?
             }
             None => own.clone(),
         };
-        outputs.push(value.alias(column(at)));
+        outputs.push(value.alias(format!("__column_{at}")));
     }
-    outputs.push(matched);
-    let (mut query, mut kept) = (LogicalPlanBuilder::from(rows.clone()), old);
+    outputs.push(ident(MATCHED));
     // A subquery becomes a join, which can reorder the rows.
-    let position = outputs.iter().chain([&condition]).any(has_subquery).then(|| ident(POSITION));
-    if let Some(position) = &position {
-        query = query.window([row_number().alias(POSITION)])?;
-        kept.push(position.clone());
+    let is_joined = outputs.iter().chain([&condition]).any(has_subquery);
+    old.push(condition.is_true().alias(MATCHED));
+    let query = LogicalPlanBuilder::from(rows.clone());
+    if !is_joined {
+        return query.project(old)?.project(outputs)?.build();
     }
-    query = query.project(kept.into_iter().chain([condition.is_true().alias(MATCHED)]))?;
-    if let Some(position) = position {
-        let columns: Vec<_> =
-            (0..outputs.len() - 1).map(column).chain([MATCHED.to_owned()]).collect();
-        query =
-            query.project(outputs.into_iter().chain([position.clone()]))?.sort_by([position])?;
-        outputs = columns.into_iter().map(ident).collect();
-    }
-    let query = query.project(outputs)?;
-    let target = provider_as_source(Arc::new(Replacement::new(table, deletes)));
-    LogicalPlanBuilder::insert_into(query.build()?, change.table_name, target, InsertOp::Overwrite)?
-        .build()
+    old.push(ident(POSITION));
+    let numbered = query.window([row_number().alias(POSITION)])?;
+    numbered.project(old)?.project(outputs)?.sort_by([ident(POSITION)])?.build()
 }
 
 /// Receives the new rows of a temporary table, and counts those that have [`MATCHED`].
