@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
+use std::sync::Arc;
 
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{
@@ -13,14 +14,15 @@ use pyralog_engine::session::Views;
 use pyralog_engine::statement::visit;
 use pyralog_engine::walk::visit_relations;
 
-use crate::catalog::Catalog;
+use crate::catalog::{Catalog, Table};
 use crate::dialect::{last_name, name};
 use crate::error::{Result, fail};
 
 /// Reads an unquoted name only as lower case if a statement on tables has two names that differ only in case. Other
-/// unquoted names match in any case, as they do for logs.
-pub(crate) fn resolve(statement: &mut Statement, catalog: &Catalog) {
-    let (mut stored, mut defined, mut exact) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
+/// unquoted names match in any case, as they do for logs. `target` is the table that the statement changes.
+pub(crate) fn resolve(statement: &mut Statement, catalog: &Catalog, target: Option<&Arc<Table>>) {
+    let (mut tables, mut defined, mut exact) =
+        (Vec::from_iter(target), BTreeSet::new(), BTreeSet::new());
     let mut collect = |ident: &mut Ident, role| {
         if ident.quote_style.is_some() {
             exact.insert(ident.value.clone());
@@ -28,14 +30,15 @@ pub(crate) fn resolve(statement: &mut Statement, catalog: &Catalog) {
             defined.insert(name(ident));
         }
         if role == Role::Table {
-            for table in
-                [ident.value.clone(), name(ident)].iter().filter_map(|it| catalog.tables.get(it))
-            {
-                stored.extend(table.visible().map(|it| it.1).chain([&*table.name]));
-            }
+            tables.extend(
+                [&ident.value, &name(ident)].into_iter().filter_map(|it| catalog.tables.get(it)),
+            );
         }
     };
     visit(statement, &mut Names(&mut collect));
+    let stored =
+        tables.iter().flat_map(|table| table.visible().map(|it| it.1).chain([&*table.name]));
+    let stored: BTreeSet<_> = stored.collect();
     let lower_case = |it: &str| Some(it.to_lowercase()).filter(|lower| lower != it);
     let of_stored =
         stored.iter().filter_map(|it| lower_case(it)).filter(|it| stored.contains(&**it));

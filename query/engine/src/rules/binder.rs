@@ -173,7 +173,7 @@ impl Binder<'_> {
     fn differing_in_case<'e>(&self, left: &'e Expr, right: &'e Expr) -> Option<[&'e str; 2]> {
         let (Expr::Identifier(a), Expr::Identifier(b)) = (left, right) else { return None };
         let names @ [a, b] = [&*a.value, &*b.value];
-        let exists = |name| self.scopes.iter().any(|it| it.has_exactly(name));
+        let exists = |name| self.scopes.iter().flat_map(|it| &it.inputs).any(|it| it.name == name);
         (a != b && a.eq_ignore_ascii_case(b) && exists(a) && exists(b)).then_some(names)
     }
 

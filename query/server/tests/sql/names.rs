@@ -99,6 +99,7 @@ fn a_column_and_a_table_have_the_same_precedence_in_any_case() {
         ("SELECT coalesce(v, 0) AS v, count(*) FROM q GROUP BY ALL HAVING v = 20", "20,1"),
         (r#"SELECT "ID" FROM p LEFT JOIN q USING (id) ORDER BY 1"#, "1 2"),
         ("SELECT v, count(*) OVER () FROM q GROUP BY ALL ORDER BY v", "20,2 30,2"),
+        ("SELECT id, 25 AS V FROM q ORDER BY V - v, id", "2,25 3,25"),
         ("SELECT G.n FROM GENERATE_SERIES(1, 1) g(N)", "1"),
     ] {
         assert_eq!(run(query).0, expected, "{query}");
@@ -223,6 +224,8 @@ fn quotes_tell_names_apart_in_a_statement_on_tables() {
         (r#"SELECT id FROM a WHERE EXISTS (SELECT 1 FROM "B" WHERE "Id" > Id * 1)"#, "1"),
         (r#"WITH B AS (SELECT 5 AS n) SELECT n + "Id" AS n FROM "B", b"#, "7"),
         ("SELECT max(name) AS name FROM a", "b"),
+        (r#"UPDATE a SET "Val" = 9 WHERE id = 2 RETURNING val"#, "0"),
+        ("DELETE FROM a WHERE id = 2 AND Val + 0 = 0 RETURNING id", "2"),
         (
             r#"INSERT INTO a VALUES (1, '', 5, 6) ON CONFLICT (id) DO UPDATE SET "Val" = excluded.Val RETURNING "Val""#,
             "6",
