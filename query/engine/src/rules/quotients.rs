@@ -24,8 +24,8 @@ use super::rational::Formula;
 use super::unsigned::{UNSIGNED_DIGITS, integral_cast, is_integral};
 use super::{call_parts, carried, compared_operands, input_schema, rewrite_expressions};
 use crate::limits::{
-    INTERMEDIATE_FRACTION_DIGITS, QUOTIENT_FRACTION_DIGITS, SUMMAND_PRECISION,
-    WHOLE_QUOTIENT_FRACTION_DIGITS,
+    FACTOR_FRACTION_DIGITS, INTERMEDIATE_FRACTION_DIGITS, QUOTIENT_FRACTION_DIGITS,
+    SUMMAND_PRECISION, WHOLE_QUOTIENT_FRACTION_DIGITS,
 };
 
 /// The places that Arrow adds to those of a dividend.
@@ -165,7 +165,9 @@ impl Quotients<'_> {
             other => {
                 if chosen(other).iter().any(|it| Formula::of(it).is_some()) {
                     let result = other.get_type(self.schema)?;
-                    self.widen(chosen(other));
+                    // With few spare places, rounding twice would often change the last digit.
+                    let is_tight = self.scale(other) > Some(FACTOR_FRACTION_DIGITS);
+                    self.widen(chosen(other), is_tight);
                     return Ok(Formula::operand(expr).rounded(result));
                 }
                 self.compare(compared_operands(other));
@@ -204,7 +206,7 @@ impl Quotients<'_> {
     fn compare(&self, operands: Vec<&mut Expr>) {
         let values: Vec<&Expr> = operands.iter().map(|it| &**it).collect();
         if values.iter().any(|it| Formula::of(it).is_some()) && !self.has_copy(&values) {
-            self.widen(operands);
+            self.widen(operands, false);
         }
     }
 
@@ -222,10 +224,12 @@ impl Quotients<'_> {
     }
 
     /// Gives decimals of one type the places of an intermediate result.
-    fn widen(&self, values: Vec<&mut Expr>) {
+    fn widen(&self, values: Vec<&mut Expr>, is_rounded_later: bool) {
         for value in values {
-            let wide = wide_decimal(self.intermediate_places(value));
+            let places = self.intermediate_places(value);
+            let wide = wide_decimal(places);
             *value = match Formula::of(value) {
+                Some(formula) if is_rounded_later => formula.intermediate(places),
                 Some(formula) => formula.rounded(wide),
                 None => cast(value.clone(), wide),
             };
