@@ -1,4 +1,5 @@
-//! `COPY … TO`: writes a result to a staging directory, and replaces the target only once the result is complete.
+//! `COPY … TO` and `INSERT` into an external table: writes a result to a staging directory, and changes the target only once the
+//! result is complete.
 //!
 //! `DataFusion` encodes and partitions the rows. This module then names and compresses the files, and publishes them.
 
@@ -14,9 +15,11 @@ use std::sync::Arc;
 use datafusion::arrow::array::{ArrayRef, RecordBatch, UInt64Array};
 use datafusion::common::{Result, plan_err};
 use datafusion::datasource::listing::ListingTableUrl;
+use datafusion::datasource::{provider_as_source, source_as_provider};
 use datafusion::execution::SessionState;
-use datafusion::logical_expr::LogicalPlan;
-use datafusion::logical_expr::dml::CopyTo;
+use datafusion::logical_expr::dml::{CopyTo, InsertOp};
+use datafusion::logical_expr::{LogicalPlan, WriteOp};
+use datafusion::prelude::SessionContext;
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::Value;
 use futures_util::TryStreamExt as _;
@@ -26,7 +29,7 @@ use pyralog_zarr::StoreWriter;
 
 use crate::bridge::{blocking, run_blocking};
 use crate::failure::Failure;
-use crate::file::{extension, format_extension};
+use crate::file::{extension, format_extension, insert_directory, redirected};
 use crate::found::Tables;
 use crate::limits::{EXPORT_BLOCK_BYTES, RENAME_BYTES_MAX};
 use crate::padded::Form;
@@ -40,7 +43,8 @@ use staging::{FILE_PREFIX, LocalStaging, is_exported, staging_name};
 /// The name of the file in the staging directory, if the target is a single file.
 const STAGED_FILE: &str = "result.tmp";
 
-/// The file format of a `COPY` statement.
+/// The file format of a `COPY` statement. The default leaves the files as `DataFusion` has written them.
+#[derive(Default)]
 pub(crate) struct ExportFormat {
     /// The extension of the files in a target directory, without that of the compression.
     extension: String,
@@ -55,11 +59,22 @@ enum Compression {
     Zstd,
 }
 
-/// A `COPY` in progress. Dropping it leaves the target unchanged.
+/// What an [`Export`] changes.
+#[derive(Clone, Copy, PartialEq)]
+enum Target {
+    /// A file or a Zarr store, which is replaced as a whole.
+    File,
+    /// A directory, in which the files of an earlier `COPY` are replaced.
+    Directory,
+    /// The directory of an external table, which gets further files.
+    Table,
+}
+
+/// A `COPY` or an `INSERT` in progress. Dropping it leaves the target unchanged.
 pub(crate) struct Export {
     format: ExportFormat,
     store: Arc<dyn ObjectStore>,
-    is_directory: bool,
+    target: Target,
     /// The directory that `DataFusion` writes to.
     encoded: ObjectPath,
     /// The path of the finished file or directory: in the staging directory if it is local, otherwise the target.
@@ -118,19 +133,6 @@ impl ExportFormat {
         let zarr = (format == ZARR).then(|| zarr::writer(std::mem::take(&mut copy.options)));
         Ok(Some(Self { extension: format, compression, zarr: zarr.transpose()? }))
     }
-
-    /// Redirects the `COPY` in a plan to a staging directory. Returns `None` if the plan does not execute the `COPY`.
-    pub(crate) fn stage(
-        self,
-        plan: &mut LogicalPlan,
-        state: &SessionState,
-    ) -> Result<Option<Export>> {
-        match plan {
-            LogicalPlan::Copy(copy) => Export::new(self, copy, state).map(Some),
-            LogicalPlan::Analyze(analyze) => self.stage(Arc::make_mut(&mut analyze.input), state),
-            _ => Ok(None),
-        }
-    }
 }
 
 /// Gives a codec of Parquet its usual level, which the writer requires.
@@ -167,37 +169,75 @@ impl Compression {
 }
 
 impl Export {
-    fn new(format: ExportFormat, copy: &mut CopyTo, state: &SessionState) -> Result<Self> {
-        let target = ListingTableUrl::parse(&copy.output_url)?;
-        if target.get_glob().is_some() {
-            return plan_err!("the target of COPY cannot contain *, ? or [");
+    /// Redirects the files that a plan writes to a staging directory. Returns `None` if it writes none.
+    pub(crate) fn stage(
+        plan: &mut LogicalPlan,
+        format: Option<ExportFormat>,
+        context: &SessionContext,
+    ) -> Result<Option<Self>> {
+        match (plan, format) {
+            (LogicalPlan::Copy(copy), Some(format)) => {
+                Self::of_copy(format, copy, &context.state()).map(Some)
+            }
+            (LogicalPlan::Dml(insert), _) if insert.op == WriteOp::Insert(InsertOp::Append) => {
+                let table = source_as_provider(&insert.target)?;
+                let Some(directory) = insert_directory(&*table) else { return Ok(None) };
+                let (export, staged) =
+                    Self::new(ExportFormat::default(), Target::Table, directory, &context.state())?;
+                insert.target = provider_as_source(redirected(&*table, staged)?);
+                Ok(Some(export))
+            }
+            (LogicalPlan::Analyze(analyze), format) => {
+                Self::stage(Arc::make_mut(&mut analyze.input), format, context)
+            }
+            _ => Ok(None),
         }
-        // A Zarr store is replaced as a whole, like a single file.
-        let is_directory = !copy.partition_by.is_empty()
-            || format.zarr.is_none()
-                && (target.is_collection() || target.file_extension().is_none());
-        let local = target.get_url().to_file_path().ok().filter(|_| target.scheme() == "file");
+    }
+
+    /// Creates the staging directory. Also returns the location that `DataFusion` must write to.
+    fn new(
+        format: ExportFormat,
+        target: Target,
+        location: &ListingTableUrl,
+        state: &SessionState,
+    ) -> Result<(Self, ListingTableUrl)> {
+        let local = location.get_url().to_file_path().ok().filter(|_| location.scheme() == "file");
         let local = local.map(|path| LocalStaging::create(&path)).transpose()?;
         let (encoded, finished) = if let Some(local) = &local {
             let [encoded, finished] = local.paths().map(ObjectPath::from_absolute_path);
             (encoded?, finished?)
         } else {
-            let mut parts: Vec<_> = target.prefix().parts().collect();
-            parts.truncate(parts.len().saturating_sub(usize::from(!is_directory)));
-            (ObjectPath::from_iter(parts).join(staging_name()?), target.prefix().clone())
+            let mut parts: Vec<_> = location.prefix().parts().collect();
+            parts.truncate(parts.len().saturating_sub(usize::from(target == Target::File)));
+            (ObjectPath::from_iter(parts).join(staging_name()?), location.prefix().clone())
         };
-        let mut url = target.get_url().clone();
-        let file_name = if is_directory { "" } else { STAGED_FILE };
+        let mut url = location.get_url().clone();
+        let file_name = if target == Target::File { STAGED_FILE } else { "" };
         let escaped = encoded.as_ref().replace('%', "%25");
         url.set_path(&format!("/{escaped}/{file_name}"));
-        copy.output_url = url.into();
+        let store = state.runtime_env().object_store(location)?;
+        let export = Self { format, store, target, encoded, finished, local };
+        Ok((export, ListingTableUrl::try_new(url, None)?))
+    }
+
+    fn of_copy(format: ExportFormat, copy: &mut CopyTo, state: &SessionState) -> Result<Self> {
+        let location = ListingTableUrl::parse(&copy.output_url)?;
+        if location.get_glob().is_some() {
+            return plan_err!("the target of COPY cannot contain *, ? or [");
+        }
+        let is_directory = !copy.partition_by.is_empty()
+            || format.zarr.is_none()
+                && (location.is_collection() || location.file_extension().is_none());
+        let target = if is_directory { Target::Directory } else { Target::File };
+        let (export, staged) = Self::new(format, target, &location, state)?;
+        copy.output_url = staged.get_url().to_string();
         columns::rename_repeated(copy)?;
         columns::partition_by_keys(
             copy,
             state.config_options().execution.keep_partition_by_columns,
         )?;
         match &*copy.file_type.get_ext() {
-            _ if [SAFETENSORS, ZARR].contains(&&*format.extension) => {}
+            _ if export.has_tensors() => {}
             "csv" => {
                 columns::nested_as_json(copy)?;
                 columns::quote_texts(copy)?;
@@ -206,8 +246,7 @@ impl Export {
             "parquet" => columns::for_parquet(copy)?,
             _ => Form::Arrow.plan(&mut copy.input)?,
         }
-        let store = state.runtime_env().object_store(&target)?;
-        Ok(Self { format, store, is_directory, encoded, finished, local })
+        Ok(export)
     }
 
     /// Returns whether the plan must be executed by [`Self::stage_tensors`].
@@ -222,7 +261,7 @@ impl Export {
         plan: LogicalPlan,
         sink: &mut impl Sink,
     ) -> Result<usize, Stopped> {
-        let (LogicalPlan::Copy(copy), false) = (plan, self.is_directory) else {
+        let (LogicalPlan::Copy(copy), Target::File) = (plan, self.target) else {
             let text = "COPY writes Safetensors to one file and Zarr to one store, without PARTITIONED BY or EXPLAIN ANALYZE";
             return Err(Failure::usage(text).into());
         };
@@ -245,7 +284,7 @@ impl Export {
         Ok(read)
     }
 
-    /// Replaces the target if the query has succeeded, and removes the staged files in any case.
+    /// Changes the target if the query has succeeded, and removes the staged files in any case.
     pub(crate) async fn finish(mut self, has_succeeded: bool) -> Result<()> {
         let published = if has_succeeded { self.publish().await } else { Ok(()) };
         if let Ok(left) = self.list(&self.encoded).await {
@@ -260,26 +299,42 @@ impl Export {
             let Some(local) = self.local.take() else { return self.publish_objects().await };
             return Ok(blocking(move || local.publish_store()).await?);
         }
-        let is_replaced_here = self.is_directory && self.local.is_none();
+        let is_replaced_here = self.target == Target::Directory && self.local.is_none();
         let mut old = if is_replaced_here { self.list(&self.finished).await? } else { Vec::new() };
         old.retain(|file| is_exported(relative(&file.location, &self.finished)));
         let files = self.list(&self.encoded).await?;
-        for file in &files {
-            self.move_file(file, &self.finished_path(file)?).await?;
-        }
-        if files.is_empty() && !self.is_directory {
+        self.move_files(&files).await?;
+        if files.is_empty() && self.target == Target::File {
             self.store.put(&self.finished, Vec::new().into()).await?;
         }
         self.delete(&old).await?;
         let Some(local) = self.local.take() else { return Ok(()) };
-        Ok(blocking(move || local.publish()).await?)
+        let publish =
+            if self.target == Target::Table { LocalStaging::append } else { LocalStaging::publish };
+        Ok(blocking(move || publish(local)).await?)
+    }
+
+    /// Moves the files to their finished paths. If that fails, the files that a directory has got are removed again.
+    async fn move_files(&self, files: &[ObjectMeta]) -> Result<()> {
+        let paths = files.iter().map(|it| self.finished_path(it)).collect::<Result<Vec<_>>>()?;
+        for (at, (file, path)) in files.iter().zip(&paths).enumerate() {
+            if let Err(error) = self.move_file(file, path).await {
+                for path in paths[..=at].iter().filter(|_| self.target != Target::File) {
+                    self.store.delete(path).await.ok();
+                }
+                return Err(error);
+            }
+        }
+        Ok(())
     }
 
     fn finished_path(&self, file: &ObjectMeta) -> Result<ObjectPath> {
-        if !self.is_directory {
-            return Ok(self.finished.clone());
-        }
         let path = relative(&file.location, &self.encoded);
+        match self.target {
+            Target::File => return Ok(self.finished.clone()),
+            Target::Table => return Ok(ObjectPath::parse(format!("{}/{path}", self.finished))?),
+            Target::Directory => {}
+        }
         let (partitions, name) = path.split_at(path.rfind('/').map_or(0, |slash| slash + 1));
         let partitions: Vec<_> = partitions.split('/').map(columns::partition_directory).collect();
         let partitions = partitions.join("/");

@@ -40,7 +40,9 @@ use crate::schema::{RecordSchema, Source, TableColumn};
 use crate::table::RecordSource;
 use crate::tensors::{SAFETENSORS, zarr_store};
 pub use cells::is_json_number;
-pub(crate) use external::{ExternalTables, check_files, listing_table};
+pub(crate) use external::{
+    ExternalTables, check_files, insert_directory, listing_table, redirected,
+};
 use location::{FileLocation, is_pattern};
 pub use options::Warnings;
 use options::{Needs, ReadOptions};

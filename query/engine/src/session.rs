@@ -38,7 +38,7 @@ use crate::computed::physical_plan;
 use crate::distributed::{Coordinator, Distribution};
 use crate::error::{StateUnavailable, cause, external};
 use crate::execution::execute;
-use crate::export::ExportFormat;
+use crate::export::{Export, ExportFormat};
 use crate::failure::{Failure, explain};
 pub use crate::file::Warnings;
 use crate::follow::CollectedRows;
@@ -440,8 +440,7 @@ impl Session {
         let stored_cells = self.stored_cells.read(|it| it.after(&plan))?;
         let losses = rules::storage_warnings(&plan, false)?;
         let mut plan = rules::mark_table_columns(plan.with_param_values(self.parameters.clone())?)?;
-        let export = format.map(|format| format.stage(&mut plan, &self.context.state()));
-        let export = export.transpose()?.flatten();
+        let export = Export::stage(&mut plan, format, &self.context)?;
         let read = match export.as_ref().filter(|it| it.has_tensors()) {
             Some(export) => Box::pin(export.stage_tensors(self, plan, sink)).await,
             None => self.execute(plan, tables, sink).await,

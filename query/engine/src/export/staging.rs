@@ -1,4 +1,4 @@
-//! The staging directory of a `COPY` to a local path, and the atomic replacement of that path.
+//! The staging directory of a `COPY` or an `INSERT` to a local path, and the atomic replacement of that path.
 //!
 //! The staging directory is on the target's file system, so that a rename can publish it. Its owner holds a lock on it.
 //! The lock ends with the process, which lets a later `COPY` remove the directory of a killed one.
@@ -62,6 +62,19 @@ impl LocalStaging {
         self.replace_target().map_err(|error| cannot_write(&self.target, &error))
     }
 
+    /// Syncs the finished files, and adds them to the target directory.
+    pub(super) fn append(self) -> io::Result<()> {
+        let append = || {
+            let [_, finished] = self.paths();
+            fs::create_dir_all(&self.target)?;
+            let new = sync_files(&finished)?;
+            self.move_in(&finished, &new)?;
+            self.sync_directories(&new)?;
+            open(self.directory.parent().unwrap_or(&self.target))?.sync_all()
+        };
+        append().map_err(|error| cannot_write(&self.target, &error))
+    }
+
     /// Checks that the target is missing, an empty directory, or a Zarr store without any other files.
     pub(super) fn check_store(&self) -> io::Result<()> {
         let check = || {
@@ -110,8 +123,7 @@ impl LocalStaging {
         if !finished.exists() {
             fs::create_dir(&finished)?; // A result without rows has no files.
         }
-        let new = tree(&finished, is_partition_directory)?;
-        new.iter().try_for_each(|path| open(&finished.join(path))?.sync_all())?;
+        let new = sync_files(&finished)?;
         open(&finished)?.sync_all()?;
         if let Ok(old) = target.metadata()
             && old.file_type() == finished.metadata()?.file_type()
@@ -141,14 +153,28 @@ impl LocalStaging {
         {
             return Ok(());
         }
-        for path in new {
-            if finished.join(path).is_dir() {
-                fs::create_dir_all(target.join(path))?;
-            } else {
-                fs::rename(finished.join(path), target.join(path))?;
+        self.move_in(finished, new)?;
+        old.iter().filter(is_ours).try_for_each(|path| fs::remove_file(target.join(path)))?;
+        self.sync_directories(new)
+    }
+
+    /// Moves the finished files into the target directory. If that fails, removes those that it has moved.
+    fn move_in(&self, finished: &Path, new: &[PathBuf]) -> io::Result<()> {
+        for (at, path) in new.iter().enumerate() {
+            let (from, to) = (finished.join(path), self.target.join(path));
+            let moved = if from.is_dir() { fs::create_dir_all(to) } else { fs::rename(from, to) };
+            if moved.is_err() {
+                for path in &new[..at] {
+                    fs::remove_file(self.target.join(path)).ok(); // A directory stays.
+                }
+                return moved;
             }
         }
-        old.iter().filter(is_ours).try_for_each(|path| fs::remove_file(target.join(path)))?;
+        Ok(())
+    }
+
+    fn sync_directories(&self, new: &[PathBuf]) -> io::Result<()> {
+        let target = &self.target;
         let mut directories = new.iter().map(|path| target.join(path)).filter(|it| it.is_dir());
         directories.try_for_each(|path| open(&path)?.sync_all())?;
         open(target)?.sync_all()
@@ -175,6 +201,13 @@ pub(super) fn is_exported(path: &str) -> bool {
     let id = name.and_then(|(stem, _)| stem.split('_').next());
     id.is_some_and(|id| id.len() == 16 && id.bytes().all(|byte| byte.is_ascii_alphanumeric()))
         && parts.all(|directory| directory.contains('='))
+}
+
+/// Syncs the files and the partition directories in a directory, and returns their relative paths.
+fn sync_files(directory: &Path) -> io::Result<Vec<PathBuf>> {
+    let paths = tree(directory, is_partition_directory)?;
+    paths.iter().try_for_each(|path| open(&directory.join(path))?.sync_all())?;
+    Ok(paths)
 }
 
 /// Lists the entries of a directory and of the subdirectories that `is_listed` accepts, as relative paths with parents first.

@@ -253,3 +253,24 @@ fn a_cell_that_matches_the_null_option_as_a_whole_is_null() {
     assert!(local.csv(&format!("{create} '(')")).contains("not a valid regular expression"));
     assert_eq!(local.csv(&format!("{create} 'NA'); SELECT * FROM e")), "a,b\n1,\n");
 }
+
+#[test]
+fn a_failed_insert_adds_no_rows() {
+    for (format, partitions) in
+        [("CSV", ""), ("JSON", "PARTITIONED BY (p)"), ("PARQUET", "PARTITIONED BY (p)")]
+    {
+        let mut local = Local::new();
+        let insert = |divisor: &str| {
+            format!("INSERT INTO t SELECT 1 + 0 / {divisor}, 'a ' || value % 3 FROM range(100000)")
+        };
+        local.csv(&format!(
+            "CREATE EXTERNAL TABLE t (n BIGINT, p TEXT) STORED AS {format} {partitions} LOCATION '@/d/t/'"
+        ));
+        assert_eq!(local.csv(&insert("1")), "count\n100000\n", "{format}");
+        assert!(local.csv(&insert("(99999 - value)")).contains("zero"), "{format}");
+        local.csv(&format!("EXPLAIN {}", insert("1")));
+        local.csv("INSERT INTO t SELECT * FROM t WHERE p = 'a 1'; INSERT INTO t SELECT * FROM t WHERE n < 0");
+        assert_eq!(local.csv("SELECT sum(n) AS n FROM t"), "n\n133333\n", "{format}");
+        assert_eq!(fs::read_dir(local.path("d")).unwrap().count(), 1, "no staged files remain");
+    }
+}
