@@ -143,7 +143,7 @@ fn mark_times(expr: &mut ast::Expr) {
     }
 }
 
-pub(super) fn is_text(data_type: &ast::DataType) -> bool {
+pub(crate) fn is_text(data_type: &ast::DataType) -> bool {
     use ast::DataType::{Char, CharVarying, Character, CharacterVarying, String, Text, Varchar};
     matches!(
         data_type,

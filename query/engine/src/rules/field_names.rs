@@ -11,12 +11,10 @@ use datafusion::common::tree_node::{TreeNode as _, TreeNodeRecursion};
 use datafusion::common::{DataFusionError, Result, SchemaError};
 use datafusion::logical_expr::{Expr, LogicalPlan, Projection, SubqueryAlias};
 use datafusion::sql::parser::Statement;
-use datafusion::sql::sqlparser::ast::{
-    self, JoinConstraint, Query, Select, SelectItem, SetExpr, VisitorMut,
-};
+use datafusion::sql::sqlparser::ast::{self, Query, Select, SelectItem, SetExpr, VisitorMut};
 
+use super::natural::has_natural_join;
 use super::set_operands::{is_by_name, is_piped_by_name};
-use super::using::constraint;
 use crate::statement::{try_visit, visit};
 
 /// Returns whether a statement must be planned again with [`name_fields`], given the result without it.
@@ -50,7 +48,7 @@ pub(crate) fn needs_field_names(statement: &mut Statement, planned: &Result<Logi
             _ => false,
         };
     });
-    is_needed || try_visit(statement, &mut FindMatchingByName).is_err()
+    is_needed || has_natural_join(statement) || try_visit(statement, &mut FindUnionByName).is_err()
 }
 
 /// Renames each column of a relation that is a nested field without an alias, if no other column has that name.
@@ -118,10 +116,10 @@ impl VisitorMut for Subscripts {
     }
 }
 
-/// Breaks at a `NATURAL JOIN` or a `UNION BY NAME`.
-struct FindMatchingByName;
+/// Breaks at a `UNION BY NAME`.
+struct FindUnionByName;
 
-impl VisitorMut for FindMatchingByName {
+impl VisitorMut for FindUnionByName {
     type Break = ();
 
     fn pre_visit_query(&mut self, query: &mut Query) -> ControlFlow<()> {
@@ -133,15 +131,5 @@ impl VisitorMut for FindMatchingByName {
             body = left;
         }
         if query.pipe_operators.iter().any(is_piped_by_name) { Break(()) } else { Continue(()) }
-    }
-
-    fn pre_visit_select(&mut self, select: &mut Select) -> ControlFlow<()> {
-        let mut joins = select.from.iter_mut().flat_map(|it| &mut it.joins);
-        if joins
-            .any(|it| matches!(constraint(&mut it.join_operator), Some(JoinConstraint::Natural)))
-        {
-            return Break(());
-        }
-        Continue(())
     }
 }

@@ -178,7 +178,7 @@ pub(super) fn is_by_name(quantifier: SetQuantifier) -> bool {
 }
 
 /// Returns the text of an expression, with the unquoted names of columns and functions in lower case.
-fn name_as_written(expr: &Expr, _position: usize) -> Ident {
+pub(super) fn name_as_written(expr: &Expr, _position: usize) -> Ident {
     let fold = |name: &mut Ident| {
         if name.quote_style.is_none() {
             name.value.make_ascii_lowercase();

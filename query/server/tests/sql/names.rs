@@ -251,3 +251,18 @@ fn an_alias_hides_a_column_in_any_case() {
         assert_eq!(local.csv(&sql), "amount\n5\n9\n");
     }
 }
+
+#[test]
+fn a_natural_join_matches_expressions_by_their_text() {
+    for (query, expected) in [
+        ("SELECT * FROM (SELECT max(id) FROM p) a NATURAL JOIN (SELECT MAX(id) FROM q) b", ""),
+        ("SELECT * FROM (SELECT id + 1 FROM p) a NATURAL JOIN (SELECT id + 1, v FROM q) b", "3,20"),
+        (
+            ", a AS (SELECT min(id) FROM p), b AS (SELECT min(id) FROM q) FROM (a NATURAL JOIN b)",
+            "",
+        ),
+        ("SELECT \"max(p.id)\" FROM (SELECT max(id) FROM p) a NATURAL JOIN (SELECT 1 AS n) b", "2"),
+    ] {
+        assert_eq!(run(query).0, expected, "{query}");
+    }
+}
