@@ -11,7 +11,7 @@ use datafusion::arrow::compute::kernels::cmp;
 use datafusion::arrow::compute::kernels::zip::zip;
 use datafusion::arrow::compute::{CastOptions, cast_with_options, nullif};
 use datafusion::arrow::datatypes::{
-    DataType, Decimal128Type, Decimal256Type, FieldRef, Float64Type,
+    DataType, Decimal128Type, Decimal256Type, FieldRef, Float32Type, Float64Type,
 };
 use datafusion::arrow::util::display::array_value_to_string;
 use datafusion::common::config::ConfigOptions;
@@ -215,13 +215,16 @@ fn rewrite(node: LogicalPlan, session_zone: Option<&str>) -> Result<LogicalPlan>
         };
         let to = field.data_type();
         match value.get_type(&schema) {
-            Ok(DataType::Float64) if *to == DataType::Float32 => {
-                **value = fitting_real(std::mem::take(value), is_try);
-            }
             Ok(from) if from.is_nested() && drops_zone(&from, to) => {
                 return plan_err!(
                     "instants in a list or a struct cannot be cast to local times\ncast each of them to TIMESTAMP"
                 );
+            }
+            Ok(from)
+                if contains(to, |it| *it == DataType::Float32)
+                    && contains(&from, may_exceed_real) =>
+            {
+                **value = fitting_reals(std::mem::take(value), [from, to.clone()], is_try);
             }
             _ => {}
         }
@@ -257,19 +260,51 @@ fn counterpart<'t>(part: &FieldRef, index: usize, to: &'t DataType) -> Option<&'
     found.map(|it| it.data_type())
 }
 
-/// Makes the doubles that a `REAL` would turn into infinity an error, or null for `TRY_CAST`.
-fn fitting_real(double: Expr, is_try: bool) -> Expr {
-    let name = if is_try { "try_fitting_real" } else { "fitting_real" };
-    let check = conversion(name, [DataType::Float64, DataType::Float64], move |all| {
-        #[expect(clippy::cast_possible_truncation, reason = "this detects the overflow")]
-        let overflows = |it: f64| it.is_finite() && (it as f32).is_infinite();
-        let are_large = BooleanArray::from_unary(all.as_primitive::<Float64Type>(), overflows);
-        if !is_try && are_large.true_count() > 0 {
+/// Applies `convert` to each scalar part of a value, with the type that a cast to `to` gives it. It must keep the part's type.
+pub(super) fn convert_parts(
+    values: &ArrayRef,
+    to: &DataType,
+    convert: &dyn Fn(&ArrayRef, &DataType) -> Result<ArrayRef>,
+) -> Result<ArrayRef> {
+    let own = parts(values.data_type());
+    if own.is_empty() {
+        return convert(values, to);
+    }
+    let data = values.to_data();
+    let mut children = data.child_data().to_vec();
+    for (index, (child, own)) in children.iter_mut().zip(own).enumerate() {
+        if let Some(to) = counterpart(own, index, to) {
+            *child = convert_parts(&make_array(child.clone()), to, convert)?.to_data();
+        }
+    }
+    Ok(make_array(data.into_builder().child_data(children).build()?))
+}
+
+fn may_exceed_real(from: &DataType) -> bool {
+    from.is_string() || matches!(from, DataType::Float64 | DataType::Decimal256(..))
+}
+
+/// Makes the numbers that a `REAL` would turn into infinity an error, or null for `TRY_CAST`.
+fn fitting_reals(value: Expr, [from, to]: [DataType; 2], is_try: bool) -> Expr {
+    let name = format!("{}fitting_{to}", if is_try { "try_" } else { "" });
+    let check = move |all: &ArrayRef, to: &DataType| -> Result<ArrayRef> {
+        if *to != DataType::Float32 || !may_exceed_real(all.data_type()) {
+            return Ok(Arc::clone(all));
+        }
+        let reals = cast_with_options(all, to, &CastOptions::default())?;
+        let mut are_large = vec![false; all.len()];
+        for (row, real) in reals.as_primitive::<Float32Type>().iter().enumerate() {
+            // Infinity itself is spelled without digits.
+            are_large[row] = real.is_some_and(f32::is_infinite)
+                && array_value_to_string(all, row)?.contains(|it: char| it.is_ascii_digit());
+        }
+        if !is_try && are_large.contains(&true) {
             return exec_err!("a number is out of range for the type REAL\nuse DOUBLE");
         }
-        Ok(nullif(all, &are_large)?)
-    });
-    check.call(vec![double])
+        Ok(nullif(all, &BooleanArray::from(are_large))?)
+    };
+    conversion(&name, [from.clone(), from], move |all| convert_parts(all, &to, &check))
+        .call(vec![value])
 }
 
 /// Returns an exact conversion between a float and a decimal of more than 15 digits, or between lists of them.

@@ -11,7 +11,7 @@ use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::helpers::attached_token::AttachedToken;
 use datafusion::sql::sqlparser::ast::{self, CaseWhen, SelectItem, SetExpr, Value};
 
-use super::arithmetic::{STORED, mark};
+use super::arithmetic::{STORED, is_text, mark};
 use super::casts::{check_fields, contains, forbid_rounding};
 use super::{as_text, in_zone};
 
@@ -21,7 +21,7 @@ const UNITS: &str = "a number is stored as a date or a time, or the reverse, and
 pub(crate) fn mark_inserted(statement: &mut Statement) {
     let Statement::Statement(statement) = statement else { return };
     if let ast::Statement::Update(update) = &mut **statement {
-        update.assignments.iter_mut().for_each(|it| enclose_subquery(&mut it.value));
+        update.assignments.iter_mut().for_each(|it| enclose(&mut it.value));
     }
     let ast::Statement::Insert(ast::Insert { source: Some(query), .. }) = &mut **statement else {
         return;
@@ -39,11 +39,13 @@ pub(crate) fn mark_inserted(statement: &mut Statement) {
     }
 }
 
-/// Puts a value that is a subquery in a `CASE`. The planner would move the cast to the column into the subquery.
-fn enclose_subquery(value: &mut ast::Expr) {
+/// Puts a value in a `CASE` if the cast to its column must stay apart from it. The planner would move that cast into a subquery, and
+/// an explicit cast to text would be taken for it.
+fn enclose(value: &mut ast::Expr) {
     match value {
-        ast::Expr::Nested(inner) => enclose_subquery(inner),
-        ast::Expr::Subquery(_) => {
+        ast::Expr::Nested(inner) => enclose(inner),
+        ast::Expr::Cast { data_type, .. } if !is_text(data_type) => {}
+        ast::Expr::Subquery(_) | ast::Expr::Cast { .. } => {
             let condition = ast::Expr::value(Value::Boolean(true));
             *value = ast::Expr::Case {
                 case_token: AttachedToken::empty(),

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use chrono::FixedOffset;
 use datafusion::arrow::array::timezone::Tz;
-use datafusion::arrow::array::{ArrayRef, AsArray as _, StringViewArray, make_array};
+use datafusion::arrow::array::{ArrayRef, AsArray as _, StringViewArray};
 use datafusion::arrow::compute;
 use datafusion::arrow::compute::kernels::cast_utils::{
     parse_interval_month_day_nano, string_to_datetime,
@@ -17,7 +17,7 @@ use datafusion::logical_expr::expr::WindowFunction;
 use datafusion::logical_expr::{Expr, ExprSchemable as _, cast};
 use datafusion::sql::sqlparser::ast::{self, VisitorMut};
 
-use super::casts::{contains, parts};
+use super::casts::{contains, convert_parts};
 use super::constant;
 use crate::function::conversion;
 use crate::interval::{format_interval, parse_interval, parse_interval_to};
@@ -67,8 +67,9 @@ pub(super) fn normalize_text(
                 .filter(|it| it.is_nested() && contains(it, DataType::is_string))
             {
                 let (name, to) = (format!("normalize_for_{to}"), to.clone());
-                let convert =
-                    conversion(&name, [from.clone(), from], move |it| normalize_parts(it, &to));
+                let convert = conversion(&name, [from.clone(), from], move |it| {
+                    convert_parts(it, &to, &normalize_part)
+                });
                 *value = convert.call(vec![std::mem::take(value)]);
             }
             return Ok(());
@@ -113,24 +114,15 @@ fn is_read_from_digits(to: &DataType) -> bool {
     matches!(to, DataType::Interval(_) | DataType::Time32(_) | DataType::Time64(_))
 }
 
-/// Normalizes the text in lists and structs that becomes an interval or a time.
-fn normalize_parts(values: &ArrayRef, to: &DataType) -> Result<ArrayRef> {
+/// Normalizes a part of a list or a struct, if it is text that becomes an interval or a time.
+fn normalize_part(values: &ArrayRef, to: &DataType) -> Result<ArrayRef> {
     let from = values.data_type();
-    if from.is_string() && is_read_from_digits(to) {
-        let normalize =
-            if matches!(to, DataType::Interval(_)) { interval_with_units } else { clock };
-        let texts = normalize_all(&compute::cast(values, &DataType::Utf8View)?, &normalize);
-        return Ok(compute::cast(&texts, from)?);
+    if !from.is_string() || !is_read_from_digits(to) {
+        return Ok(Arc::clone(values));
     }
-    let data = values.to_data();
-    let mut children = data.child_data().to_vec();
-    for (at, (child, own)) in children.iter_mut().zip(parts(from)).enumerate() {
-        let named = parts(to).iter().find(|it| it.name() == own.name());
-        if let Some(target) = named.or(parts(to).get(at)) {
-            *child = normalize_parts(&make_array(child.clone()), target.data_type())?.to_data();
-        }
-    }
-    Ok(make_array(data.into_builder().child_data(children).build()?))
+    let normalize = if matches!(to, DataType::Interval(_)) { interval_with_units } else { clock };
+    let texts = normalize_all(&compute::cast(values, &DataType::Utf8View)?, &normalize);
+    Ok(compute::cast(&texts, from)?)
 }
 
 /// Returns a call of each normalization that does not depend on a time zone.

@@ -1,6 +1,6 @@
-//! Evaluates the defaults of temporary and external tables in the time zone of each `INSERT`.
+//! Evaluates the defaults of temporary and external tables like the other values of each `INSERT`.
 //!
-//! A planned expression keeps the zone of `CREATE TABLE`. Each default therefore has its SQL as an alias, and is planned again.
+//! A planned expression keeps the time zone of `CREATE TABLE`, and lacks the cast to its column. Each default therefore has its SQL as an alias, and is planned again.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,6 +13,7 @@ use datafusion::sql::sqlparser::ast::{self, ColumnOption};
 use super::time_zone::{self, IMPLIED_ZONE};
 use super::{Session, StatementRewrite};
 use crate::error::external;
+use crate::rules::is_text;
 use crate::syntax::parse;
 
 /// The start of the alias of a default. The rest is a query for its value.
@@ -33,7 +34,7 @@ impl Defaults {
         let defaults = columns.iter().filter_map(|column| {
             column.options.iter().find_map(|it| match &it.option {
                 ColumnOption::Default(value) => {
-                    Some((column.name.value.clone(), value.to_string()))
+                    Some((column.name.value.clone(), with_digits(value, &column.data_type)))
                 }
                 _ => None,
             })
@@ -44,7 +45,7 @@ impl Defaults {
     /// Adds the aliases to the plan of the statement.
     pub(super) fn record(&self, plan: &mut LogicalPlan) {
         let record = |column: &String, value: &mut Expr| {
-            if let Some(sql) = self.0.get(column).filter(|_| value.as_literal().is_none()) {
+            if let Some(sql) = self.0.get(column) {
                 *value = std::mem::take(value).alias(format!("{DEFAULT}SELECT {sql} AS value"));
             }
         };
@@ -83,6 +84,16 @@ impl Session {
             }
         }
         Ok(())
+    }
+}
+
+/// Returns the SQL of a default, with a cast if its column holds digits that a double would lose, as in `1.50`.
+fn with_digits(value: &ast::Expr, column: &ast::DataType) -> String {
+    use ast::DataType::{Decimal, Numeric};
+    if is_text(column) || matches!(column, Decimal(_) | Numeric(_)) {
+        format!("CAST({value} AS {column})")
+    } else {
+        value.to_string()
     }
 }
 
