@@ -214,13 +214,22 @@ pub fn dotted(name: &ObjectName) -> String {
 /// Returns the names of the tables that a statement creates or drops. These tables need not exist.
 pub(crate) fn made(statement: &Statement) -> Vec<String> {
     match statement {
-        Statement::CreateExternalTable(table) => vec![dotted(&table.name)],
-        Statement::Statement(statement) => match &**statement {
-            SqlStatement::CreateTable(table) => vec![dotted(&table.name)],
-            SqlStatement::Drop { names, .. } => names.iter().map(dotted).collect(),
-            _ => Vec::new(),
-        },
-        _ => Vec::new(),
+        Statement::Statement(it) if let SqlStatement::Drop { names, .. } = &**it => {
+            names.iter().map(dotted).collect()
+        }
+        other => Vec::from_iter(created_table(other)),
+    }
+}
+
+/// Returns the name of the table that a statement creates.
+#[must_use]
+pub fn created_table(statement: &Statement) -> Option<String> {
+    match statement {
+        Statement::CreateExternalTable(table) => Some(dotted(&table.name)),
+        Statement::Statement(it) if let SqlStatement::CreateTable(table) = &**it => {
+            Some(dotted(&table.name))
+        }
+        _ => None,
     }
 }
 

@@ -12,9 +12,10 @@ use std::ops::ControlFlow;
 
 use datafusion::common::Result as DfResult;
 use datafusion::sql::parser::{DFParser, DFParserBuilder, Statement};
+use datafusion::sql::sqlparser::ast::helpers::stmt_create_table::CreateTableBuilder;
 use datafusion::sql::sqlparser::ast::{
-    CastKind, DataType, ExactNumberInfo, Expr, Ident, Select, SelectFlavor, SelectItem,
-    TableFactor, Value, VisitorMut, WildcardAdditionalOptions,
+    CastKind, DataType, ExactNumberInfo, Expr, Ident, Select, SelectFlavor, SelectItem, SetExpr,
+    Statement as Sql, TableFactor, Value, VisitorMut, WildcardAdditionalOptions,
 };
 use datafusion::sql::sqlparser::keywords::{Keyword, RESERVED_FOR_TABLE_ALIAS};
 use datafusion::sql::sqlparser::parser::ParserError;
@@ -85,6 +86,9 @@ pub fn parse_with<T>(
 /// Fails if the statement is not valid SQL.
 pub fn parse_statement(parser: &mut DFParser<'_>) -> DfResult<Statement> {
     let mut statement = parser.parse_statement()?;
+    if let Statement::Statement(sql) = &mut statement {
+        select_into_as_create(sql);
+    }
     crate::rules::respell_references(&mut statement);
     visit(&mut statement, &mut NameAfterLog);
     visit(&mut statement, &mut PreserveMeaning);
@@ -95,6 +99,21 @@ pub fn parse_statement(parser: &mut DFParser<'_>) -> DfResult<Statement> {
     }
     visit(&mut statement, &mut crate::parsers::QuoteFieldsOfCalls);
     Ok(statement)
+}
+
+/// Rewrites `SELECT … INTO name` to `CREATE TABLE name AS SELECT …`.
+fn select_into_as_create(statement: &mut Sql) {
+    let Sql::Query(query) = statement else { return };
+    let mut first = &mut *query.body;
+    while let SetExpr::SetOperation { left, .. } = first {
+        first = left;
+    }
+    if let SetExpr::Select(select) = first
+        && let Some(into) = select.into.take()
+    {
+        let table = CreateTableBuilder::new(into.name).temporary(into.temporary);
+        *statement = Sql::CreateTable(table.query(Some(query.clone())).build());
+    }
 }
 
 /// Rewrites `CREATE RDF VIEW name ON store AS 'query'` to an ordinary view over `SPARQL(store, 'query')`, and `DROP RDF VIEW` to

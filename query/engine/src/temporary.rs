@@ -20,8 +20,8 @@ use datafusion::execution::{SendableRecordBatchStream, TaskContext};
 use datafusion::functions_window::expr_fn::row_number;
 use datafusion::logical_expr::dml::InsertOp;
 use datafusion::logical_expr::{
-    DdlStatement, Expr, ExprSchemable as _, LogicalPlan, LogicalPlanBuilder, WriteOp, ident, lit,
-    when,
+    DdlStatement, DmlStatement, Expr, ExprSchemable as _, LogicalPlan, LogicalPlanBuilder, WriteOp,
+    ident, lit, when,
 };
 use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan};
 use datafusion::prelude::{DataFrame, SessionContext};
@@ -35,13 +35,18 @@ const POSITION: &str = "__position";
 /// The last column of the query. It is true for the rows that the statement changes.
 const MATCHED: &str = "__matched";
 
-/// Plans an `UPDATE` or a `DELETE` as a replacement of the table's rows. Other nodes are returned as they are.
+/// Plans an `UPDATE`, a `DELETE` or a `TRUNCATE` as a replacement of the table's rows. Other nodes are returned as they are.
 pub(crate) fn plan_change(node: LogicalPlan) -> Result<LogicalPlan> {
     let change = match node {
         LogicalPlan::Dml(it) if matches!(it.op, WriteOp::Update | WriteOp::Delete) => it,
+        LogicalPlan::Dml(it) if it.op == WriteOp::Truncate => {
+            let rows =
+                LogicalPlanBuilder::scan(it.table_name.clone(), Arc::clone(&it.target), None);
+            DmlStatement { input: Arc::new(rows?.build()?), ..it }
+        }
         other => return Ok(other),
     };
-    let (table, deletes) = (source_as_provider(&change.target)?, change.op == WriteOp::Delete);
+    let (table, deletes) = (source_as_provider(&change.target)?, change.op != WriteOp::Update);
     let (values, rows) = match &*change.input {
         LogicalPlan::Projection(it) if !deletes => (Some(&it.expr), &*it.input),
         rows => (None, rows),

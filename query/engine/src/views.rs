@@ -14,7 +14,7 @@ use datafusion::sql::sqlparser::ast::{
 use crate::failure::Failure;
 use crate::rules::free_names;
 use crate::session::parse;
-use crate::statement::{dotted, visit};
+use crate::statement::{created_table, dotted, visit};
 use crate::walk::visit_relations;
 pub use dependencies::{Definition, Definitions};
 
@@ -89,8 +89,16 @@ impl Views {
     /// Adds the view that a statement creates, and returns its name. Returns `None` for any other statement.
     ///
     /// # Errors
-    /// Fails if the view exists and the statement lacks `OR REPLACE`.
+    /// Fails if the view exists and the statement lacks `OR REPLACE`, or if the statement creates a table that a view would hide.
     pub(crate) fn create(&mut self, written: &Statement) -> Result<Option<String>, Failure> {
+        if let Some(name) =
+            created_table(written).filter(|it| self.0.contains_key(&it.to_lowercase()))
+        {
+            let failure = Failure::usage(format!("view `{name}` already exists"));
+            return Err(failure
+                .hint("drop it, or give the table another name")
+                .with_sqlstate("42P07"));
+        }
         let Some(view) = definition(written) else { return Ok(None) };
         let CreateView { name, columns, query, .. } = view;
         let name = dotted(name);

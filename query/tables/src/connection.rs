@@ -133,6 +133,9 @@ impl Connection {
             return self.control(sql).await.map(|tag| Some(Outcome::done(tag)));
         }
         let result = match statement {
+            _ if let Err(failure) = crate::temporary::check_targets(session, statement) => {
+                Err(failure)
+            }
             Statement::Command(command) => Box::pin(self.command(session, command)).await.map(Some),
             Statement::Sql(sql) if statement.is_write() => {
                 Box::pin(self.write(session, sql, sink)).await

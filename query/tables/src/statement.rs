@@ -6,7 +6,7 @@ use std::time::Duration;
 use datafusion::arrow::datatypes::SchemaRef;
 use datafusion::sql::parser::{DFParser, Statement as EngineStatement};
 use datafusion::sql::sqlparser::ast::{
-    CreateTable, Expr, Ident, ObjectName, ObjectType, SetExpr, Statement as Sql,
+    CreateTable, Expr, Ident, ObjectName, ObjectType, SetExpr, Statement as Sql, TableObject,
 };
 use datafusion::sql::sqlparser::dialect::PostgreSqlDialect;
 use datafusion::sql::sqlparser::keywords::Keyword;
@@ -20,6 +20,7 @@ use pyralog_rdf::Request;
 
 use crate::catalog::Model;
 use crate::category::syntax::{self, SchemaCommand};
+use crate::change::Clauses;
 use crate::connection::{RdfAction, RdfCommand};
 use crate::copy::{CopyFrom, syntax::copy_from};
 use crate::databases::DatabaseOptions;
@@ -201,6 +202,22 @@ impl Statement {
         }
     }
 
+    /// Returns the existing tables whose rows or definitions the statement changes.
+    pub(crate) fn changed_tables(&self) -> Vec<&ObjectName> {
+        let Self::Command(command) = self else {
+            return self.standard().map(changed_tables).unwrap_or_default();
+        };
+        match &**command {
+            Command::Copy(CopyFrom { table, .. })
+            | Command::CreateFeed(table, _)
+            | Command::DropFeed(table)
+            | Command::Alter(
+                Alteration::Identity { table, .. } | Alteration::RenameConstraint { table, .. },
+            ) => vec![table],
+            _ => Vec::new(),
+        }
+    }
+
     /// Returns whether the statement calls a function that reads referenced files.
     #[must_use]
     pub fn reads_referenced_files(&self) -> bool {
@@ -274,6 +291,23 @@ pub(crate) fn change_in(body: &SetExpr) -> Option<&Sql> {
     match body {
         SetExpr::Insert(sql) | SetExpr::Update(sql) | SetExpr::Delete(sql) => Some(sql),
         _ => None,
+    }
+}
+
+/// Works like [`Statement::changed_tables`].
+pub(crate) fn changed_tables(sql: &Sql) -> Vec<&ObjectName> {
+    match sql {
+        Sql::Drop { object_type: ObjectType::Table, names, .. } => names.iter().collect(),
+        Sql::Truncate(it) => it.table_names.iter().map(|it| &it.name).collect(),
+        Sql::AlterTable(it) => vec![&it.name],
+        Sql::CreateIndex(it) => vec![&it.table_name],
+        Sql::Insert(it) if let TableObject::TableName(table) = &it.table => vec![table],
+        Sql::Query(query) => {
+            let queries = query.with.iter().flat_map(|it| &it.cte_tables).map(|it| &it.query);
+            let changes = queries.chain([query]).filter_map(|it| change_in(&it.body));
+            changes.flat_map(changed_tables).collect()
+        }
+        other => Clauses::of(other).map(|it| it.table).into_iter().collect(),
     }
 }
 

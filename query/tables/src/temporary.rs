@@ -1,4 +1,5 @@
-//! Lets the engine's temporary tables have `numeric` and `char(n)` columns, which only the types of `PostgreSQL` can handle.
+//! Keeps the engine's temporary tables apart from the tables of a database, and lets them have `numeric` and `char(n)` columns, which
+//! only the types of `PostgreSQL` can handle.
 
 use datafusion::arrow::datatypes::Field;
 use datafusion::common::TableReference;
@@ -8,9 +9,45 @@ use datafusion::sql::sqlparser::ast::{
     helpers::attached_token::AttachedToken,
 };
 use pyralog_engine::session::Session;
+use pyralog_engine::statement::created_table;
 
+use crate::catalog::Catalog;
 use crate::dialect::{last_name, parse_query, quoted, take};
-use crate::error::Result;
+use crate::error::{Result, fail};
+
+/// Rejects a new temporary or external table that has the name of a table of the database.
+pub(crate) fn check_name(
+    session: &Session,
+    statement: &Statement,
+    catalog: &Catalog,
+) -> Result<()> {
+    match created_table(statement) {
+        Some(name)
+            if catalog.find(&name).is_some()
+                && !session.has_table(&TableReference::bare(&*name)) =>
+        {
+            Err(fail("42P07", format!("the database already has a table `{name}`"))
+                .hint("give the temporary table another name"))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Rejects a change of a temporary table that only a database can run. It would change the database's table with that name.
+pub(crate) fn check_targets(
+    session: &Session,
+    statement: &crate::statement::Statement,
+) -> Result<()> {
+    let targets = statement.changed_tables();
+    let Some(name) = targets.iter().find(|it| session.is_temporary(it)) else { return Ok(()) };
+    match statement.standard() {
+        Some(Sql::Insert(_) | Sql::Update(_) | Sql::Delete(_)) => Ok(()),
+        Some(Sql::Drop { .. } | Sql::Truncate(_)) if targets.len() == 1 => Ok(()),
+        Some(Sql::Drop { .. }) if targets.iter().all(|it| session.is_temporary(it)) => Ok(()),
+        _ => Err(fail("0A000", format!("this statement cannot change the temporary table `{name}`"))
+            .hint("use INSERT, UPDATE, DELETE, TRUNCATE or DROP TABLE, on that table alone and without a leading WITH")),
+    }
+}
 
 /// Returns the names of the temporary tables among `references` that have a wanted column.
 pub(crate) async fn tables_with(

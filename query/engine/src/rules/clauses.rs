@@ -131,6 +131,7 @@ impl VisitorMut for CheckClauses<'_> {
         let (GroupByExpr::All(modifiers) | GroupByExpr::Expressions(_, modifiers)) =
             &select.group_by;
         reject([
+            (select.into.is_some(), "INTO in this place"),
             (select.prewhere.is_some(), "PREWHERE"),
             (!select.connect_by.is_empty(), "CONNECT BY"),
             (!modifiers.is_empty(), "GROUP BY … WITH\nwrite GROUP BY ROLLUP (…) or CUBE (…)"),

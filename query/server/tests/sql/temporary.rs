@@ -1,5 +1,6 @@
 //! `UPDATE`, `DELETE` and `INSERT` on temporary tables.
 
+use crate::databases::Shop;
 use crate::files::Local;
 
 const TABLE: &str = "CREATE TABLE t AS SELECT id, s, {'os': s} AS d, 7 AS n FROM (VALUES (1, 'Paid'), (2, ' '), (3, NULL)) v(id, s)";
@@ -12,6 +13,7 @@ fn a_change_affects_exactly_the_matching_rows() {
         ("DELETE FROM t WHERE false", "1,7 2,7 3,7"),
         ("DELETE FROM t WHERE s <> 'Paid'", "1,7 3,7"),
         ("DELETE FROM t", ""),
+        ("TRUNCATE T", ""),
         ("DELETE FROM t WHERE coalesce(trim(s), '') = ''", "1,7"),
         ("DELETE FROM t WHERE d.os = 'Paid'", "2,7 3,7"),
         ("DELETE FROM t WHERE id NOT IN (SELECT max(id) FROM t)", "3,7"),
@@ -75,6 +77,12 @@ fn a_stored_value_is_not_silently_changed() {
             "too many digits",
         ),
         ("CREATE TABLE t (r REAL); INSERT INTO t VALUES (1e300)", "out of range"),
+        ("SELECT '1e300'::REAL", "out of range"),
+        ("SELECT [[1.5], [-1e300]]::REAL[][]", "out of range"),
+        (
+            "CREATE TABLE t AS SELECT {'r': 1::REAL} AS s; UPDATE t SET s = {'r': 1e39}",
+            "out of range",
+        ),
         ("SET TIME ZONE 'Asia/Tokyo'; SELECT [now()]::TIMESTAMP[]", "local times"),
         ("CREATE TABLE t (d DATE); INSERT INTO t VALUES (20260101)", "since 1970"),
     ] {
@@ -84,6 +92,37 @@ fn a_stored_value_is_not_silently_changed() {
     }
     let sql = "SELECT TRY_CAST(1e300 AS REAL) IS NULL AS a, 'inf'::DOUBLE::REAL AS b";
     assert_eq!(Local::new().csv(sql), "a,b\ntrue,inf\n");
+    let sql = "SELECT TRY_CAST(['1e39', '2'] AS REAL[])::TEXT AS a, '-Infinity'::REAL AS b";
+    assert_eq!(Local::new().csv(sql), "a,b\n\"[NULL, 2.0]\",-inf\n");
+}
+
+#[test]
+fn a_default_keeps_its_digits() {
+    let sql =
+        "CREATE TABLE t (id INT, s TEXT DEFAULT 1.50, q TEXT DEFAULT 'a''''b', e TEXT DEFAULT NULL,
+                   d DECIMAL(30, 20) DEFAULT 0.12345678901234567891, n INT DEFAULT 7);
+               INSERT INTO t (id) VALUES (1); SELECT * FROM t";
+    assert_eq!(Local::new().csv(sql), "id,s,q,e,d,n\n1,1.50,a''b,,0.12345678901234567891,7\n");
+}
+
+#[test]
+fn text_that_is_assigned_to_a_mixed_column_causes_a_warning() {
+    for (value, warns) in
+        [("'500'::TEXT", true), ("(id::TEXT)", true), ("500", false), ("v", false)]
+    {
+        let mut local = Local::new();
+        local.write("m.jsonl", "{\"id\":1,\"v\":9}\n{\"id\":2,\"v\":\"n/a\"}\n");
+        let sql =
+            format!("CREATE TABLE t AS FROM '@/m.jsonl'; UPDATE t SET v = {value} WHERE id = 2");
+        assert_eq!(local.csv(&sql), "count\n1\n");
+        assert_eq!(local.warnings().contains("counts as a number"), warns, "{value}");
+    }
+}
+
+#[test]
+fn a_view_cannot_hide_a_new_table() {
+    let found = Local::new().csv("CREATE VIEW t AS SELECT 1 AS n; CREATE TABLE T AS SELECT 2 AS n");
+    assert!(found.contains("view `T` already exists"), "{found}");
 }
 
 #[test]
@@ -96,4 +135,47 @@ fn a_text_column_gets_cells_as_they_are_written() {
     local
         .csv("UPDATE t SET s = (SELECT code FROM '@/commas.csv' x WHERE x.id = t.id) WHERE id = 2");
     assert_eq!(local.csv("SELECT s FROM t"), "s\n3.10\n\"1.234,50\"\n");
+}
+
+#[test]
+fn no_change_reaches_the_table_that_a_temporary_table_hides() {
+    let shop = Shop::new("CREATE DATABASE empty");
+    shop.run("CREATE TABLE t (id INT PRIMARY KEY); CREATE TABLE u (id INT PRIMARY KEY); INSERT INTO t VALUES (1)").unwrap();
+    for (change, is_supported) in [
+        ("DELETE FROM T", true),
+        ("UPDATE T SET id = 5", true),
+        ("INSERT INTO T VALUES (3)", true),
+        ("TRUNCATE t", true),
+        ("DROP TABLE T", true),
+        ("TRUNCATE u, t", false),
+        ("DROP TABLE u, t", false),
+        ("ALTER TABLE t ADD COLUMN n INT", false),
+        ("WITH x AS (DELETE FROM t RETURNING id) SELECT * FROM x", false),
+        ("COPY t FROM 'rows.csv'", false),
+    ] {
+        match shop
+            .run(&format!("USE empty; CREATE TEMP TABLE T AS SELECT 2 AS id; USE shop; {change}"))
+        {
+            Ok(_) => assert!(is_supported, "{change}"),
+            Err(error) => {
+                assert!(!is_supported && error.contains("temporary table"), "{change}: {error}")
+            }
+        }
+        assert_eq!(shop.run("SELECT * FROM t").unwrap().trim(), "id\n1", "{change}");
+    }
+}
+
+#[test]
+fn a_new_table_is_the_one_that_later_statements_see() {
+    let shop = Shop::new("SELECT 1 AS id INTO t UNION ALL SELECT 2");
+    shop.check("SELECT sum(id) AS n FROM t", "n\n3\n");
+    shop.check("SELECT id INTO TEMP u FROM t WHERE id = 2; FROM u", "id\n2\n");
+    assert!(shop.run("FROM u").is_err());
+    for create in [
+        "CREATE OR REPLACE TEMP TABLE t AS FROM t",
+        "CREATE TEMP TABLE IF NOT EXISTS T (id INT)",
+        "CREATE OR REPLACE EXTERNAL TABLE t (id INT) STORED AS CSV LOCATION 'none.csv'",
+    ] {
+        assert!(shop.run(create).unwrap_err().contains("already has a table"), "{create}");
+    }
 }

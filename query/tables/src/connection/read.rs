@@ -347,6 +347,7 @@ impl Connection {
         if let EngineStatement::Statement(sql) = statement {
             names::check_views(sql, session.views_mut(), &view.transaction.catalog)?;
         }
+        temporary::check_name(session, statement, &view.transaction.catalog)?;
         names::resolve(&mut attached.statement, &view.transaction.catalog, target);
         rewrite_dump(&mut attached.statement)?;
         name_calls(&mut attached.statement)?;

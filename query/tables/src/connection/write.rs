@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use datafusion::arrow::datatypes::DataType;
 use datafusion::sql::parser::Statement as EngineStatement;
-use datafusion::sql::sqlparser::ast::{CreateTable, ObjectName, ObjectType, Statement as Sql};
+use datafusion::sql::sqlparser::ast::{CreateTable, ObjectName, Statement as Sql};
 use pyralog_client::{Permission, Rights};
 use pyralog_engine::failure::Failure;
 use pyralog_engine::search::definition::search_index;
@@ -17,7 +17,7 @@ use super::attempts::Attempts;
 use super::read::query_statement;
 use super::{Connection, Interface, State, View};
 use crate::catalog::{Fill, Model, Privilege, Table};
-use crate::change::{Action, Change, Clauses, listed_slots};
+use crate::change::{Action, Change, listed_slots};
 use crate::copy::{CopyFrom, CopyParser};
 use crate::databases::{DEFAULT_DATABASE, DatabaseOptions, OpenDatabase};
 use crate::ddl::Ddl;
@@ -29,7 +29,7 @@ use crate::feed::{self, create_feed_log};
 use crate::graph::call::statement_arguments;
 use crate::provider::TableScan;
 use crate::search::SearchFiles;
-use crate::statement::Command;
+use crate::statement::{Command, changed_tables};
 use crate::writer::Writer;
 
 /// The source of the data of `COPY … FROM`.
@@ -62,17 +62,12 @@ impl CopyInput for CopyFile {
 }
 
 /// Returns the tables that a statement changes, if it can also apply to logs, views or temporary tables.
-fn targets(sql: &Sql) -> Option<Vec<&ObjectName>> {
+fn targets<'s>(session: &Session, sql: &'s Sql) -> Option<Vec<&'s ObjectName>> {
+    let tables = Some(changed_tables(sql)).filter(|it| !it.is_empty());
     match sql {
-        Sql::Drop { object_type: ObjectType::Table, names, .. } => Some(names.iter().collect()),
         Sql::Analyze(analyze) => Some(analyze.table_name.iter().collect()),
-        Sql::Insert(insert)
-            if let datafusion::sql::sqlparser::ast::TableObject::TableName(table) =
-                &insert.table =>
-        {
-            Some(vec![table])
-        }
-        other => Clauses::of(other).map(|clauses| vec![clauses.table]),
+        Sql::Drop { .. } | Sql::Insert(_) | Sql::Update(_) | Sql::Delete(_) => tables,
+        _ => tables.filter(|it| session.is_temporary(it[0])),
     }
 }
 
@@ -158,13 +153,12 @@ impl Connection {
                 ..create.clone()
             })))));
         }
-        let Some(targets) = targets(sql) else { return Ok(None) };
+        let Some(targets) = targets(session, sql) else { return Ok(None) };
         let catalog =
             self.view(state).await?.map(|view| view.transaction.catalog).unwrap_or_default();
         let is_table = |it: &&ObjectName| {
-            table_name(it).is_ok_and(|name| {
-                catalog.tables.contains_key(&name) && !session.has_table(&name.into())
-            })
+            table_name(it).is_ok_and(|it| catalog.tables.contains_key(&it))
+                && !session.is_temporary(it)
         };
         match sql {
             _ if targets.iter().any(is_table) => Ok(None),

@@ -10,10 +10,22 @@ use crate::session::{CATALOG, SCHEMA, Session};
 use crate::statement::visit;
 
 impl Session {
+    /// Returns whether a name without a schema refers to a temporary or external table.
+    #[must_use]
+    pub fn is_temporary(&self, name: &ObjectName) -> bool {
+        let (tables, mut name) = (self.temporary_tables(), name.clone());
+        tables.respell(&mut name);
+        matches!(&name.0[..], [ObjectNamePart::Identifier(it)] if tables.0.contains(&it.value))
+    }
+
+    fn temporary_tables(&self) -> Tables {
+        let schema = self.context.catalog(CATALOG).and_then(|it| it.schema(SCHEMA));
+        Tables(schema.map(|it| it.table_names()).unwrap_or_default())
+    }
+
     /// Gives each name of a temporary table the spelling with which it was created.
     pub(in crate::session) fn respell_tables(&self, statement: &mut Statement) {
-        let schema = self.context.catalog(CATALOG).and_then(|it| it.schema(SCHEMA));
-        let mut tables = Tables(schema.map(|it| it.table_names()).unwrap_or_default());
+        let mut tables = self.temporary_tables();
         if tables.0.is_empty() {
             return;
         }
