@@ -42,6 +42,7 @@ mod insert;
 mod interval;
 mod joins;
 mod json;
+mod list_text;
 mod log;
 mod materialized;
 mod mixed;

@@ -48,6 +48,7 @@ mod long_literals;
 mod mean;
 mod nans;
 mod natural;
+mod nested_casts;
 mod numbers;
 mod nvl;
 mod operands;
@@ -185,8 +186,8 @@ pub(crate) use stored_values::{convert_stored, mark_inserted};
 pub(crate) use subquery::has_subquery;
 pub(crate) use sum::sum_placeholders;
 pub(crate) use table_functions::NameTableFunctions;
-pub(crate) use text_casts::NormalizeIntervals;
 pub use text_casts::remove_interval_field;
+pub(crate) use text_casts::{NormalizeIntervals, normalize_times};
 pub(crate) use text_parts::TextParts;
 pub(crate) use time_limit::TimeLimitedOperators;
 pub(crate) use unnest::only_unnests;
@@ -237,6 +238,7 @@ pub(crate) fn all() -> Vec<Arc<dyn AnalyzerRule + Send + Sync>> {
         Arc::new(Rule("replace_rows", crate::temporary::plan_change)),
         // The collection of a call is planned separately, so it must not have passed the other rules.
         Arc::new(Rule("bind_collections", crate::search::text::bind_collections)),
+        Arc::new(nested_casts::CastParts::Explicit),
         Arc::new(Rule("order_like_input", sorted_input::rewrite)),
         Arc::new(zones::CheckTruncatedStrings),
         Arc::new(Rule("values_as_union", values::rewrite)),
@@ -262,6 +264,7 @@ pub(crate) fn all() -> Vec<Arc<dyn AnalyzerRule + Send + Sync>> {
         Arc::new(Rule("keep_integers", rounding::keep_integers)),
         Arc::new(quotients::RoundQuotients),
         Arc::new(Rule("compare_equal_values", equal_values::rewrite)),
+        Arc::new(nested_casts::CastParts::Implicit),
         Arc::new(casts::CorrectCasts),
         Arc::new(Rule("resolve_local_times", local_times::rewrite)),
         Arc::new(Rule("correct_late_times", late_times::rewrite)),

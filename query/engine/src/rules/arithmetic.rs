@@ -392,7 +392,7 @@ fn is_multiple(interval: &Expr, unit_ns: i64) -> bool {
 }
 
 /// Makes a cast to an integer round text, and a cast to a decimal use all places of a quotient.
-fn exact_cast(mut converted: Expr, schema: &DFSchema) -> Expr {
+pub(super) fn exact_cast(mut converted: Expr, schema: &DFSchema) -> Expr {
     if let Expr::Cast(Cast { expr: value, field }) | Expr::TryCast(TryCast { expr: value, field }) =
         &mut converted
     {

@@ -4,9 +4,7 @@
 use std::fmt::Display;
 use std::sync::Arc;
 
-use datafusion::arrow::array::{
-    ArrayRef, AsArray as _, BooleanArray, ListArray, StringViewArray, make_array,
-};
+use datafusion::arrow::array::{ArrayRef, AsArray as _, BooleanArray, StringViewArray, make_array};
 use datafusion::arrow::compute::kernels::cmp;
 use datafusion::arrow::compute::kernels::zip::zip;
 use datafusion::arrow::compute::{CastOptions, cast_with_options, nullif};
@@ -21,7 +19,6 @@ use datafusion::logical_expr::{Cast, Expr, ExprSchemable as _, LogicalPlan, TryC
 use datafusion::optimizer::AnalyzerRule;
 use datafusion::optimizer::analyzer::type_coercion::TypeCoercion;
 
-use super::literals::{element, with_element};
 use super::local_times::session_zone;
 use super::text_casts::{normalize_default, normalize_text};
 use super::{input_schema, rewrite_expressions};
@@ -214,21 +211,13 @@ fn rewrite(node: LogicalPlan, session_zone: Option<&str>) -> Result<LogicalPlan>
             return Ok(expr);
         };
         let to = field.data_type();
-        match value.get_type(&schema) {
-            Ok(from) if from.is_nested() && drops_zone(&from, to) => {
-                return plan_err!(
-                    "instants in a list or a struct cannot be cast to local times\ncast each of them to TIMESTAMP"
-                );
-            }
-            Ok(from)
-                if contains(to, |it| *it == DataType::Float32)
-                    && contains(&from, may_exceed_real) =>
-            {
-                **value = fitting_reals(std::mem::take(value), [from, to.clone()], is_try);
-            }
-            _ => {}
+        if *to == DataType::Float32
+            && let Ok(from) = value.get_type(&schema)
+            && (from.is_string() || matches!(from, DataType::Float64 | DataType::Decimal256(..)))
+        {
+            **value = fitting_real(std::mem::take(value), from, is_try);
         }
-        if (element(to).is_floating() || element(to).is_decimal())
+        if (to.is_floating() || to.is_decimal())
             && let Ok(from) = value.get_type(&schema)
             && let Some(exact) = convert_number(
                 value,
@@ -244,54 +233,21 @@ fn rewrite(node: LogicalPlan, session_zone: Option<&str>) -> Result<LogicalPlan>
     })
 }
 
-/// Returns whether a cast removes a zone other than UTC from a timestamp at any depth. Arrow would keep the time of day in UTC.
-fn drops_zone(from: &DataType, to: &DataType) -> bool {
-    if let (DataType::Timestamp(_, Some(zone)), DataType::Timestamp(_, None)) = (from, to) {
-        return !matches!(&**zone, "UTC" | "+00:00");
-    }
-    parts(from).iter().enumerate().any(|(index, own)| {
-        counterpart(own, index, to).is_some_and(|it| drops_zone(own.data_type(), it))
-    })
-}
-
 /// Returns the type that a cast to `to` gives to a part of a nested value.
-fn counterpart<'t>(part: &FieldRef, index: usize, to: &'t DataType) -> Option<&'t DataType> {
+pub(super) fn counterpart<'t>(
+    part: &FieldRef,
+    index: usize,
+    to: &'t DataType,
+) -> Option<&'t DataType> {
     let found = parts(to).iter().find(|it| it.name() == part.name()).or(parts(to).get(index));
     found.map(|it| it.data_type())
 }
 
-/// Applies `convert` to each scalar part of a value, with the type that a cast to `to` gives it. It must keep the part's type.
-pub(super) fn convert_parts(
-    values: &ArrayRef,
-    to: &DataType,
-    convert: &dyn Fn(&ArrayRef, &DataType) -> Result<ArrayRef>,
-) -> Result<ArrayRef> {
-    let own = parts(values.data_type());
-    if own.is_empty() {
-        return convert(values, to);
-    }
-    let data = values.to_data();
-    let mut children = data.child_data().to_vec();
-    for (index, (child, own)) in children.iter_mut().zip(own).enumerate() {
-        if let Some(to) = counterpart(own, index, to) {
-            *child = convert_parts(&make_array(child.clone()), to, convert)?.to_data();
-        }
-    }
-    Ok(make_array(data.into_builder().child_data(children).build()?))
-}
-
-fn may_exceed_real(from: &DataType) -> bool {
-    from.is_string() || matches!(from, DataType::Float64 | DataType::Decimal256(..))
-}
-
 /// Makes the numbers that a `REAL` would turn into infinity an error, or null for `TRY_CAST`.
-fn fitting_reals(value: Expr, [from, to]: [DataType; 2], is_try: bool) -> Expr {
-    let name = format!("{}fitting_{to}", if is_try { "try_" } else { "" });
-    let check = move |all: &ArrayRef, to: &DataType| -> Result<ArrayRef> {
-        if *to != DataType::Float32 || !may_exceed_real(all.data_type()) {
-            return Ok(Arc::clone(all));
-        }
-        let reals = cast_with_options(all, to, &CastOptions::default())?;
+fn fitting_real(value: Expr, from: DataType, is_try: bool) -> Expr {
+    let name = if is_try { "try_fitting_real" } else { "fitting_real" };
+    let check = conversion(name, [from.clone(), from], move |all| {
+        let reals = cast_with_options(all, &DataType::Float32, &CastOptions::default())?;
         let mut are_large = vec![false; all.len()];
         for (row, real) in reals.as_primitive::<Float32Type>().iter().enumerate() {
             // Infinity itself is spelled without digits.
@@ -302,12 +258,11 @@ fn fitting_reals(value: Expr, [from, to]: [DataType; 2], is_try: bool) -> Expr {
             return exec_err!("a number is out of range for the type REAL\nuse DOUBLE");
         }
         Ok(nullif(all, &BooleanArray::from(are_large))?)
-    };
-    conversion(&name, [from.clone(), from], move |all| convert_parts(all, &to, &check))
-        .call(vec![value])
+    });
+    check.call(vec![value])
 }
 
-/// Returns an exact conversion between a float and a decimal of more than 15 digits, or between lists of them.
+/// Returns an exact conversion between a float and a decimal of more than 15 digits.
 pub(super) fn convert_number(
     value: &Expr,
     [from, to]: [DataType; 2],
@@ -316,16 +271,13 @@ pub(super) fn convert_number(
     use DataType::{Decimal128, Decimal256, Float64};
     // The simplifier changes the type of a product with zero.
     let typed = if from.is_decimal() { cast(value.clone(), from.clone()) } else { value.clone() };
-    let function = match (element(&from), element(&to)) {
-        _ if from.is_nested() != to.is_nested() => return None,
+    let function = match (&from, &to) {
         // Arrow divides two rounded floats, and turns 1.5 with 44 decimal places into 1.4999999999999998.
-        (&(Decimal128(16.., scale @ 0..=22) | Decimal256(16.., scale @ 0..=22)), Float64)
-            if !from.is_nested() =>
-        {
+        (&(Decimal128(16.., scale @ 0..=22) | Decimal256(16.., scale @ 0..=22)), Float64) => {
             conversion("nearest_double", [from, to], move |it| Ok(nearest_doubles(it, scale)))
         }
         (Decimal128(16.., _) | Decimal256(16.., _), float) if float.is_floating() => {
-            return Some(cast(value.clone(), with_element(&from, &DataType::Utf8)));
+            return Some(cast(value.clone(), DataType::Utf8));
         }
         (Float64, &(Decimal128(16.., scale) | Decimal256(16.., scale))) => {
             let name = format!("{}shortest_{to}", if options.safe { "try_" } else { "" });
@@ -359,11 +311,6 @@ fn shortest_decimals(
     (to, scale): (&DataType, i8),
     options: &CastOptions<'_>,
 ) -> Result<ArrayRef> {
-    if let DataType::List(item) = to {
-        let (_, offsets, values, nulls) = all.as_list::<i32>().clone().into_parts();
-        let values = shortest_decimals(&values, (item.data_type(), scale), options)?;
-        return Ok(Arc::new(ListArray::try_new(Arc::clone(item), offsets, values, nulls)?));
-    }
     let doubles = all.as_primitive::<Float64Type>();
     let exact_end = 10_f64.powi(f64::DIGITS.cast_signed() - i32::from(scale));
     let is_long = |it: f64| it.is_finite() && it.abs() >= exact_end;

@@ -29,7 +29,8 @@ pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
             Expr::ScalarFunction(call) => correct_call(call, &schema),
             Expr::Cast(Cast { expr: value, field })
             | Expr::TryCast(TryCast { expr: value, field }) => {
-                correct_cast(value, field.data_type(), &schema)
+                correct_cast(value, field.data_type(), &schema);
+                false
             }
             Expr::WindowFunction(call) => {
                 if !range_offsets(&mut call.params.window_frame).is_empty() {
@@ -68,12 +69,11 @@ fn correct_call(call: &mut ScalarFunction, schema: &DFSchema) -> bool {
     false
 }
 
-/// Corrects the operand of a cast. Returns whether its result needs a guard.
-fn correct_cast(value: &mut Expr, to: &DataType, schema: &DFSchema) -> bool {
-    match element(to) {
-        // Other rules convert the local times that are not in a list.
-        DataType::Timestamp(_, Some(_)) => return to.is_nested() && is_local(value, schema),
-        local if to.is_nested() && local.is_temporal() => guard(value, schema),
+/// Corrects the operand of a cast.
+fn correct_cast(value: &mut Expr, to: &DataType, schema: &DFSchema) {
+    match to {
+        // Other rules convert local times.
+        DataType::Timestamp(_, Some(_)) => {}
         local if local.is_temporal() => shift(value, schema),
         _ if to.is_string() => {
             wrap(value, "instant_text", Some(DataType::Utf8), schema, |times| {
@@ -85,7 +85,6 @@ fn correct_cast(value: &mut Expr, to: &DataType, schema: &DFSchema) -> bool {
         }
         _ => {}
     }
-    false
 }
 
 /// Returns whether a value, or the elements of a list, may be local times.

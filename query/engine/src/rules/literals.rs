@@ -212,7 +212,7 @@ impl ExactValues<'_> {
             Expr::ScalarFunction(it) => self.rounded(it),
             Expr::Cast(Cast { expr: value, field })
             | Expr::TryCast(TryCast { expr: value, field })
-                if (field.data_type().is_integer()
+                if (element(field.data_type()).is_integer()
                     || element(field.data_type()).is_decimal()
                     || field.data_type().is_string() && is_long_literal(value))
                     && let Some(exact) = self.of(value) =>

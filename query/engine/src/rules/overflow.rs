@@ -4,7 +4,7 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
-use datafusion::arrow::array::{ArrayRef, AsArray as _, ListArray, StringViewArray};
+use datafusion::arrow::array::{ArrayRef, AsArray as _, StringViewArray};
 use datafusion::arrow::compute::kernels::{cmp, numeric};
 use datafusion::arrow::compute::{CastOptions, cast_with_options};
 use datafusion::arrow::datatypes::{
@@ -47,7 +47,6 @@ pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
         {
             **expr = nearest_integer(std::mem::take(&mut **expr), &from);
         }
-        round_elements(&mut expr, &schema);
         Ok(match expr {
             Expr::BinaryExpr(BinaryExpr {
                 left,
@@ -130,32 +129,12 @@ pub(super) fn nearest_integer(value: Expr, data_type: &DataType) -> Expr {
         return value;
     }
     let types = [DataType::Float64, DataType::Float64];
-    conversion("round_ties_even", types, round_doubles).call(vec![cast(value, DataType::Float64)])
-}
-
-/// Rounds the doubles of a list that is cast to a list of integers.
-fn round_elements(expr: &mut Expr, schema: &DFSchema) {
-    fn innermost(data_type: &DataType) -> &DataType {
-        if let DataType::List(item) = data_type { innermost(item.data_type()) } else { data_type }
-    }
-    if let Expr::Cast(Cast { expr: list, field }) | Expr::TryCast(TryCast { expr: list, field }) =
-        expr
-        && innermost(field.data_type()).is_integer()
-        && let Ok(from @ DataType::List(_)) = list.get_type(schema)
-        && *innermost(&from) == DataType::Float64
-    {
-        let round = conversion("round_ties_even", [from.clone(), from], round_doubles);
-        **list = round.call(vec![std::mem::take(&mut **list)]);
-    }
-}
-
-fn round_doubles(values: &ArrayRef) -> Result<ArrayRef> {
-    let Some(lists) = values.as_list_opt::<i32>() else {
-        let doubles = values.as_primitive::<Float64Type>();
-        return Ok(Arc::new(doubles.unary::<_, Float64Type>(f64::round_ties_even)));
-    };
-    let (item, offsets, values, nulls) = lists.clone().into_parts();
-    Ok(Arc::new(ListArray::try_new(item, offsets, round_doubles(&values)?, nulls)?))
+    let round = conversion("round_ties_even", types, |all| {
+        Ok(Arc::new(
+            all.as_primitive::<Float64Type>().unary::<_, Float64Type>(f64::round_ties_even),
+        ))
+    });
+    round.call(vec![cast(value, DataType::Float64)])
 }
 
 /// Rounds the numbers of a mixed value like doubles, so that one stray string in a column does not change its casts.

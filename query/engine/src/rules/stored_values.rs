@@ -107,7 +107,7 @@ fn convert(value: &mut Expr, schema: &DFSchema, zone: &str, warn: &dyn Fn(String
                 if from.is_numeric() && to.is_temporal() || from.is_temporal() && to.is_numeric() {
                     warn(UNITS.to_owned());
                 }
-                // Only the casts of scalars and lists are corrected to round.
+                // The literals in a struct are plain doubles, so their digits may already differ.
                 if from != *to && contains(&from, |it| matches!(it, DataType::Struct(_))) {
                     forbid_rounding(outer, from);
                 }

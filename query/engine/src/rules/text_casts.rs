@@ -12,12 +12,12 @@ use datafusion::arrow::compute::kernels::cast_utils::{
     parse_interval_month_day_nano, string_to_datetime,
 };
 use datafusion::arrow::datatypes::{DataType, IntervalMonthDayNano};
+use datafusion::arrow::error::ArrowError;
 use datafusion::common::{DFSchema, Result};
 use datafusion::logical_expr::expr::WindowFunction;
 use datafusion::logical_expr::{Expr, ExprSchemable as _, cast};
 use datafusion::sql::sqlparser::ast::{self, VisitorMut};
 
-use super::casts::{contains, convert_parts};
 use super::constant;
 use crate::function::conversion;
 use crate::interval::{format_interval, parse_interval, parse_interval_to};
@@ -60,20 +60,6 @@ pub(super) fn normalize_text(
             )
         }
         DataType::Time32(_) | DataType::Time64(_) => (CLOCK.into(), Box::new(clock)),
-        _ if contains(to, is_read_from_digits) => {
-            if let Some(from) = value
-                .get_type(schema)
-                .ok()
-                .filter(|it| it.is_nested() && contains(it, DataType::is_string))
-            {
-                let (name, to) = (format!("normalize_for_{to}"), to.clone());
-                let convert = conversion(&name, [from.clone(), from], move |it| {
-                    convert_parts(it, &to, &normalize_part)
-                });
-                *value = convert.call(vec![std::mem::take(value)]);
-            }
-            return Ok(());
-        }
         _ => return Ok(()),
     };
     if value.get_type(schema).is_ok_and(|it| it.is_string())
@@ -114,17 +100,6 @@ fn is_read_from_digits(to: &DataType) -> bool {
     matches!(to, DataType::Interval(_) | DataType::Time32(_) | DataType::Time64(_))
 }
 
-/// Normalizes a part of a list or a struct, if it is text that becomes an interval or a time.
-fn normalize_part(values: &ArrayRef, to: &DataType) -> Result<ArrayRef> {
-    let from = values.data_type();
-    if !from.is_string() || !is_read_from_digits(to) {
-        return Ok(Arc::clone(values));
-    }
-    let normalize = if matches!(to, DataType::Interval(_)) { interval_with_units } else { clock };
-    let texts = normalize_all(&compute::cast(values, &DataType::Utf8View)?, &normalize);
-    Ok(compute::cast(&texts, from)?)
-}
-
 /// Returns a call of each normalization that does not depend on a time zone.
 pub(super) fn normalizations() -> [Expr; 4] {
     let all: [(_, Normalizer); 4] = [
@@ -140,6 +115,14 @@ fn normalized(name: &str, normalize: Normalizer, text: Expr) -> Expr {
     let types = [DataType::Utf8View, DataType::Utf8View];
     conversion(name, types, move |all| Ok(normalize_all(all, &normalize)))
         .call(vec![cast(text, DataType::Utf8View)])
+}
+
+/// Normalizes values that become timestamps outside a plan, if they are text.
+pub(crate) fn normalize_times(values: &ArrayRef) -> Result<ArrayRef, ArrowError> {
+    if !values.data_type().is_string() {
+        return Ok(Arc::clone(values));
+    }
+    Ok(normalize_all(&compute::cast(values, &DataType::Utf8View)?, &time))
 }
 
 fn normalize_all(all: &ArrayRef, normalize: &dyn Fn(&str) -> Option<String>) -> ArrayRef {

@@ -29,6 +29,7 @@ mod materialized;
 mod memory;
 mod names;
 mod neighbors;
+mod nested_casts;
 mod optimizer;
 mod padding;
 mod parsers;

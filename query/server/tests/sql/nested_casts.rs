@@ -1,0 +1,58 @@
+//! Casts of lists and structs, and of text to lists.
+
+use crate::files::Local;
+
+#[test]
+fn each_part_is_cast_like_a_single_value() {
+    for zone in ["UTC", "Europe/Berlin"] {
+        let mut local = Local::new();
+        local.csv(&format!("SET TIME ZONE '{zone}'"));
+        for (value, to) in [
+            ("2.5::DOUBLE", "INT"),
+            ("2.5::DECIMAL(4, 1)", "INT"),
+            ("'2.5'", "INT"),
+            ("'x'", "INT"),
+            ("'1e2'", "DECIMAL(10, 2)"),
+            ("1e300::DOUBLE", "REAL"),
+            ("1.5::DECIMAL(60, 44)", "DOUBLE"),
+            ("123456789012345.67::DOUBLE", "DECIMAL(38, 6)"),
+            ("TIMESTAMP '2026-01-01 10:00:00.9'", "TIMESTAMP(0)"),
+            ("TIMESTAMP '2026-01-01 10:00:00'", "TEXT"),
+            ("TIMESTAMP '2026-03-29 02:30:00'", "TIMESTAMPTZ"),
+            ("TIMESTAMPTZ '2026-07-01 23:30:00Z'", "TIMESTAMP"),
+            ("TIMESTAMPTZ '2150-07-01 22:30:00Z'", "DATE"),
+            ("'2026-01-01 10:00'", "TIMESTAMP"),
+            ("INTERVAL '90 minutes'", "TEXT"),
+            ("'90'", "INTERVAL"),
+            ("'0930'", "TIME"),
+        ] {
+            let mut select =
+                |it: String| local.csv(&format!("SELECT {it} AS x FROM (SELECT {value} AS v)"));
+            let single = select(format!("TRY_CAST(v AS {to})"));
+            assert!(!single.starts_with("error"), "{single}");
+            for nested in [
+                format!("(TRY_CAST([NULL, v] AS {to}[]))[2]"),
+                format!("(TRY_CAST([[v]] AS {to}[][]))[1][1]"),
+                format!("get_field(TRY_CAST({{'a': 1, 'b': v}} AS STRUCT<b {to}, a INT>), 'b')"),
+            ] {
+                assert_eq!(select(nested.clone()), single, "{nested} of {value} in {zone}");
+            }
+        }
+    }
+    assert_eq!(Local::new().csv("SELECT ([2.5]::INT[])[1] AS x"), "x\n3\n");
+}
+
+#[test]
+fn text_is_read_as_a_list() {
+    let mut local = Local::new();
+    local.write("t.csv", "id,tags\n1,\"[\"\"a\"\",\"\"b\"\"]\"\n2,\"{b,c}\"\n3,['b']\n4,\n5,[]\n");
+    for (query, expected) in [
+        ("count(*) AS x FROM '@/t.csv' WHERE 'b' = ANY(tags::TEXT[])", "3"),
+        ("count(tag) AS x FROM '@/t.csv', unnest(tags::TEXT[]) AS u(tag)", "5"),
+        ("('[[1, 2], [3.5]]'::INT[][])[2][1] AS x", "4"),
+        ("TRY_CAST('a' AS TEXT[]) IS NULL AS x", "true"),
+    ] {
+        assert_eq!(local.csv(&format!("SELECT {query}")), format!("x\n{expected}\n"), "{query}");
+    }
+    assert!(local.csv("SELECT 'a'::TEXT[]").contains("is not a list"));
+}
