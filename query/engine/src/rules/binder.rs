@@ -16,6 +16,7 @@ use datafusion::sql::sqlparser::ast::{
     Query, TableFactor, TableObject, UpdateTableFromKind, VisitMut, VisitorMut,
 };
 
+use super::qualifiers::subscript;
 use super::selects::quoted;
 use crate::statement::{call, dotted, visit};
 use crate::walk::walk_mut;
@@ -85,12 +86,29 @@ impl Binder<'_> {
 
     /// Binds a name that may have several parts. Returns its column, unless it selects a nested field.
     fn name(&mut self, parts: &mut [Ident]) -> Option<Column> {
-        // The position of the column: after a table, first, or after a table with its schema and catalog.
-        let (at, column) = [1, 0, 2, 3].into_iter().find_map(|at| {
+        let (at, column) = self.locate(parts)?;
+        (at + 1 == parts.len()).then_some(column)
+    }
+
+    /// Works like [`Self::name`], but returns the position of the column: after a table, first, or after a table with its schema and catalog.
+    fn locate(&mut self, parts: &mut [Ident]) -> Option<(usize, Column)> {
+        [1, 0, 2, 3].into_iter().find_map(|at| {
             let (qualifiers, name) = parts.get_mut(..=at)?.split_at_mut(at);
             Some((at, self.column(qualifiers.last_mut(), &mut name[0])?))
-        })?;
-        (at + 1 == parts.len()).then_some(column)
+        })
+    }
+
+    /// Binds a name with dots. The planner finds the nested fields of an outer column only by subscripts.
+    fn dotted(&mut self, expr: &mut Expr, is_moved: bool) {
+        if let Expr::CompoundIdentifier(parts) = expr
+            && let Some((0, _)) = self.locate(parts)
+            && (is_moved
+                || self.scopes.last().is_some_and(|it| it.find(None, &parts[0]).is_empty()))
+        {
+            let access_chain = parts.drain(1..).map(subscript).collect();
+            let root = Box::new(Expr::Identifier(parts.remove(0)));
+            *expr = Expr::CompoundFieldAccess { root, access_chain };
+        }
     }
 
     fn column(&mut self, table: Option<&mut Ident>, name: &mut Ident) -> Option<Column> {
@@ -185,7 +203,16 @@ impl Binder<'_> {
                     *expr = value;
                 }
             }
-            Expr::CompoundIdentifier(parts) => drop(self.name(parts)),
+            Expr::CompoundIdentifier(_) => self.dotted(expr, false),
+            // The elements of the row are moved into the subquery later.
+            Expr::InSubquery { expr: row, .. } => {
+                if let Expr::Tuple(elements) = &mut **row {
+                    for element in elements {
+                        self.dotted(element, true);
+                    }
+                }
+                return false;
+            }
             Expr::CompoundFieldAccess { root, access_chain } => self.access(root, access_chain),
             Expr::Lambda(it) => {
                 let parameters = it.params.iter().map(|it| Column::unqualified(&it.name.value));

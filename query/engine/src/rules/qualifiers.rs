@@ -97,7 +97,7 @@ fn outer_schema(
         .then(|| name.iter().nth_back(1).cloned().unwrap_or_else(|| Ident::with_quote('"', OUTER)))
 }
 
-fn subscript(field: Ident) -> AccessExpr {
+pub(super) fn subscript(field: Ident) -> AccessExpr {
     let index = Expr::value(Value::SingleQuotedString(field.value));
     AccessExpr::Subscript(Subscript::Index { index })
 }

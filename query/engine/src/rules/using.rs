@@ -28,6 +28,8 @@ use crate::statement::{binary, call, dotted, visit};
 /// The unknown name in a trial statement, and the start of the names of the tables that separate its other tables.
 const TRIAL: &str = "$trial";
 
+const NO_SHARED_COLUMN: &str = "the sides of a NATURAL JOIN have no column in common, so it returns all pairs of rows: name their columns with AS";
+
 /// Rewrites the joins of each `SELECT`. `*` has a shared column in its left position, as in `DuckDB`. In a statement on tables, it
 /// has the shared columns first, as in `PostgreSQL`.
 ///
@@ -37,6 +39,7 @@ pub(crate) async fn merge_using_columns<F: Future<Output = Result<LogicalPlan>>>
     statement: &mut Statement,
     is_on_tables: bool,
     plan: impl Fn(Statement) -> F,
+    warn: impl Fn(String),
 ) -> Result<()> {
     visit(statement, &mut NamedJoins);
     // A trial can fail because of a `SELECT` that is planned earlier and has not been rewritten yet, so it is repeated later.
@@ -53,7 +56,7 @@ pub(crate) async fn merge_using_columns<F: Future<Output = Result<LogicalPlan>>>
         }
         match tables {
             Ok(tables) => {
-                let joins = Joins { tables: tables.into_iter(), is_on_tables };
+                let joins = Joins { tables: tables.into_iter(), is_on_tables, warn: &warn };
                 with_pending(statement, skipped, |select, order| joins.rewrite(select, order))
                     .transpose()?;
                 (skipped, first_error) = (0, None);
@@ -272,13 +275,14 @@ fn separate_sides(items: &mut [SelectItem], columns: &[JoinColumn]) {
 }
 
 /// Rewrites the joins of one `SELECT`.
-struct Joins {
+struct Joins<'a> {
     /// The columns of each table that has not been visited yet.
     tables: std::vec::IntoIter<Vec<Column>>,
     is_on_tables: bool,
+    warn: &'a dyn Fn(String),
 }
 
-impl Joins {
+impl Joins<'_> {
     fn rewrite(mut self, select: &mut Select, order: &mut Option<OrderBy>) -> Result<()> {
         // The condition of each join sees only some of the columns.
         let (mut from, mut columns) = (std::mem::take(&mut select.from), Vec::new());
@@ -391,7 +395,7 @@ impl Joins {
         for name in &names {
             let [a, b] = [find(left, name)?, left.len() + find(right, name)?];
             let (left, right) = (&left[a], &right[b - left.len()]);
-            if !is_of_logs || !SYSTEM.contains(&&*name.value) {
+            if !is_of_logs || !is_built_in(&name.value) {
                 equalities.push(binary(left.value(), BinaryOperator::Eq, right.value()));
             }
             let merged = left.merged(&kind, right);
@@ -404,10 +408,19 @@ impl Joins {
             }
         }
         let all = equalities.into_iter().reduce(|a, b| binary(a, BinaryOperator::And, b));
+        if all.is_none() && !self.is_on_tables {
+            (self.warn)(NO_SHARED_COLUMN.to_owned());
+        }
         *constraint = JoinConstraint::On(all.unwrap_or_else(|| Expr::value(Value::Boolean(true))));
         let others = columns.into_iter().enumerate().filter(|it| !removed.contains(&it.0));
         Ok(first.into_iter().chain(others.map(|it| it.1)).collect())
     }
+}
+
+/// Returns whether a column is a built-in one of a log. In a subquery with a join, those of the second log are named like `_offset:1`.
+fn is_built_in(name: &str) -> bool {
+    let numbered = name.rsplit_once(':').filter(|it| it.1.parse::<usize>().is_ok());
+    SYSTEM.contains(&numbered.map_or(name, |it| it.0))
 }
 
 /// Returns the items that `*` stands for.

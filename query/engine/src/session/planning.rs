@@ -144,11 +144,13 @@ impl Session {
         rewrite: Option<&StatementRewrite>,
     ) -> Result<LogicalPlan> {
         visit(&mut statement, &mut rules::NameMatchedItems);
+        let warnings = self.warnings.read(Clone::clone);
         let plain = Box::pin(self.plan_corrected(state.clone(), statement.clone(), rewrite, false));
         let plain = plain.await;
         if !rules::needs_field_names(&mut statement, &plain) {
             return plain;
         }
+        self.warnings.change(|all| *all = warnings);
         let named = Box::pin(self.plan_corrected(state, statement, rewrite, true)).await;
         named.or_else(|error| plain.map_err(|_| error))
     }
@@ -183,7 +185,7 @@ impl Session {
             state = time_zone::implied_for(&state, &mut statement)?.unwrap_or(state);
         }
         let plan = |statement| Box::pin(self.plan_names(&state, statement, rewrite, names_fields));
-        rules::merge_using_columns(&mut statement, is_on_tables, plan).await?;
+        rules::merge_using_columns(&mut statement, is_on_tables, plan, |it| self.warn(it)).await?;
         rules::prefer_input_columns(&mut statement, plan).await?;
         let is_rewritten = written.as_ref() != Some(&statement);
         let plan = plan(statement).await?;

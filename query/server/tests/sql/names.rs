@@ -266,3 +266,34 @@ fn a_natural_join_matches_expressions_by_their_text() {
         assert_eq!(run(query).0, expected, "{query}");
     }
 }
+
+#[test]
+fn a_natural_join_without_common_columns_causes_a_warning() {
+    let (rows, warnings) = run("SELECT count(*) FROM (SELECT id::INT FROM p) a NATURAL JOIN q");
+    assert!(rows == "4" && warnings.contains("no column in common"), "{rows} {warnings}");
+    let query = "SELECT count(*) FROM (SELECT m.id FROM p) a NATURAL JOIN q";
+    assert_eq!(run(query), ("0".into(), String::new()));
+}
+
+#[test]
+fn a_natural_join_ignores_the_built_in_columns_of_joined_logs() {
+    let shop = Shop::new("");
+    for (log, field) in [("p", "x"), ("q", "y"), ("r", "z")] {
+        shop.served.fill(log, 1, [&*format!("{{\"k\":1,\"{field}\":5}}")]);
+    }
+    let query =
+        "WITH v AS (SELECT * FROM p JOIN q USING (k)), w AS (SELECT * FROM p JOIN r USING (k))
+                 SELECT x + y + z AS n FROM v NATURAL JOIN w";
+    shop.check(query, "n\n15\n");
+}
+
+#[test]
+fn a_subquery_sees_the_nested_fields_of_its_outer_query() {
+    for condition in [
+        "(m.id, id) IN (SELECT 7, 1)",
+        "EXISTS (SELECT 1 FROM q WHERE v = M.id + 13)",
+        "(SELECT count(*) FROM q WHERE v > m.id) = 2",
+    ] {
+        assert_eq!(run(&format!("SELECT id FROM p WHERE {condition}")).0, "1", "{condition}");
+    }
+}
