@@ -29,7 +29,7 @@ use pyralog_zarr::StoreWriter;
 
 use crate::bridge::{blocking, run_blocking};
 use crate::failure::Failure;
-use crate::file::{extension, format_extension, insert_directory, redirected};
+use crate::file::{InsertTarget, extension, format_extension};
 use crate::found::Tables;
 use crate::limits::{EXPORT_BLOCK_BYTES, RENAME_BYTES_MAX};
 use crate::padded::Form;
@@ -60,14 +60,14 @@ enum Compression {
 }
 
 /// What an [`Export`] changes.
-#[derive(Clone, Copy, PartialEq)]
+#[derive(PartialEq)]
 enum Target {
     /// A file or a Zarr store, which is replaced as a whole.
     File,
     /// A directory, in which the files of an earlier `COPY` are replaced.
     Directory,
-    /// The directory of an external table, which gets further files.
-    Table,
+    /// The directory of an external table, which gets further files with this name. In it, `*` stands for a unique part.
+    Table(String),
 }
 
 /// A `COPY` or an `INSERT` in progress. Dropping it leaves the target unchanged.
@@ -181,10 +181,15 @@ impl Export {
             }
             (LogicalPlan::Dml(insert), _) if insert.op == WriteOp::Insert(InsertOp::Append) => {
                 let table = source_as_provider(&insert.target)?;
-                let Some(directory) = insert_directory(&*table) else { return Ok(None) };
-                let (export, staged) =
-                    Self::new(ExportFormat::default(), Target::Table, directory, &context.state())?;
-                insert.target = provider_as_source(redirected(&*table, staged)?);
+                let Some(table) = InsertTarget::of(&*table) else { return Ok(None) };
+                let (directory, name) = table.location()?;
+                let (export, staged) = Self::new(
+                    ExportFormat::default(),
+                    Target::Table(name),
+                    directory,
+                    &context.state(),
+                )?;
+                insert.target = provider_as_source(table.redirected(staged)?);
                 Ok(Some(export))
             }
             (LogicalPlan::Analyze(analyze), format) => {
@@ -224,6 +229,10 @@ impl Export {
         let location = ListingTableUrl::parse(&copy.output_url)?;
         if location.get_glob().is_some() {
             return plan_err!("the target of COPY cannot contain *, ? or [");
+        } else if copy.output_url.starts_with("~/") {
+            return plan_err!(
+                "`~` does not stand for the home directory here\nwrite the full path"
+            );
         }
         let is_directory = !copy.partition_by.is_empty()
             || format.zarr.is_none()
@@ -261,7 +270,7 @@ impl Export {
         plan: LogicalPlan,
         sink: &mut impl Sink,
     ) -> Result<usize, Stopped> {
-        let (LogicalPlan::Copy(copy), Target::File) = (plan, self.target) else {
+        let (LogicalPlan::Copy(copy), Target::File) = (plan, &self.target) else {
             let text = "COPY writes Safetensors to one file and Zarr to one store, without PARTITIONED BY or EXPLAIN ANALYZE";
             return Err(Failure::usage(text).into());
         };
@@ -309,8 +318,11 @@ impl Export {
         }
         self.delete(&old).await?;
         let Some(local) = self.local.take() else { return Ok(()) };
-        let publish =
-            if self.target == Target::Table { LocalStaging::append } else { LocalStaging::publish };
+        let publish = if matches!(self.target, Target::Table(_)) {
+            LocalStaging::append
+        } else {
+            LocalStaging::publish
+        };
         Ok(blocking(move || publish(local)).await?)
     }
 
@@ -329,16 +341,18 @@ impl Export {
     }
 
     fn finished_path(&self, file: &ObjectMeta) -> Result<ObjectPath> {
-        let path = relative(&file.location, &self.encoded);
-        match self.target {
-            Target::File => return Ok(self.finished.clone()),
-            Target::Table => return Ok(ObjectPath::parse(format!("{}/{path}", self.finished))?),
-            Target::Directory => {}
+        if self.target == Target::File {
+            return Ok(self.finished.clone());
         }
+        let path = relative(&file.location, &self.encoded);
         let (partitions, name) = path.split_at(path.rfind('/').map_or(0, |slash| slash + 1));
+        let id = name.split('.').next().unwrap_or(name);
+        if let Target::Table(name) = &self.target {
+            let name = name.replace('*', id);
+            return Ok(ObjectPath::parse(format!("{}/{partitions}{name}", self.finished))?);
+        }
         let partitions: Vec<_> = partitions.split('/').map(columns::partition_directory).collect();
         let partitions = partitions.join("/");
-        let id = name.split('.').next().unwrap_or(name);
         let compression = match self.format.compression {
             Some(Compression::Gzip) => ".gz",
             Some(Compression::Zstd) => ".zst",

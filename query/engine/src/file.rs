@@ -40,9 +40,7 @@ use crate::schema::{RecordSchema, Source, TableColumn};
 use crate::table::RecordSource;
 use crate::tensors::{SAFETENSORS, zarr_store};
 pub use cells::is_json_number;
-pub(crate) use external::{
-    ExternalTables, check_files, insert_directory, listing_table, redirected,
-};
+pub(crate) use external::{ExternalTables, InsertTarget, check_files, listing_table};
 use location::{FileLocation, is_pattern};
 pub use options::Warnings;
 use options::{Needs, ReadOptions};

@@ -33,7 +33,7 @@ use crate::failure::{Failure, explain};
 use crate::json;
 use crate::mixed::Classes;
 use crate::padded::{self, Form};
-use crate::rules::{json_warnings, result_classes, with_json_types};
+use crate::rules::{json_warnings, normalize_times, result_classes, with_json_types};
 use crate::schema::{SYSTEM, headers_type};
 use crate::session::{Session, Sink};
 use crate::statement::dotted;
@@ -52,10 +52,7 @@ impl Insert {
     ///
     /// # Errors
     /// Fails if the statement has an unsupported clause, or has `VALUES` without a column list.
-    pub(crate) fn of(
-        statement: &Statement,
-        is_table: impl Fn(&str) -> bool,
-    ) -> Result<Option<Self>, Failure> {
+    pub(crate) fn of(statement: &Statement, session: &Session) -> Result<Option<Self>, Failure> {
         let Statement::Statement(statement) = statement else { return Ok(None) };
         let SqlStatement::Insert(insert) = &**statement else { return Ok(None) };
         let Parsed { table: TableObject::TableName(table), columns, source: Some(query), .. } =
@@ -63,17 +60,21 @@ impl Insert {
         else {
             return Ok(None);
         };
-        // Any additional clause, such as `ON CONFLICT`, makes the formatted statement differ. Logs support none of
-        // them.
+        if session.view_names().any(|it| it.eq_ignore_ascii_case(&dotted(table))) {
+            return Err(Failure::usage(format!("`{table}` is a view, which is read-only")));
+        }
+        // Any additional clause, such as `ON CONFLICT`, makes the formatted statement differ. Logs and temporary tables support
+        // none of them.
         let names: Vec<String> = columns.iter().map(column_name).collect();
         let listed = columns.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
         let listed = if names.is_empty() { listed } else { format!("({listed}) ") };
         if insert.to_string() != format!("INSERT INTO {table} {listed}{query}") {
-            let failure =
-                Failure::usage("this form of INSERT is not supported: a log is append-only");
+            let failure = Failure::usage(
+                "this form of INSERT is not supported: INSERT into a log, a temporary table or an external table is append-only",
+            );
             return Err(failure.hint("INSERT INTO log (a, b) VALUES …, or SELECT …"));
         }
-        if is_table(&dotted(table)) {
+        if session.has_table_named(&dotted(table)) {
             return Ok(None);
         }
         if names.is_empty() && matches!(&*query.body, SetExpr::Values(_)) {
@@ -190,6 +191,12 @@ impl Session {
         for warning in json_warnings(&query).map_err(|error| explain(&error))? {
             self.warn(warning);
         }
+        let mut columns = query.schema().fields().iter().enumerate();
+        if columns.any(|(at, it)| {
+            insert.columns.get(at).unwrap_or(it.name()) == "_time" && it.data_type().is_numeric()
+        }) {
+            self.warn("a number in `_time` counts microseconds since 1970: convert it with to_timestamp or to_timestamp_millis".to_owned());
+        }
         let classes = result_classes(&query);
         rows.send(&log.client, (&log.name, &insert.columns), (classes, self.time_zone()), sink)
             .await
@@ -299,10 +306,11 @@ impl Columns {
         let bytes =
             |part: usize| self.system[part].map(|index| as_bytes(&column(index)?)).transpose();
         let time = DataType::Timestamp(TimeUnit::Microsecond, Some(self.zone.as_str().into()));
+        let times = |index| strict_cast(&normalize_times(&column(index)?)?, &time);
         Ok(Records {
             rows: rows.num_rows(),
             partitions: part(0, &DataType::Int64)?,
-            times: part(2, &time)?,
+            times: self.system[2].map(times).transpose()?,
             keys: bytes(3)?,
             headers: part(4, &headers_type(true))?,
             values: if self.fields.is_empty() { bytes(5)? } else { Some(self.objects(rows)?) },

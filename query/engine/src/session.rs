@@ -220,7 +220,7 @@ impl Session {
         let listing = Box::pin(self.index_listing(statement)).await?;
         let written = listing.as_ref().unwrap_or(statement);
         let statement = &self.with_views(written)?;
-        if let Some(insert) = Insert::of(statement, |name| self.has_table_named(name))? {
+        if let Some(insert) = Insert::of(statement, self)? {
             return self.insert(statement, &insert, sink).await;
         }
         if self.views.drop(statement) || Box::pin(self.change_views(statement)).await? {

@@ -5,8 +5,8 @@ use datafusion::arrow::datatypes::Field;
 use datafusion::common::TableReference;
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{
-    AssignmentTarget, CaseWhen, Expr, Insert, SetExpr, Statement as Sql, TableObject, Value,
-    helpers::attached_token::AttachedToken,
+    AssignmentTarget, CaseWhen, Expr, Insert, ObjectName, ObjectType, SetExpr, Statement as Sql,
+    TableObject, Value, helpers::attached_token::AttachedToken,
 };
 use pyralog_engine::session::Session;
 use pyralog_engine::statement::created_table;
@@ -41,12 +41,25 @@ pub(crate) fn check_targets(
     let targets = statement.changed_tables();
     let Some(name) = targets.iter().find(|it| session.is_temporary(it)) else { return Ok(()) };
     match statement.standard() {
-        Some(Sql::Insert(_) | Sql::Update(_) | Sql::Delete(_)) => Ok(()),
-        Some(Sql::Drop { .. } | Sql::Truncate(_)) if targets.len() == 1 => Ok(()),
-        Some(Sql::Drop { .. }) if targets.iter().all(|it| session.is_temporary(it)) => Ok(()),
+        Some(Sql::Insert(_) | Sql::Update(_) | Sql::Delete(_) | Sql::Drop { .. }) => Ok(()),
+        Some(Sql::Truncate(_)) if targets.len() == 1 => Ok(()),
         _ => Err(fail("0A000", format!("this statement cannot change the temporary table `{name}`"))
             .hint("use INSERT, UPDATE, DELETE, TRUNCATE or DROP TABLE, on that table alone and without a leading WITH")),
     }
+}
+
+/// Returns a statement for each table of a `DROP TABLE` that has several, if one of them is temporary.
+pub(crate) fn separate_drops(session: &Session, sql: &Sql) -> Option<Vec<Statement>> {
+    let Sql::Drop { object_type: ObjectType::Table, names: all, .. } = sql else { return None };
+    let single = |name: &ObjectName| {
+        let mut single = sql.clone();
+        if let Sql::Drop { names, .. } = &mut single {
+            *names = vec![name.clone()];
+        }
+        Statement::Statement(Box::new(single))
+    };
+    (all.len() > 1 && all.iter().any(|it| session.is_temporary(it)))
+        .then(|| all.iter().map(single).collect())
 }
 
 /// Returns the names of the temporary tables among `references` that have a wanted column.

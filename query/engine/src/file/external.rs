@@ -5,6 +5,7 @@
 
 mod columns;
 mod conversions;
+mod inserts;
 mod listings;
 
 use std::sync::Arc;
@@ -15,7 +16,7 @@ use datafusion::arrow::compute::regexp_is_match_scalar;
 use datafusion::arrow::datatypes::{DataType, Schema, SchemaRef};
 use datafusion::catalog::{Session, TableProvider, TableProviderFactory};
 use datafusion::common::tree_node::TreeNode as _;
-use datafusion::common::{Constraints, Result, internal_err, plan_err};
+use datafusion::common::{Constraints, Result, plan_err};
 use datafusion::datasource::file_format::csv::CsvFormat;
 use datafusion::datasource::listing::{
     ListingOptions, ListingTable, ListingTableConfig, ListingTableUrl,
@@ -29,6 +30,7 @@ use object_store::ObjectMeta;
 
 use columns::Columns;
 use conversions::{WithoutLoss, reject_null_partitions, scan_text};
+pub(crate) use inserts::InsertTarget;
 pub(crate) use listings::check_files;
 
 const NULL_REGEX: &str = "format.null_regex";
@@ -49,27 +51,6 @@ struct ExternalTable {
 /// Returns the `DataFusion` table that reads the files of a table, if there is one.
 pub(crate) fn listing_table(table: &dyn TableProvider) -> Option<&ListingTable> {
     table.downcast_ref::<ExternalTable>().map(|it| &it.files).or(table.downcast_ref())
-}
-
-/// Returns a table that writes the files of an external table to another directory.
-pub(crate) fn redirected(
-    table: &dyn TableProvider,
-    directory: ListingTableUrl,
-) -> Result<Arc<dyn TableProvider>> {
-    let Some(ExternalTable { files, schema, .. }) = table.downcast_ref() else {
-        return internal_err!("only an external table can be redirected");
-    };
-    let config = ListingTableConfig::new(directory)
-        .with_listing_options(files.options().clone())
-        .with_schema(Arc::new(file_schema(files)));
-    let (files, schema) = (ListingTable::try_new(config)?, Arc::clone(schema));
-    Ok(Arc::new(ExternalTable { files, schema, warnings: Vec::new() }))
-}
-
-/// Returns the directory to which an `INSERT` adds files, if the table is an external one that has a directory.
-pub(crate) fn insert_directory(table: &dyn TableProvider) -> Option<&ListingTableUrl> {
-    let files = &table.downcast_ref::<ExternalTable>()?.files;
-    files.table_paths().first().filter(|it| it.is_collection())
 }
 
 #[async_trait]

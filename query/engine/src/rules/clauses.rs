@@ -69,15 +69,20 @@ impl VisitorMut for CheckClauses<'_> {
     type Break = DataFusionError;
 
     fn pre_visit_statement(&mut self, statement: &mut Sql) -> Flow {
-        use ColumnOption::{Collation, Generated, Identity};
+        use ColumnOption::{Collation, DialectSpecific, Generated, Identity};
         if let Sql::Update(update) = statement {
             check_assignments(update)?;
         }
         let Sql::CreateTable(table) = statement else { return Continue(()) };
         let mut options = table.columns.iter().flat_map(|it| &it.options);
         reject([(
-            options.any(|it| matches!(it.option, Collation(_) | Generated { .. } | Identity(_))),
-            "GENERATED or COLLATE in a temporary table",
+            options.any(|it| {
+                matches!(
+                    it.option,
+                    Collation(_) | Generated { .. } | Identity(_) | DialectSpecific(_)
+                )
+            }),
+            "GENERATED, AUTO_INCREMENT or COLLATE in a temporary table",
         )])
     }
 

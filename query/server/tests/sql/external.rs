@@ -156,7 +156,7 @@ fn a_partition_column_that_is_not_declared_last_causes_a_warning() {
             "CREATE EXTERNAL TABLE t ({columns}) STORED AS PARQUET PARTITIONED BY (m) LOCATION '@/d/';
              INSERT INTO t SELECT 1, 2"
         ));
-        assert_eq!(local.warnings().contains("`m` follows `id`"), is_moved, "{columns}");
+        assert_eq!(local.warnings().contains("end with `m`"), is_moved, "{columns}");
     }
 }
 
@@ -273,4 +273,36 @@ fn a_failed_insert_adds_no_rows() {
         assert_eq!(local.csv("SELECT sum(n) AS n FROM t"), "n\n133333\n", "{format}");
         assert_eq!(fs::read_dir(local.path("d")).unwrap().count(), 1, "no staged files remain");
     }
+}
+
+#[test]
+fn a_table_reads_the_files_that_an_insert_adds() {
+    for (first, table) in [
+        ("1.csv.gz", "STORED AS CSV LOCATION '@/d/' OPTIONS ('format.compression' 'gzip')"),
+        ("1.csv", "STORED AS CSV LOCATION '@/d/' OPTIONS ('format.comment' '#')"),
+        ("sales_1.parquet", "(s TEXT) STORED AS PARQUET LOCATION '@/d/sales_*.parquet'"),
+        ("1.jsonl", "STORED AS JSON LOCATION '@/d/*.jsonl'"),
+    ] {
+        let sql = format!(
+            "COPY (SELECT 'a' AS s) TO '@/d/{first}'; CREATE EXTERNAL TABLE t {table};
+             INSERT INTO t VALUES ('#b'); SELECT s FROM t ORDER BY s"
+        );
+        assert_eq!(Local::new().csv(&sql), "s\n#b\na\n", "{table}");
+    }
+    for location in ["d[1]/", "d/?.csv", "one.csv"] {
+        let sql = format!(
+            "CREATE EXTERNAL TABLE t (n INT) STORED AS CSV LOCATION '@/{location}'; INSERT INTO t VALUES (1)"
+        );
+        assert!(Local::new().csv(&sql).contains("cannot add files"), "{location}");
+    }
+}
+
+#[test]
+fn surprising_partitions_cause_warnings() {
+    let mut local = Local::new();
+    local.csv("CREATE EXTERNAL TABLE t (n INT, a TEXT, b TEXT) STORED AS CSV PARTITIONED BY (b, a) LOCATION '@/d/'");
+    local.csv("INSERT INTO t VALUES (1, 'x', 'y')");
+    assert!(local.warnings().contains("end with `b`, `a`"));
+    local.csv("COPY (SELECT 2 AS n) TO '@/d/root.csv'; SELECT * FROM t");
+    assert!(local.warnings().contains("root.csv is not read"));
 }

@@ -83,7 +83,12 @@ fn a_stored_value_is_not_silently_changed() {
             "CREATE TABLE t AS SELECT {'r': 1::REAL} AS s; UPDATE t SET s = {'r': 1e39}",
             "out of range",
         ),
-        ("SET TIME ZONE 'Asia/Tokyo'; SELECT [now()]::TIMESTAMP[]", "local times"),
+        ("CREATE TABLE t (n INT AUTO_INCREMENT)", "AUTO_INCREMENT"),
+        (
+            "CREATE TABLE t (n INT); CREATE VIEW t AS SELECT 1 AS n; INSERT INTO t VALUES (2)",
+            "is a view",
+        ),
+        ("COPY (SELECT 1) TO '~/x.csv'", "home directory"),
         ("CREATE TABLE t (d DATE); INSERT INTO t VALUES (20260101)", "since 1970"),
     ] {
         let mut local = Local::new();
@@ -148,7 +153,7 @@ fn no_change_reaches_the_table_that_a_temporary_table_hides() {
         ("TRUNCATE t", true),
         ("DROP TABLE T", true),
         ("TRUNCATE u, t", false),
-        ("DROP TABLE u, t", false),
+        ("CREATE TEMP TABLE v (n INT); DROP TABLE IF EXISTS v, w, t", true),
         ("ALTER TABLE t ADD COLUMN n INT", false),
         ("WITH x AS (DELETE FROM t RETURNING id) SELECT * FROM x", false),
         ("COPY t FROM 'rows.csv'", false),
@@ -171,6 +176,8 @@ fn a_new_table_is_the_one_that_later_statements_see() {
     shop.check("SELECT sum(id) AS n FROM t", "n\n3\n");
     shop.check("SELECT id INTO TEMP u FROM t WHERE id = 2; FROM u", "id\n2\n");
     assert!(shop.run("FROM u").is_err());
+    let clash = shop.run("CREATE TEMP TABLE U AS FROM t; CREATE TABLE u AS FROM u").unwrap_err();
+    assert!(clash.contains("temporary table `u` already exists"), "{clash}");
     for create in [
         "CREATE OR REPLACE TEMP TABLE t AS FROM t",
         "CREATE TEMP TABLE IF NOT EXISTS T (id INT)",
@@ -178,4 +185,14 @@ fn a_new_table_is_the_one_that_later_statements_see() {
     ] {
         assert!(shop.run(create).unwrap_err().contains("already has a table"), "{create}");
     }
+}
+
+#[test]
+fn the_time_of_an_inserted_record_is_read_like_a_cast() {
+    let shop = Shop::new("");
+    shop.served.fill("w", 1, [r#"{"n":0}"#]);
+    shop.run("INSERT INTO w (n, _time) VALUES (1, '2020-01-01 10:00')").unwrap();
+    shop.check("SELECT _time FROM w WHERE n = 1", "2020-01-01T10:00:00Z\n");
+    let output = shop.command("INSERT INTO w (n, _time) VALUES (2, 1700000000)").output().unwrap();
+    assert!(String::from_utf8_lossy(&output.stderr).contains("counts microseconds"));
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use datafusion::arrow::datatypes::DataType;
 use datafusion::sql::parser::Statement as EngineStatement;
-use datafusion::sql::sqlparser::ast::{CreateTable, ObjectName, Statement as Sql};
+use datafusion::sql::sqlparser::ast::{CreateTable, Ident, ObjectName, Statement as Sql};
 use pyralog_client::{Permission, Rights};
 use pyralog_engine::failure::Failure;
 use pyralog_engine::search::definition::search_index;
@@ -30,6 +30,7 @@ use crate::graph::call::statement_arguments;
 use crate::provider::TableScan;
 use crate::search::SearchFiles;
 use crate::statement::{Command, changed_tables};
+use crate::temporary::separate_drops;
 use crate::writer::Writer;
 
 /// The source of the data of `COPY … FROM`.
@@ -62,12 +63,14 @@ impl CopyInput for CopyFile {
 }
 
 /// Returns the tables that a statement changes, if it can also apply to logs, views or temporary tables.
-fn targets<'s>(session: &Session, sql: &'s Sql) -> Option<Vec<&'s ObjectName>> {
+fn targets(sql: &Sql) -> Option<Vec<&ObjectName>> {
     let tables = Some(changed_tables(sql)).filter(|it| !it.is_empty());
     match sql {
         Sql::Analyze(analyze) => Some(analyze.table_name.iter().collect()),
-        Sql::Drop { .. } | Sql::Insert(_) | Sql::Update(_) | Sql::Delete(_) => tables,
-        _ => tables.filter(|it| session.is_temporary(it[0])),
+        Sql::Drop { .. } | Sql::Insert(_) | Sql::Update(_) | Sql::Delete(_) | Sql::Truncate(_) => {
+            tables
+        }
+        _ => None,
     }
 }
 
@@ -87,6 +90,12 @@ impl Connection {
         let EngineStatement::Statement(sql) = statement else {
             return session.run(statement, sink).await.map(|()| None);
         };
+        if let Some(each) = separate_drops(session, sql) {
+            for statement in &each {
+                Box::pin(self.write(session, statement, sink)).await?;
+            }
+            return Ok(None);
+        }
         if let Some(statement) = super::graph::index_statement(sql)? {
             return Box::pin(self.write(session, &statement, sink)).await;
         }
@@ -153,13 +162,21 @@ impl Connection {
                 ..create.clone()
             })))));
         }
-        let Some(targets) = targets(session, sql) else { return Ok(None) };
+        let Some(targets) = targets(sql) else { return Ok(None) };
         let catalog =
             self.view(state).await?.map(|view| view.transaction.catalog).unwrap_or_default();
-        let is_table = |it: &&ObjectName| {
-            table_name(it).is_ok_and(|it| catalog.tables.contains_key(&it))
-                && !session.is_temporary(it)
-        };
+        let is_known =
+            |it: &ObjectName| table_name(it).is_ok_and(|it| catalog.tables.contains_key(&it));
+        for name in targets.iter().filter(|it| session.is_temporary(it)) {
+            if is_known(name) {
+                session.warn(format!(
+                    "`{name}` is a temporary table, which hides the database's table"
+                ));
+            } else if state.open.is_some() && matches!(sql, Sql::Drop { .. }) {
+                session.warn(format!("a rollback does not restore the temporary table `{name}`"));
+            }
+        }
+        let is_table = |it: &&ObjectName| is_known(it) && !session.is_temporary(it);
         match sql {
             _ if targets.iter().any(is_table) => Ok(None),
             Sql::Analyze(_) if targets.is_empty() && !is_local => {
@@ -224,6 +241,9 @@ impl Connection {
         tables: &[String],
     ) -> Result<()> {
         state.open.as_ref().map(super::OpenTransaction::usable).transpose()?;
+        if let Some(name) = tables.iter().find(|it| session.is_temporary(&Ident::new(*it).into())) {
+            return Err(fail("42P07", format!("a temporary table `{name}` already exists")));
+        }
         if self.database(state).await?.is_none()
             && state.database.is_some()
             && !state.modes().is_read_only

@@ -108,15 +108,16 @@ impl Columns {
     }
 }
 
-/// Returns a warning if a partition column is declared before another column. The table has it last, which changes the meaning of positions.
+/// Returns a warning if the columns are not declared in the table's order, which ends with those of `PARTITIONED BY`.
 fn moved_partition(command: &CreateExternalTable) -> Option<String> {
-    let is_partition = |name: &&String| command.table_partition_cols.contains(name);
-    let mut names = command.schema.fields().iter().map(|it| it.name());
-    let partition = names.find(is_partition)?;
-    let stored = names.find(|it| !is_partition(it))?;
-    Some(format!(
-        "the partition column `{partition}` follows `{stored}` in SELECT * and INSERT; declare the partition columns last"
-    ))
+    let (declared, partitions) = (command.schema.fields(), &command.table_partition_cols);
+    let last = &declared[declared.len().checked_sub(partitions.len())?..];
+    last.iter().map(|it| it.name()).ne(partitions).then(|| {
+        format!(
+            "the columns of SELECT * and INSERT end with `{}`; declare the partition columns last, in that order",
+            partitions.join("`, `")
+        )
+    })
 }
 
 fn named<'a>(fields: &'a [FieldRef], name: &str) -> Option<&'a FieldRef> {

@@ -10,6 +10,7 @@ use datafusion::datasource::listing::{ListingTable, ListingTableUrl};
 use datafusion::datasource::source_as_provider;
 use datafusion::logical_expr::LogicalPlan;
 use datafusion::prelude::SessionContext;
+use object_store::ObjectMeta;
 
 use super::{ExternalTable, file_schema, list, listing_table};
 use crate::file::columnar::with_plain_encoding;
@@ -44,6 +45,18 @@ pub(crate) async fn check_files(
             check_positions(table, &context.state()).await?;
         }
         for url in table.table_paths() {
+            if let Some((column, _)) = table.options().table_partition_cols.first() {
+                let store = context.runtime_env().object_store(url)?;
+                let outside = store.list_with_delimiter(Some(url.prefix())).await?.objects;
+                let is_data =
+                    |it: &&ObjectMeta| format_extension(it.location.as_ref()).contains(&format);
+                if let Some(file) = outside.iter().find(is_data) {
+                    let name = FileLocation::listed(&store, file);
+                    warn(format!(
+                        "{name} is not read, because it is not in a directory `{column}=…`"
+                    ));
+                }
+            }
             if url.get_glob().as_ref().is_some_and(|it| it.as_str() == format!("*.{format}")) {
                 let directory = ListingTableUrl::try_new(url.get_url().clone(), None)?;
                 for file in list(&directory, "", &context.state()).await? {

@@ -1,0 +1,60 @@
+//! Decides where and how an `INSERT` writes its files, so that their table reads them.
+
+use std::sync::Arc;
+
+use datafusion::catalog::TableProvider;
+use datafusion::common::parsers::CsvQuoteStyle;
+use datafusion::common::{Result, plan_err};
+use datafusion::datasource::file_format::csv::CsvFormat;
+use datafusion::datasource::file_format::file_compression_type::FileCompressionType;
+use datafusion::datasource::listing::{ListingTable, ListingTableConfig, ListingTableUrl};
+
+use super::{ExternalTable, file_schema};
+
+/// The external table to which an `INSERT` adds files.
+pub(crate) struct InsertTarget<'a>(&'a ExternalTable);
+
+impl<'a> InsertTarget<'a> {
+    pub(crate) fn of(table: &'a dyn TableProvider) -> Option<Self> {
+        table.downcast_ref().map(Self)
+    }
+
+    /// Returns the directory of the new files, and their name, in which `*` stands for a unique part.
+    pub(crate) fn location(&self) -> Result<(&'a ListingTableUrl, String)> {
+        let (directory, format) = (&self.0.files.table_paths()[0], &self.0.files.options().format);
+        let name = match directory.get_glob() {
+            Some(pattern) => pattern.to_string(),
+            None => {
+                let compression =
+                    format.compression_type().unwrap_or(FileCompressionType::UNCOMPRESSED);
+                format!("*.{}", format.get_ext_with_compression(&compression)?)
+            }
+        };
+        if !directory.is_collection()
+            || name.matches('*').count() != 1
+            || name.contains(['?', '[', '/'])
+        {
+            return plan_err!(
+                "INSERT cannot add files to the location of this table\nuse a directory such as 'sales/', or a pattern such as 'sales/*.csv'"
+            );
+        }
+        Ok((directory, name))
+    }
+
+    /// Returns a table that writes the files to another directory.
+    pub(crate) fn redirected(&self, directory: ListingTableUrl) -> Result<Arc<dyn TableProvider>> {
+        let ExternalTable { files, schema, .. } = self.0;
+        let mut options = files.options().clone();
+        // A row that starts with the comment character would be skipped.
+        if let Some(csv) = options.format.downcast_ref::<CsvFormat>().map(CsvFormat::options)
+            && csv.comment.is_some()
+            && csv.quote_style == CsvQuoteStyle::Necessary
+        {
+            let csv = csv.clone().with_quote_style(CsvQuoteStyle::NonNumeric);
+            options.format = Arc::new(CsvFormat::default().with_options(csv));
+        }
+        let config = ListingTableConfig::new(directory).with_listing_options(options);
+        let files = ListingTable::try_new(config.with_schema(Arc::new(file_schema(files))))?;
+        Ok(Arc::new(ExternalTable { files, schema: Arc::clone(schema), warnings: Vec::new() }))
+    }
+}
