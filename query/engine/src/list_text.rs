@@ -10,7 +10,7 @@ pub(crate) fn split(text: &str) -> Option<Vec<Option<String>>> {
         return Some(elements);
     }
     loop {
-        let (element, after) = rest.split_at(element_length(rest)?);
+        let (element, after) = rest.split_at(element_length(rest, braced.is_none())?);
         elements.push(match element.trim() {
             "" => return None,
             null if null.eq_ignore_ascii_case("null") => None,
@@ -29,7 +29,7 @@ pub(crate) fn split(text: &str) -> Option<Vec<Option<String>>> {
 }
 
 /// Returns the length up to the first comma outside quotes and brackets, or `None` if these are not balanced.
-fn element_length(text: &str) -> Option<usize> {
+fn element_length(text: &str, has_tuples: bool) -> Option<usize> {
     let (mut depth, mut quote, mut starts_value) = (0_usize, None, true);
     let mut bytes = text.bytes().enumerate();
     while let Some((at, byte)) = bytes.next() {
@@ -40,10 +40,12 @@ fn element_length(text: &str) -> Option<usize> {
             (b'"' | b'\'', None) if starts_value => quote = Some(byte),
             (b'[' | b'{', None) => depth += 1,
             (b']' | b'}', None) => depth = depth.checked_sub(1)?,
+            (b'(', None) if has_tuples => depth += 1,
+            (b')', None) if has_tuples => depth = depth.checked_sub(1)?,
             (b',', None) if depth == 0 => return Some(at),
             _ => {}
         }
-        starts_value = b"[{,:".contains(&byte) || starts_value && byte.is_ascii_whitespace();
+        starts_value = b"[{(,:".contains(&byte) || starts_value && byte.is_ascii_whitespace();
     }
     (depth == 0 && quote.is_none()).then_some(text.len())
 }
@@ -85,6 +87,8 @@ mod tests {
             (r#"['it\'s', "it's", 'a\tb']"#, "it's|it's|a\tb"),
             ("[it's, b c , NULL]", "it's|b c|-"),
             (r#"{a,"b \"c\n",NULL,{1,2}}"#, r#"a|b "cn|-|{1,2}"#),
+            ("[(1, ')'), f(a,b)]", "(1, ')')|f(a,b)"),
+            ("{:),(}", ":)|("),
             ("[ ]", ""),
         ] {
             let elements = split(text).unwrap().into_iter().map(|it| it.unwrap_or("-".into()));

@@ -146,7 +146,7 @@ pub use documents::builds_json;
 pub(crate) use documents::{function_warnings, json_warnings, storage_warnings};
 pub(crate) use equal_quotients::{looks_up_quotients, searches_quotients};
 pub(crate) use facts::{OpaqueExec, join_type};
-pub(crate) use field_names::needs_field_names;
+pub(crate) use field_names::{field_name, needs_field_names};
 pub(crate) use final_types::{FinalTypes, IMPLICIT, UnifyUnions};
 pub use final_types::{is_of_doubles, mark_unions, unify_results, unify_unions};
 pub use frames::{QUOTED_OFFSET, range_offsets};

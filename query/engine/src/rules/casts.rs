@@ -172,7 +172,7 @@ fn check_places(values: &ArrayRef, to: &DataType) -> Result<()> {
     let is_struct = matches!(from, DataType::Struct(_));
     let own = parts(values.data_type()).iter().zip(values.to_data().child_data().to_vec());
     own.enumerate().try_for_each(|(index, (field, values))| {
-        let Some(to) = counterpart(field, index, to) else { return Ok(()) };
+        let Some(to) = counterpart(from, index, to) else { return Ok(()) };
         let (values, options) = (make_array(values), CastOptions::default());
         if let (true, DataType::Float64, &DataType::Decimal128(_, scale)) = (is_struct, field.data_type(), to)
             && *cast_with_options(&values, to, &options)? != *shortest_decimals(&values, (to, scale), &options)?
@@ -233,13 +233,15 @@ fn rewrite(node: LogicalPlan, session_zone: Option<&str>) -> Result<LogicalPlan>
     })
 }
 
-/// Returns the type that a cast to `to` gives to a part of a nested value.
+/// Returns the type that a cast gives to a part of a nested value, unless it drops that part.
 pub(super) fn counterpart<'t>(
-    part: &FieldRef,
+    from: &DataType,
     index: usize,
     to: &'t DataType,
 ) -> Option<&'t DataType> {
-    let found = parts(to).iter().find(|it| it.name() == part.name()).or(parts(to).get(index));
+    let named = |part: &FieldRef| parts(to).iter().find(|it| it.name() == part.name());
+    let is_by_name = parts(from).iter().any(|it| named(it).is_some());
+    let found = if is_by_name { named(&parts(from)[index]) } else { parts(to).get(index) };
     found.map(|it| it.data_type())
 }
 

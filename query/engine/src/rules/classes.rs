@@ -21,6 +21,7 @@ use datafusion::logical_expr::{
 };
 use datafusion::optimizer::AnalyzerRule;
 
+use super::casts::{counterpart, parts};
 use super::final_types::{BESIDE_MIXED, BESIDE_TEXT, IMPLICIT};
 use super::rewrite_expressions;
 use super::untyped::alternatives;
@@ -197,8 +198,18 @@ fn source_type(node: &LogicalPlan, index: usize) -> DataType {
 
 /// Returns whether a `UNION`, or a `CASE` or an `ifnull` of a node, converts numbers to plain text because another branch has text other than a literal.
 pub(crate) fn makes_numbers_text(node: &LogicalPlan) -> bool {
-    fn has_both(sources: &[DataType]) -> bool {
-        sources.iter().any(DataType::is_numeric) && sources.iter().any(DataType::is_string)
+    fn converts(result: &DataType, sources: &[DataType], classes: &Classes) -> bool {
+        if result.is_string() {
+            return sources.iter().any(DataType::is_numeric)
+                && sources.iter().any(DataType::is_string)
+                && classes.own() != TextClass::Mixed;
+        }
+        let is_struct = matches!(result, DataType::Struct(_));
+        parts(result).iter().enumerate().any(|(index, part)| {
+            let sources = sources.iter().filter_map(|it| counterpart(result, index, it).cloned());
+            let classes = if is_struct { &classes.field(part.name()) } else { classes };
+            converts(part.data_type(), &sources.collect::<Vec<_>>(), classes)
+        })
     }
     fn sources(node: &LogicalPlan, index: usize) -> Vec<DataType> {
         match node {
@@ -210,9 +221,8 @@ pub(crate) fn makes_numbers_text(node: &LogicalPlan) -> bool {
     }
     if let LogicalPlan::Union(_) = node {
         return node.schema().fields().iter().enumerate().any(|(index, field)| {
-            field.data_type().is_string()
-                && has_both(&sources(node, index))
-                && output_classes(node, index).own() != TextClass::Mixed
+            may_hold_text(field.data_type())
+                && converts(field.data_type(), &sources(node, index), &output_classes(node, index))
         });
     }
     let is_converted = |expr: &Expr| {
@@ -220,9 +230,13 @@ pub(crate) fn makes_numbers_text(node: &LogicalPlan) -> bool {
             return Ok(false);
         }
         let (scope, results) = (Scope::new(node.inputs()), alternatives(expr).into_iter());
-        Ok(expr.get_type(&scope.schema)?.is_string()
-            && has_both(&results.map(|it| scope.source_type(it)).collect::<Vec<_>>())
-            && scope.classes(expr).own() != TextClass::Mixed)
+        let result = expr.get_type(&scope.schema)?;
+        Ok(may_hold_text(&result)
+            && converts(
+                &result,
+                &results.map(|it| scope.source_type(it)).collect::<Vec<_>>(),
+                &scope.classes(expr),
+            ))
     };
     node.expressions().iter().any(|it| it.exists(is_converted).unwrap_or(false))
 }

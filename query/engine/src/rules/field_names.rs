@@ -70,6 +70,14 @@ pub(super) fn name_fields(relation: LogicalPlan) -> Result<LogicalPlan> {
     Projection::try_new(outputs, Arc::new(relation)).map(LogicalPlan::Projection)
 }
 
+/// Returns the name of the nested field that a column with the planner's name holds: `id` for `t.user[id]`, and for `t.user.id` from `unnest`.
+pub(crate) fn field_name(column: &str) -> Option<&str> {
+    let (_, path) = column.split_once('.')?;
+    let (_, name) =
+        path.strip_suffix(']').map_or(path.rsplit_once('.'), |it| it.rsplit_once('['))?;
+    Some(name)
+}
+
 /// Maps the planner's name of each nested field that a plan selects to the field's own name.
 fn selected_fields(plan: &LogicalPlan) -> BTreeMap<String, String> {
     let mut fields = BTreeMap::new();

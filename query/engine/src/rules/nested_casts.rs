@@ -12,6 +12,7 @@ use datafusion::arrow::array::{
 use datafusion::arrow::compute;
 use datafusion::arrow::datatypes::{DataType, Field, FieldRef, Schema};
 use datafusion::common::config::ConfigOptions;
+use datafusion::common::scalar::copy_array_data;
 use datafusion::common::tree_node::Transformed;
 use datafusion::common::{DFSchema, Result, exec_err, internal_err};
 use datafusion::logical_expr::execution_props::ExecutionProps;
@@ -143,7 +144,7 @@ impl Caster<'_> {
     fn of_parts(&self, from: &DataType, to: &DataType) -> Result<Option<Converter>> {
         let (mut fields, mut converters) = (parts(from).to_vec(), Vec::new());
         for (index, field) in fields.iter_mut().enumerate() {
-            if let Some(to) = counterpart(field, index, to)
+            if let Some(to) = counterpart(from, index, to)
                 && let Some(Converter { result, convert }) = self.of(field.data_type(), to)?
             {
                 let is_nullable = field.is_nullable() || self.is_try;
@@ -157,7 +158,8 @@ impl Caster<'_> {
         let result = with_parts(from, &fields);
         let own = result.clone();
         let convert = move |values: &ArrayRef| {
-            let data = values.to_data();
+            // A slice of lists still has the elements of the other rows.
+            let data = copy_array_data(&values.to_data());
             let mut children = data.child_data().to_vec();
             for (index, convert) in &converters {
                 children[*index] = convert(&make_array(children[*index].clone()))?.to_data();
@@ -193,7 +195,8 @@ fn with_parts(data_type: &DataType, fields: &[FieldRef]) -> DataType {
 fn split(texts: &ArrayRef, is_try: bool) -> Result<ArrayRef> {
     let mut lists = ListBuilder::new(StringViewBuilder::new());
     for text in compute::cast(texts, &DataType::Utf8View)?.as_string_view() {
-        match text.map(|it| (it, list_text::split(it))) {
+        // `->` gives this text for a null.
+        match text.filter(|it| *it != "null").map(|it| (it, list_text::split(it))) {
             Some((text, None)) if !is_try => {
                 return exec_err!(
                     "the text '{text:.100}' is not a list\nwrite [x] for a list of one value, or use string_to_array"

@@ -18,6 +18,7 @@ use datafusion::sql::sqlparser::ast::{
 };
 
 use super::clauses::is_same;
+use super::field_names::field_name;
 use super::selects::{
     column_name, each_own_expression, each_select, parse_select, quoted, select_from,
 };
@@ -372,6 +373,7 @@ impl Joins<'_> {
                 names.iter().map(name).collect::<Result<_>>()?
             }
             JoinConstraint::Natural => {
+                unmatched_field(left, right).into_iter().for_each(self.warn);
                 let names = left.iter().map(JoinColumn::name);
                 // The columns of tables have exact names. Others match in any case, unless the left side has both spellings.
                 let is_only = |name: &Ident| {
@@ -415,6 +417,22 @@ impl Joins<'_> {
         let others = columns.into_iter().enumerate().filter(|it| !removed.contains(&it.0));
         Ok(first.into_iter().chain(others.map(|it| it.1)).collect())
     }
+}
+
+/// Returns a warning if a `NATURAL JOIN` misses a pair of columns, because one has the planner's name for a nested field.
+fn unmatched_field(left: &[JoinColumn], right: &[JoinColumn]) -> Option<String> {
+    let is_missed = |a: &str, b: &str| {
+        let (field, other) = (field_name(a), field_name(b));
+        a != b
+            && field.or(other).is_some()
+            && field.unwrap_or(a).eq_ignore_ascii_case(other.unwrap_or(b))
+    };
+    let mut pairs =
+        left.iter().flat_map(|a| right.iter().map(move |b| (&a.position.name, &b.position.name)));
+    let (a, b) = pairs.find(|(a, b)| is_missed(a, b))?;
+    Some(format!(
+        "a NATURAL JOIN does not match `{a}` and `{b}`: name the nested field with AS where it is selected"
+    ))
 }
 
 /// Returns whether a column is a built-in one of a log. In a subquery with a join, those of the second log are named like `_offset:1`.

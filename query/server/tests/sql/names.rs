@@ -297,3 +297,20 @@ fn a_subquery_sees_the_nested_fields_of_its_outer_query() {
         assert_eq!(run(&format!("SELECT id FROM p WHERE {condition}")).0, "1", "{condition}");
     }
 }
+
+#[test]
+fn a_nested_field_that_its_name_misses_causes_a_warning() {
+    for (query, warns) in [
+        ("SELECT * FROM p WHERE id IN (SELECT id FROM t)", true),
+        ("SELECT * FROM p WHERE id IN (SELECT id FROM (SELECT unnest(m) FROM p))", true),
+        ("SELECT * FROM t NATURAL JOIN (SELECT id, 1 AS n FROM p) s", true),
+        ("SELECT p.id FROM p WHERE EXISTS (SELECT 1 FROM t WHERE n = p.id)", false),
+    ] {
+        let mut local = Local::new();
+        local.write("p.jsonl", r#"{"id":1,"m":{"id":7}}"#);
+        local
+            .csv("CREATE VIEW p AS FROM '@/p.jsonl'; CREATE TABLE t AS SELECT m.id, 1 AS n FROM p");
+        assert!(!local.csv(query).starts_with("error"), "{query}");
+        assert_eq!(!local.warnings().is_empty(), warns, "{query}");
+    }
+}

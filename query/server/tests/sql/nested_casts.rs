@@ -50,9 +50,35 @@ fn text_is_read_as_a_list() {
         ("count(*) AS x FROM '@/t.csv' WHERE 'b' = ANY(tags::TEXT[])", "3"),
         ("count(tag) AS x FROM '@/t.csv', unnest(tags::TEXT[]) AS u(tag)", "5"),
         ("('[[1, 2], [3.5]]'::INT[][])[2][1] AS x", "4"),
+        ("('{\"t\":null}' -> 't')::TEXT[] IS NULL AS x", "true"),
         ("TRY_CAST('a' AS TEXT[]) IS NULL AS x", "true"),
     ] {
         assert_eq!(local.csv(&format!("SELECT {query}")), format!("x\n{expected}\n"), "{query}");
     }
     assert!(local.csv("SELECT 'a'::TEXT[]").contains("is not a list"));
+}
+
+#[test]
+fn only_the_parts_that_remain_are_cast() {
+    for query in [
+        "get_field(u::STRUCT<n INT>, 'n') AS x FROM (SELECT {'s': 'a', 'n': '2'} AS u)",
+        "(s::INT[])[1] AS x FROM (SELECT * FROM (VALUES (['a']), (['2']), (['b'])) v(s) LIMIT 1 OFFSET 1)",
+    ] {
+        assert_eq!(Local::new().csv(&format!("SELECT {query}")), "x\n2\n", "{query}");
+    }
+}
+
+#[test]
+fn nested_numbers_that_become_text_cause_a_warning() {
+    for (query, warns) in [
+        ("SELECT tags FROM t UNION ALL SELECT n FROM t", true),
+        ("SELECT CASE WHEN n[1] > 9 THEN {'k': tags} ELSE {'k': n} END FROM t", true),
+        ("SELECT {'a': tags, 'b': n} FROM t UNION ALL SELECT {'b': n, 'a': tags} FROM t", false),
+        ("SELECT mixed FROM t UNION ALL SELECT n FROM t", false),
+    ] {
+        let mut local = Local::new();
+        local.write("t.jsonl", r#"{"tags":["a"],"n":[9],"mixed":[1,"a"]}"#);
+        assert!(!local.csv(&format!("WITH t AS (FROM '@/t.jsonl') {query}")).starts_with("error"));
+        assert_eq!(local.warnings().contains("text"), warns, "{query}");
+    }
 }

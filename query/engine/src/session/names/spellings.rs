@@ -1,4 +1,4 @@
-//! Reports the names whose letter case has chosen between two columns.
+//! Reports the names whose letter case has chosen between two columns, or that have missed a column of their subquery.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
@@ -10,7 +10,7 @@ use datafusion::logical_expr::{Expr, LogicalPlan, Operator};
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{self, VisitorMut};
 
-use crate::rules::{constraint, each_own_expression};
+use crate::rules::{constraint, each_own_expression, field_name};
 use crate::statement::{visit, wildcard_names, wildcard_options};
 
 /// The names of a statement that could have matched in another case.
@@ -20,6 +20,8 @@ pub(in crate::session) struct Spellings {
     unquoted: BTreeSet<String>,
     /// Those of them that a query with a join uses without a table.
     in_joins: BTreeSet<String>,
+    /// The names that are used without a table, in lower case.
+    unqualified: BTreeSet<String>,
 }
 
 impl Spellings {
@@ -62,11 +64,26 @@ impl Spellings {
                     |name: &str| self.unquoted.contains(name) && reads_one_spelling(node, name);
                 check_case(&is_named, input.schema().fields(), &warn);
             }
-            let check =
-                |it: &Expr| check_outer_name(it, node).map(|()| TreeNodeRecursion::Continue);
+            let check = |it: &Expr| {
+                self.missed_field(it, node).into_iter().for_each(&warn);
+                check_outer_name(it, node).map(|()| TreeNodeRecursion::Continue)
+            };
             node.apply_expressions(|it| it.apply(check))
         });
         checked.map(drop)
+    }
+
+    /// Returns a warning if a name means an outer column, although its subquery has a nested field with that name in a column.
+    fn missed_field(&self, expr: &Expr, node: &LogicalPlan) -> Option<String> {
+        let Expr::OuterReferenceColumn(_, Column { name, .. }) = expr else { return None };
+        let mut own =
+            node.inputs().into_iter().flat_map(|it| it.schema().fields()).map(|it| it.name());
+        let own = own.find(|it| field_name(it).is_some_and(|it| it.eq_ignore_ascii_case(name)))?;
+        self.unqualified.contains(&name.to_ascii_lowercase()).then(|| {
+            format!(
+                "`{name}` is a column of the outer query: write \"{own}\" for that of the subquery"
+            )
+        })
     }
 }
 
@@ -85,7 +102,10 @@ impl VisitorMut for Spellings {
 
     fn pre_visit_expr(&mut self, expr: &mut ast::Expr) -> ControlFlow<()> {
         match expr {
-            ast::Expr::Identifier(name) => self.note(std::slice::from_ref(name)),
+            ast::Expr::Identifier(name) => {
+                self.unqualified.insert(name.value.to_ascii_lowercase());
+                self.note(std::slice::from_ref(name));
+            }
             ast::Expr::CompoundIdentifier(names) => self.note(names),
             _ => {}
         }
