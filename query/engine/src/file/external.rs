@@ -29,7 +29,7 @@ use futures_util::TryStreamExt as _;
 use object_store::ObjectMeta;
 
 use columns::Columns;
-use conversions::{WithoutLoss, reject_null_partitions, scan_text};
+use conversions::{WithoutLoss, reject_unwritable, scan_text};
 pub(crate) use inserts::InsertTarget;
 pub(crate) use listings::check_files;
 
@@ -143,7 +143,7 @@ impl TableProvider for ExternalTable {
         rows: Arc<dyn ExecutionPlan>,
         operation: InsertOp,
     ) -> Result<Arc<dyn ExecutionPlan>> {
-        self.files.insert_into(state, reject_null_partitions(&self.files, rows)?, operation).await
+        self.files.insert_into(state, reject_unwritable(&self.files, rows)?, operation).await
     }
 }
 
@@ -160,7 +160,14 @@ async fn create_uncorrected(
         }
         command.options.insert(NULL_REGEX.into(), pattern);
     }
+    if command.file_type == "CSV" {
+        // Otherwise a large file would be split at line breaks, even within quotes.
+        command.options.entry("format.newlines_in_values".into()).or_insert("true".into());
+    }
     if matches!(&*command.file_type, "CSV" | "JSON") {
+        if let Some(codec) = command.locations.first().and_then(|it| compression_of(it)) {
+            command.options.entry("format.compression".into()).or_insert(codec.into());
+        }
         let mut all = command.clone();
         all.options.entry("format.schema_infer_max_rec".into()).or_insert(usize::MAX.to_string());
         if let Ok(table) = factory.create(state, &all).await {
@@ -168,6 +175,15 @@ async fn create_uncorrected(
         }
     }
     factory.create(state, &command).await
+}
+
+/// Returns the compression that the extension of a file names.
+fn compression_of(name: &str) -> Option<&'static str> {
+    match &*super::extension(name) {
+        "gz" => Some("gzip"),
+        "zst" => Some("zstd"),
+        _ => None,
+    }
 }
 
 /// Returns a regular expression for the whole cells of a CSV table that are null, unless only the empty ones are.

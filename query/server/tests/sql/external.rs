@@ -281,6 +281,7 @@ fn a_table_reads_the_files_that_an_insert_adds() {
         ("1.csv.gz", "STORED AS CSV LOCATION '@/d/' OPTIONS ('format.compression' 'gzip')"),
         ("1.csv", "STORED AS CSV LOCATION '@/d/' OPTIONS ('format.comment' '#')"),
         ("sales_1.parquet", "(s TEXT) STORED AS PARQUET LOCATION '@/d/sales_*.parquet'"),
+        ("1.csv.gz", "STORED AS CSV LOCATION '@/d/*.csv.gz'"),
         ("1.jsonl", "STORED AS JSON LOCATION '@/d/*.jsonl'"),
     ] {
         let sql = format!(
@@ -305,4 +306,27 @@ fn surprising_partitions_cause_warnings() {
     assert!(local.warnings().contains("end with `b`, `a`"));
     local.csv("COPY (SELECT 2 AS n) TO '@/d/root.csv'; SELECT * FROM t");
     assert!(local.warnings().contains("root.csv is not read"));
+}
+
+#[test]
+fn a_large_file_is_not_split_within_a_quoted_cell() {
+    let mut local = Local::new();
+    local.write("t.csv", format!("s\n\"{}\"\n", "line\n".repeat(4000)));
+    let sql = "SET datafusion.optimizer.repartition_file_min_size = 1000;
+               CREATE EXTERNAL TABLE t STORED AS CSV LOCATION '@/t.csv'; SELECT count(*) AS n FROM t";
+    assert_eq!(local.csv(sql), "n\n1\n");
+}
+
+#[test]
+fn a_table_fails_instead_of_losing_values() {
+    for (script, message) in [
+        ("CSV LOCATION '@/d/*/*.gz'; FROM t", "spans directories"),
+        ("CSV LOCATION '@/d/x/'; FROM t", "is compressed"),
+        ("JSON LOCATION '@/j/'; INSERT INTO t VALUES ('NaN'::DOUBLE)", "NaN or infinity"),
+    ] {
+        let found = Local::new().csv(&format!(
+            "COPY (SELECT 1 AS n) TO '@/d/x/1.csv.gz'; CREATE EXTERNAL TABLE t (n DOUBLE) STORED AS {script}"
+        ));
+        assert!(found.contains(message), "{script}: {found}");
+    }
 }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use datafusion::arrow::array::{ArrayRef, AsArray as _, new_null_array};
+use datafusion::arrow::array::{ArrayRef, AsArray as _, make_array, new_null_array};
 use datafusion::arrow::compute::kernels::numeric::sub;
 use datafusion::arrow::compute::{
     CastOptions, cast, cast_with_options, nullif, regexp_is_match_scalar,
@@ -12,6 +12,7 @@ use datafusion::arrow::datatypes::{
 };
 use datafusion::arrow::util::display::array_value_to_string;
 use datafusion::catalog::{Session, TableProvider as _};
+use datafusion::common::scalar::copy_array_data;
 use datafusion::common::tree_node::{Transformed, TreeNode as _};
 use datafusion::common::{Result, exec_err};
 use datafusion::datasource::listing::ListingTable;
@@ -129,20 +130,34 @@ pub(super) async fn scan_text(
     })
 }
 
-/// Makes the rows of an `INSERT` fail for a partition value that is null, which `DataFusion` would write like 0 or an empty string.
-pub(super) fn reject_null_partitions(table: &ListingTable, rows: Plan) -> Result<Plan> {
+/// Makes the rows of an `INSERT` fail for the values that `DataFusion` would change: a null partition value, which it writes like 0 or an
+/// empty string, and NaN or infinity in JSON, which it writes as null.
+pub(super) fn reject_unwritable(table: &ListingTable, rows: Plan) -> Result<Plan> {
+    let is_json = table.options().format.get_ext() == "json";
     convert_columns(rows, |field| {
         let (name, own) = (field.name().clone(), field.data_type());
-        table.options().table_partition_cols.iter().find(|it| it.0 == name)?;
-        Some(conversion(&format!("required {name}"), [own.clone(), own.clone()], move |values| {
-            if values.logical_null_count() > 0 {
+        let is_partition = table.options().table_partition_cols.iter().any(|it| it.0 == name);
+        let needs_check = is_partition || is_json && contains(own, DataType::is_floating);
+        needs_check.then(|| conversion(&format!("writable {name}"), [own.clone(), own.clone()], move |values| {
+            if is_partition && values.logical_null_count() > 0 {
                 return exec_err!(
                     "INSERT cannot write null to the partition column `{name}`\nwrite such rows with COPY … PARTITIONED BY"
                 );
+            } else if !is_partition && !are_finite(&make_array(copy_array_data(&values.to_data())))? {
+                return exec_err!("INSERT cannot write NaN or infinity to `{name}` in JSON\nwrite such rows with COPY");
             }
             Ok(Arc::clone(values))
         }))
     })
+}
+
+fn are_finite(values: &ArrayRef) -> Result<bool> {
+    if values.data_type().is_floating() {
+        let doubles = cast(values, &DataType::Float64)?;
+        return Ok(doubles.as_primitive::<Float64Type>().iter().flatten().all(f64::is_finite));
+    }
+    let parts = values.to_data().child_data().to_vec();
+    parts.into_iter().try_fold(true, |all, it| Ok(all && are_finite(&make_array(it))?))
 }
 
 /// Applies to each column of a plan the function that `convert` returns for it, if any.

@@ -10,9 +10,10 @@ use datafusion::datasource::listing::{ListingTable, ListingTableUrl};
 use datafusion::datasource::source_as_provider;
 use datafusion::logical_expr::LogicalPlan;
 use datafusion::prelude::SessionContext;
+use futures_util::TryStreamExt as _;
 use object_store::ObjectMeta;
 
-use super::{ExternalTable, file_schema, list, listing_table};
+use super::{ExternalTable, compression_of, file_schema, list, listing_table};
 use crate::file::columnar::with_plain_encoding;
 use crate::file::format_extension;
 use crate::file::location::FileLocation;
@@ -45,34 +46,51 @@ pub(crate) async fn check_files(
             check_positions(table, &context.state()).await?;
         }
         for url in table.table_paths() {
-            if let Some((column, _)) = table.options().table_partition_cols.first() {
-                let store = context.runtime_env().object_store(url)?;
-                let outside = store.list_with_delimiter(Some(url.prefix())).await?.objects;
-                let is_data =
-                    |it: &&ObjectMeta| format_extension(it.location.as_ref()).contains(&format);
-                if let Some(file) = outside.iter().find(is_data) {
-                    let name = FileLocation::listed(&store, file);
-                    warn(format!(
-                        "{name} is not read, because it is not in a directory `{column}=…`"
-                    ));
-                }
+            check_omitted(table, url, &context.state(), &warn).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Reports the files that a table omits, although its location seems to include them.
+async fn check_omitted(
+    table: &ListingTable,
+    url: &ListingTableUrl,
+    state: &dyn Session,
+    warn: &impl Fn(String),
+) -> Result<()> {
+    let (store, format) =
+        (state.runtime_env().object_store(url)?, table.options().format.get_ext());
+    let name = |file: &ObjectMeta| FileLocation::listed(&store, file);
+    // `jsonl` and `ndjson` are also JSON.
+    let has_format = |it: &&ObjectMeta| format_extension(it.location.as_ref()).contains(&format);
+    if let Some((column, _)) = table.options().table_partition_cols.first() {
+        let outside = store.list_with_delimiter(Some(url.prefix())).await?.objects;
+        if let Some(file) = outside.iter().find(has_format).map(name) {
+            warn(format!("{file} is not read, because it is not in a directory `{column}=…`"));
+        }
+    }
+    let Some(pattern) = url.get_glob().as_ref().map(ToString::to_string) else { return Ok(()) };
+    if pattern == format!("*.{format}") {
+        let directory = ListingTableUrl::try_new(url.get_url().clone(), None)?;
+        for file in list(&directory, "", state).await?.iter().filter(has_format) {
+            if !file.location.as_ref().ends_with(&pattern[1..]) {
+                warn(format!(
+                    "{} is not read, because its name does not end with .{format}",
+                    name(file)
+                ));
             }
-            if url.get_glob().as_ref().is_some_and(|it| it.as_str() == format!("*.{format}")) {
-                let directory = ListingTableUrl::try_new(url.get_url().clone(), None)?;
-                for file in list(&directory, "", &context.state()).await? {
-                    let name = file.location.as_ref();
-                    // `jsonl` and `ndjson` are also JSON.
-                    if !name.ends_with(&format!(".{format}"))
-                        && format_extension(name).contains(&format)
-                    {
-                        let name =
-                            FileLocation::listed(&context.runtime_env().object_store(url)?, &file);
-                        warn(format!(
-                            "{name} is not read, because its name does not end with .{format}"
-                        ));
-                    }
-                }
-            }
+        }
+    } else if pattern.contains('/') {
+        let is_flat = state.config_options().execution.listing_table_ignore_subdirectory;
+        let all: Vec<_> = store.list(Some(url.prefix())).try_collect().await?;
+        let is_omitted = |it: &&ObjectMeta| {
+            url.contains(&it.location, false) && !url.contains(&it.location, is_flat)
+        };
+        if let Some(file) = all.iter().find(is_omitted).map(name) {
+            return exec_err!(
+                "an external table cannot read {file}, because its pattern spans directories\nquery the pattern as a path in single quotes"
+            );
         }
     }
     Ok(())
@@ -86,6 +104,13 @@ async fn check_positions(table: &ListingTable, state: &dyn Session) -> Result<()
         let store = state.runtime_env().object_store(url)?;
         for file in list(url, &options.file_extension, state).await? {
             let location = FileLocation::listed(&store, &file);
+            if let Some(codec) = compression_of(file.location.as_ref())
+                && options.format.compression_type().is_some_and(|it| !it.is_compressed())
+            {
+                return exec_err!(
+                    "{location} is compressed, but its table is not\nadd OPTIONS ('format.compression' '{codec}')"
+                );
+            }
             let footer = if is_arrow { location.arrow_schema().await? } else { None };
             let own = match footer {
                 Some(schema) => Ok(Arc::new(schema)),
