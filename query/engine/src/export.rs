@@ -51,6 +51,8 @@ pub(crate) struct ExportFormat {
     compression: Option<Compression>,
     /// The options of a Zarr store, if that is the format.
     zarr: Option<StoreWriter>,
+    /// Whether the statement uses the tables of a database, into which the file may be loaded again.
+    is_on_tables: bool,
 }
 
 #[derive(Clone, Copy)]
@@ -85,10 +87,12 @@ pub(crate) struct Export {
 impl ExportFormat {
     /// Determines the format of a `COPY` statement, and rewrites the statement to a format that `DataFusion` knows.
     /// Returns `None` for other statements.
-    pub(crate) fn prepare(statement: &mut Statement) -> Result<Option<Self>> {
+    pub(crate) fn prepare(statement: &mut Statement, is_on_tables: bool) -> Result<Option<Self>> {
         let copy = match statement {
             Statement::CopyTo(copy) => copy,
-            Statement::Explain(explain) => return Self::prepare(&mut explain.statement),
+            Statement::Explain(explain) => {
+                return Self::prepare(&mut explain.statement, is_on_tables);
+            }
             _ => return Ok(None),
         };
         let is = |key: &str, name| key.to_lowercase().trim_start_matches("format.") == name;
@@ -131,7 +135,7 @@ impl ExportFormat {
             }
         }
         let zarr = (format == ZARR).then(|| zarr::writer(std::mem::take(&mut copy.options)));
-        Ok(Some(Self { extension: format, compression, zarr: zarr.transpose()? }))
+        Ok(Some(Self { extension: format, compression, zarr: zarr.transpose()?, is_on_tables }))
     }
 }
 
@@ -249,6 +253,9 @@ impl Export {
             _ if export.has_tensors() => {}
             "csv" => {
                 columns::nested_as_json(copy)?;
+                if export.format.is_on_tables {
+                    columns::bytes_with_prefix(copy)?;
+                }
                 columns::quote_texts(copy)?;
             }
             "json" => columns::rows_as_json(copy)?,

@@ -50,6 +50,7 @@ pub(crate) use spelling::Spelling;
 pub(crate) use statistics::RemoveUnreliableFacts;
 pub use statistics::without_float_statistics;
 use text::TextFile;
+pub use text::decompressed;
 
 /// The files that form one table.
 #[derive(Clone, Debug)]

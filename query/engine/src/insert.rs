@@ -155,8 +155,11 @@ impl Spool {
         let flushed = producer.flush().await.map_err(|error| explain(&external(error)));
         let count = producer.stats().records_delivered;
         if let Err(failure) = sent.and(flushed) {
-            let message =
-                format!("{}; {count} of {} records are in the log", failure.message(), self.rows);
+            let message = format!(
+                "{}; {count} of {} records were acknowledged, and further ones may be in the log",
+                failure.message(),
+                self.rows
+            );
             return Err(failure.renamed(message));
         }
         write_count(sink, count)

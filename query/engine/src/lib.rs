@@ -80,7 +80,9 @@ pub use copies::parquet_properties;
 pub use derived::remove_encrypted_files;
 pub use export::{Quoting, with_unique_names};
 pub use file::without_float_statistics;
-pub use file::{FileReference, ReferencedFiles, check_file_root, format_extension, is_json_number};
+pub use file::{
+    FileReference, ReferencedFiles, check_file_root, decompressed, format_extension, is_json_number,
+};
 pub use found::is_log_or_file;
 pub use function::{Function, scalar_function};
 pub use guards::guard_operands;

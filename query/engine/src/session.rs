@@ -417,8 +417,9 @@ impl Session {
         {
             state.config_mut().set_extension(Arc::new(rules::CellText::default()));
         }
-        let format = ExportFormat::prepare(&mut statement)?;
         let rewrite = self.context.state_ref().read().config().get_extension();
+        let is_on_tables = matches!(rewrite.as_deref(), Some(StatementRewrite(Some(_))));
+        let format = ExportFormat::prepare(&mut statement, is_on_tables)?;
         let plan = Box::pin(self.plan(state, statement, rewrite.as_deref())).await?;
         Ok((rules::output_durations(plan)?, format))
     }

@@ -215,7 +215,13 @@ impl ColumnType {
             {
                 Ok(Self::PlainNumeric)
             }
-            other => Self::from_arrow(other),
+            other => Self::from_arrow(other).map_err(|failure| match other {
+                DataType::Map(..) | DataType::Struct(_) => {
+                    unsupported(format!("the nested column `{}` in a table", field.name()))
+                        .hint("convert it with to_json, or omit it with SELECT * EXCLUDE (…)")
+                }
+                _ => failure,
+            }),
         }
     }
 

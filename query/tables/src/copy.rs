@@ -138,10 +138,40 @@ impl CopyParser {
         })
     }
 
+    /// Rejects a first line that is probably the whole input. As a header, it would be skipped.
+    fn check_first(&mut self, line: &[u8]) -> Result<()> {
+        let quote = self.format.quoting.map(|it| it.0);
+        let mut rest = Some(line);
+        while let Some(text) = rest {
+            let Some((len, _)) = self.format.field(text, &mut self.field) else {
+                return Err(fail("22P04", "record 1 has an unclosed quote"));
+            };
+            let is_outside = |it: &&u8| Some(**it) != quote;
+            let (start, end) = (text[..len].iter(), text[..len].iter().rev());
+            if start.take_while(is_outside).chain(end.take_while(is_outside)).any(|it| *it == b'\r')
+            {
+                return Err(fail(
+                    "22P04",
+                    "the lines of the input end with a carriage return alone",
+                )
+                .hint("convert the file with mac2unix"));
+            }
+            rest = text.get(len + 1..);
+        }
+        if line.contains(&0) {
+            return Err(fail("22021", "the input is not text in UTF-8")
+                .hint("decompress it, or convert it with iconv"));
+        }
+        Ok(())
+    }
+
     fn line(&mut self, line: &[u8]) -> Result<()> {
         let line = line.strip_suffix(b"\r").unwrap_or(line);
         let line =
             line.strip_prefix("\u{feff}".as_bytes()).filter(|_| self.records == 0).unwrap_or(line);
+        if self.records == 0 {
+            self.check_first(line)?;
+        }
         self.records += 1;
         self.has_ended |=
             line == b"\\." && (self.format.quoting.is_none() || self.columns.len() > 1);

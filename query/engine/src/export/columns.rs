@@ -9,9 +9,12 @@ use datafusion::common::Result;
 use datafusion::datasource::file_format::csv::CsvFormatFactory;
 use datafusion::datasource::file_format::format_as_file_type;
 use datafusion::functions::core::expr_fn::{coalesce, named_struct};
+use datafusion::functions::encoding::expr_fn::encode;
 use datafusion::functions::regex::expr_fn::regexp_replace;
 use datafusion::logical_expr::dml::CopyTo;
-use datafusion::logical_expr::{Expr, LogicalPlanBuilder, Signature, Volatility, cast, lit};
+use datafusion::logical_expr::{
+    Expr, LogicalPlanBuilder, Operator, Signature, Volatility, binary_expr, cast, lit,
+};
 
 use super::quoting::Quoting;
 use crate::function::{conversion, scalar_function};
@@ -110,6 +113,22 @@ pub(super) fn nested_as_json(copy: &mut CopyTo) -> Result<()> {
     });
     project(copy, columns.collect())?;
     Form::Text.plan(&mut copy.input)
+}
+
+/// Gives binary values the prefix `\x`, without which `COPY … FROM` would take their digits for the bytes.
+pub(super) fn bytes_with_prefix(copy: &mut CopyTo) -> Result<()> {
+    let columns = copy.input.schema().iter().map(|column @ (table, field)| {
+        if !matches!(
+            field.data_type(),
+            DataType::Binary | DataType::BinaryView | DataType::LargeBinary
+        ) {
+            return column.into();
+        }
+        let digits = encode(cast(column.into(), DataType::Binary), lit("hex"));
+        binary_expr(lit("\\x"), Operator::StringConcat, digits)
+            .alias_qualified(table.cloned(), field.name())
+    });
+    project(copy, columns.collect())
 }
 
 /// Quotes the text of a CSV file, because `DataFusion` would write an empty string, or one that equals the null marker, like a null.

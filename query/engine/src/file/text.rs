@@ -150,9 +150,17 @@ impl<'a> Window<'a> {
     }
 }
 
+/// Decompresses a stream, if its first bytes show that it is compressed.
+///
+/// # Errors
+/// Fails if the stream cannot be read, or if its compression is not supported.
+pub fn decompressed(mut input: Stream) -> io::Result<Stream> {
+    decompress::unpack(&peek(&mut input)?, input)
+}
+
 impl TextBuffer {
     fn new(mut input: Stream) -> io::Result<Self> {
-        input = decompress::unpack(&peek(&mut input)?, input)?;
+        input = decompressed(input)?;
         if let Some((encoding, _)) = detect(&peek(&mut input)?)? {
             input = Box::new(Converted::new(input, encoding));
         }

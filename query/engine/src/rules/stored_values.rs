@@ -13,7 +13,7 @@ use datafusion::sql::sqlparser::ast::{self, CaseWhen, SelectItem, SetExpr, Value
 
 use super::arithmetic::{STORED, is_text, mark};
 use super::casts::{check_fields, contains, forbid_rounding};
-use super::{as_text, in_zone};
+use super::{as_text, bytes, in_zone};
 
 const UNITS: &str = "a number is stored as a date or a time, or the reverse, and counts days or nanoseconds since 1970: convert it with to_timestamp, to_date or extract";
 
@@ -99,6 +99,9 @@ fn convert(value: &mut Expr, schema: &DFSchema, zone: &str, warn: &dyn Fn(String
         Expr::Alias(alias) => convert(&mut alias.expr, schema, zone, warn)?,
         Expr::Cast(outer) if outer.field.data_type().is_string() => {
             as_text::convert(&mut outer.expr, schema);
+        }
+        Expr::Cast(outer) if outer.field.data_type().is_binary() => {
+            bytes::decode(&mut outer.expr, false, schema)?;
         }
         Expr::Cast(outer) => {
             if let Ok(from) = outer.expr.get_type(schema) {

@@ -177,8 +177,8 @@ impl Session {
         // The state may have an implied zone, which does not apply to the columns of tables.
         let zone = self.explicit_time_zone();
         state.register_relation_planner(Arc::new(rules::ConvertedTables(zone.clone())))?;
-        if zone.is_none() && (is_on_tables || matches!(statement, Statement::CopyTo(_))) {
-            // Without a zone, a file would store an instant as a local time.
+        if zone.is_none() && (is_on_tables || stores_rows(&statement)) {
+            // Without a zone, a file or a text column would store an instant as a local time.
             time_zone::apply(&mut state, "UTC")?;
         }
         if !is_on_tables {
@@ -289,6 +289,15 @@ async fn with_final_types(
     let mut state = state.clone();
     state.register_expr_planner(Arc::new(planner.clone()))?;
     rules::unify_unions(Box::pin(plan_bound(&state, statement.clone(), false)).await?)
+}
+
+fn stores_rows(statement: &Statement) -> bool {
+    match statement {
+        Statement::Statement(it) => {
+            matches!(**it, ast::Statement::Insert(_) | ast::Statement::Update(_))
+        }
+        other => matches!(other, Statement::CopyTo(_)),
+    }
 }
 
 fn is_query(statement: &Statement) -> bool {

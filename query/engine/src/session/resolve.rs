@@ -7,6 +7,7 @@ use datafusion::arrow::datatypes::Schema;
 use datafusion::common::{DataFusionError, Result, TableReference};
 use datafusion::datasource::empty::EmptyTable;
 use datafusion::sql::parser::Statement;
+use datafusion::sql::sqlparser::ast::{self, CreateTable};
 use futures_util::{StreamExt as _, stream};
 use pyralog_client::{ClientError, ErrorCode, Permission, Scope};
 use pyralog_wire::name::POSITIONS_LOG;
@@ -20,12 +21,13 @@ use crate::limits::LOGS_OPENING_MAX;
 use crate::log::{Log, identity};
 use crate::moment::{self, Moment};
 use crate::schema::RecordSchema;
-use crate::statement::{lists_tables, made, quotes_table};
+use crate::statement::{dotted, lists_tables, made, quotes_table};
 use crate::tensors::zarr_store;
 
 impl Session {
     /// Resolves all tables that a statement refers to.
     pub(crate) async fn find_tables(&mut self, statement: &Statement) -> Result<Tables, Failure> {
+        self.check_new_table(statement)?;
         let mut named = self.named(statement)?;
         let references: Vec<_> = named.iter().map(|(reference, _)| reference.clone()).collect();
         let (mut tables, made) = (Tables::new(), made(statement));
@@ -71,6 +73,21 @@ impl Session {
         }
         self.align_snapshots(&mut tables).await?;
         Ok(tables)
+    }
+
+    /// Rejects a table that would be filled from the log that it hides.
+    fn check_new_table(&self, statement: &Statement) -> Result<(), Failure> {
+        if let Statement::Statement(sql) = statement
+            && let ast::Statement::CreateTable(CreateTable { name, query: Some(query), .. }) =
+                &**sql
+            && let query = Statement::Statement(Box::new(ast::Statement::Query(query.clone())))
+            && self.named(&query)?.iter().any(|it| it.1 == dotted(name) && !self.has_table(&it.0))
+        {
+            let failure =
+                Failure::usage(format!("the new table `{name}` would hide what its query reads"));
+            return Err(failure.hint("give the table another name"));
+        }
+        Ok(())
     }
 
     /// Makes statements that run one after another read their logs in one snapshot, by adding `AS OF` clauses. `is_table` accepts the

@@ -191,3 +191,24 @@ fn the_format_of_a_copy_needs_no_quotes() {
     }
     shop.check("SELECT * FROM t ORDER BY a", "1,x\n2,y\n3,z\n");
 }
+
+#[test]
+fn copy_loads_a_whole_file_or_fails() {
+    let shop = Shop::new("");
+    shop.run("CREATE TABLE t (id INT, b BYTEA); INSERT INTO t VALUES (1, '\\x4142'), (2, NULL)")
+        .unwrap();
+    let path = |name: &str| shop.cache.path().join(name).display().to_string();
+    let load = |name: &str| shop.run(&format!("COPY t FROM '{}' (FORMAT csv, HEADER)", path(name)));
+    shop.run(&format!("COPY t TO '{}'; TRUNCATE t", path("t.csv.gz"))).unwrap();
+    load("t.csv.gz").unwrap();
+    shop.check("SELECT * FROM t ORDER BY id", "1,4142\n2,\n");
+    for (content, message) in [
+        ("id,5\" disk\n1,a\n", "unclosed quote"),
+        ("id,b\r1,a\r", "carriage return"),
+        ("\"id\",\"b\"\r1,a\r", "carriage return"),
+        ("i\0d\0", "UTF-8"),
+    ] {
+        std::fs::write(path("bad.csv"), content).unwrap();
+        assert!(load("bad.csv").unwrap_err().contains(message), "{content}");
+    }
+}

@@ -88,6 +88,12 @@ fn a_stored_value_is_not_silently_changed() {
             "CREATE TABLE t (n INT); CREATE VIEW t AS SELECT 1 AS n; INSERT INTO t VALUES (2)",
             "is a view",
         ),
+        ("CREATE TABLE t (b BYTEA); INSERT INTO t VALUES ('\\x4142'); FROM t", "b\n4142\n"),
+        (
+            "CREATE TABLE t AS SELECT '2026-01-01T10:00:00+02:00' AS s; UPDATE t SET s = s::TIMESTAMPTZ; FROM t",
+            "08:00:00+00",
+        ),
+        ("CREATE TABLE t AS FROM t", "would hide"),
         ("COPY (SELECT 1) TO '~/x.csv'", "home directory"),
         ("CREATE TABLE t (d DATE); INSERT INTO t VALUES (20260101)", "since 1970"),
     ] {

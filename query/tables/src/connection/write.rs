@@ -8,6 +8,7 @@ use datafusion::arrow::datatypes::DataType;
 use datafusion::sql::parser::Statement as EngineStatement;
 use datafusion::sql::sqlparser::ast::{CreateTable, Ident, ObjectName, Statement as Sql};
 use pyralog_client::{Permission, Rights};
+use pyralog_engine::decompressed;
 use pyralog_engine::failure::Failure;
 use pyralog_engine::search::definition::search_index;
 use pyralog_engine::session::{Session, Sink};
@@ -361,9 +362,9 @@ impl Connection {
             None => Box::new(std::io::stdin()),
             Some(path) => {
                 let file = std::fs::OpenOptions::new().read(true).open(path);
-                Box::new(file.map_err(|error| {
+                file.and_then(|it| decompressed(Box::new(it))).map_err(|error| {
                     fail("58P01", format!("cannot read {}: {error}", path.display()))
-                })?)
+                })?
             }
         };
         self.copy(copy, &mut CopyFile(input), &session.time_zone().into(), rights).await
