@@ -112,7 +112,7 @@ impl Caster<'_> {
         let (schema, mut part) =
             (Arc::new(DFSchema::try_from(Arc::clone(&columns))?), ident("part"));
         let convert = if self.is_try { try_cast } else { cast };
-        let plain = convert(part.clone(), to.clone());
+        let uncorrected = convert(part.clone(), to.clone());
         if self.is_explicit && to.is_string() {
             as_text::convert(&mut part, &schema);
         }
@@ -125,7 +125,7 @@ impl Caster<'_> {
         let Some(value) = plan.expressions().pop().map(Expr::unalias) else {
             return internal_err!("the analysis has removed a cast");
         };
-        if value == plain {
+        if value == uncorrected {
             return Ok(None);
         }
         let value = create_physical_expr(

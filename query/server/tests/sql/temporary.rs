@@ -169,7 +169,7 @@ fn no_change_reaches_the_table_that_a_temporary_table_hides() {
         {
             Ok(_) => assert!(is_supported, "{change}"),
             Err(error) => {
-                assert!(!is_supported && error.contains("temporary table"), "{change}: {error}")
+                assert!(!is_supported && error.contains("temporary table"), "{change}: {error}");
             }
         }
         assert_eq!(shop.run("SELECT * FROM t").unwrap().trim(), "id\n1", "{change}");

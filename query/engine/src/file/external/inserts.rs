@@ -22,13 +22,10 @@ impl<'a> InsertTarget<'a> {
     /// Returns the directory of the new files, and their name, in which `*` stands for a unique part.
     pub(crate) fn location(&self) -> Result<(&'a ListingTableUrl, String)> {
         let (directory, format) = (&self.0.files.table_paths()[0], &self.0.files.options().format);
+        let compression = format.compression_type().unwrap_or(FileCompressionType::UNCOMPRESSED);
         let name = match directory.get_glob() {
             Some(pattern) => pattern.to_string(),
-            None => {
-                let compression =
-                    format.compression_type().unwrap_or(FileCompressionType::UNCOMPRESSED);
-                format!("*.{}", format.get_ext_with_compression(&compression)?)
-            }
+            None => format!("*.{}", format.get_ext_with_compression(&compression)?),
         };
         if !directory.is_collection()
             || name.matches('*').count() != 1
