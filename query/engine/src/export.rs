@@ -254,7 +254,7 @@ impl Export {
             "csv" => {
                 columns::nested_as_json(copy)?;
                 if export.format.is_on_tables {
-                    columns::bytes_with_prefix(copy)?;
+                    columns::for_loading(copy)?;
                 }
                 columns::quote_texts(copy)?;
             }

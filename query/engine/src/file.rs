@@ -98,7 +98,7 @@ impl Files {
     /// # Errors
     /// Fails if there is no such file, or if the directory cannot be listed.
     pub(crate) async fn find(name: &str, runtime: &RuntimeEnv, warnings: Warnings) -> Result<Self> {
-        let mut locations = location::find(name, runtime).await?;
+        let mut locations = location::find(name, runtime, &warnings).await?;
         let is_table = |file: &FileLocation| {
             let extension = format_extension(&file.to_string());
             extension != "txt" && (TEXT.contains(&&*extension) || BINARY.contains(&&*extension))

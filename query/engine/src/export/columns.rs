@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use datafusion::arrow::array::{AsArray as _, StringViewArray};
 use datafusion::arrow::datatypes::{DataType, Field, IntervalUnit, Schema, TimeUnit};
-use datafusion::common::Result;
+use datafusion::common::{Result, exec_err};
 use datafusion::datasource::file_format::csv::CsvFormatFactory;
 use datafusion::datasource::file_format::format_as_file_type;
 use datafusion::functions::core::expr_fn::{coalesce, named_struct};
@@ -115,8 +115,25 @@ pub(super) fn nested_as_json(copy: &mut CopyTo) -> Result<()> {
     Form::Text.plan(&mut copy.input)
 }
 
-/// Gives binary values the prefix `\x`, without which `COPY … FROM` would take their digits for the bytes.
-pub(super) fn bytes_with_prefix(copy: &mut CopyTo) -> Result<()> {
+/// Prepares a CSV file for `COPY … FROM`. That would take the digits of a binary value without `\x` for its bytes, and the `""` of a
+/// row with a single null for an empty string.
+pub(super) fn for_loading(copy: &mut CopyTo) -> Result<()> {
+    if let [only] = &copy.input.schema().fields()[..]
+        && !copy.options.keys().any(|it| it.ends_with("null_value"))
+    {
+        let own = only.data_type().clone();
+        let check = conversion("no_single_null", [own.clone(), own], |values| {
+            if values.logical_null_count() > 0 {
+                return exec_err!(
+                    "a null that is the only cell of its row would be loaded as an empty string\nadd an option such as (NULL 'NULL')"
+                );
+            }
+            Ok(Arc::clone(values))
+        });
+        let value =
+            check.call(vec![copy.input.schema().qualified_field(0).into()]).alias(only.name());
+        project(copy, vec![value])?;
+    }
     let columns = copy.input.schema().iter().map(|column @ (table, field)| {
         if !matches!(
             field.data_type(),

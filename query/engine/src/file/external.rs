@@ -5,6 +5,8 @@
 
 mod columns;
 mod conversions;
+mod csv_check;
+mod hidden;
 mod inserts;
 mod listings;
 
@@ -30,6 +32,7 @@ use object_store::ObjectMeta;
 
 use columns::Columns;
 use conversions::{WithoutLoss, reject_unwritable, scan_text};
+use hidden::without_hidden_files;
 pub(crate) use inserts::InsertTarget;
 pub(crate) use listings::check_files;
 
@@ -60,6 +63,7 @@ impl TableProviderFactory for ExternalTables {
         state: &dyn Session,
         command: &CreateExternalTable,
     ) -> Result<Arc<dyn TableProvider>> {
+        let state = &without_hidden_files(state)?;
         let created = create_uncorrected(state, command).await?;
         let Some(table) = created.downcast_ref::<ListingTable>() else { return Ok(created) };
         let Columns { stored, partitions, warnings } = Columns::of(table, command, state).await?;
@@ -130,7 +134,7 @@ impl TableProvider for ExternalTable {
         };
         let filters =
             filters.iter().cloned().map(|it| if has_spellings(&it) { it.is_true() } else { it });
-        let filters: Vec<_> = filters.collect();
+        let (filters, state) = (filters.collect::<Vec<_>>(), &without_hidden_files(state)?);
         if is_text(&self.files) {
             return scan_text(&self.files, state, projection, &filters, limit).await;
         }

@@ -22,6 +22,7 @@ use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt as _};
 use pyralog_text::Stream;
 use url::Url;
 
+use super::Warnings;
 use crate::bridge::{block_on, blocking};
 use crate::error::external;
 use crate::export::STAGING_PREFIX;
@@ -218,12 +219,27 @@ pub(super) fn is_pattern(name: &str) -> bool {
 }
 
 /// Returns the files that a name refers to, sorted by name. There is at least one.
-pub(super) async fn find(name: &str, runtime: &RuntimeEnv) -> Result<Vec<FileLocation>> {
+pub(super) async fn find(
+    name: &str,
+    runtime: &RuntimeEnv,
+    warnings: &Warnings,
+) -> Result<Vec<FileLocation>> {
+    let (whole, warnings) = (name.to_owned(), warnings.clone());
+    let skip = move || {
+        let text = format!(
+            "{whole}: subdirectories are read only if they are named `column=value`; otherwise use a pattern with **"
+        );
+        warnings.change(|all| all.extend([text]));
+    };
     let mut found: Vec<_> = if is_url(name) {
-        find_remote(name, runtime).await?
+        find_remote(name, runtime, skip).await?
     } else {
         let name = name.to_owned();
-        blocking(move || find_local(&name)).await?.into_iter().map(FileLocation::Local).collect()
+        blocking(move || find_local(&name, &skip))
+            .await?
+            .into_iter()
+            .map(FileLocation::Local)
+            .collect()
     };
     // A pattern can match the files of an unfinished `COPY`.
     found.retain(|it| !is_pattern(name) || !it.to_string().contains(STAGING_PREFIX));
@@ -234,7 +250,8 @@ pub(super) async fn find(name: &str, runtime: &RuntimeEnv) -> Result<Vec<FileLoc
     Ok(found)
 }
 
-fn find_local(name: &str) -> io::Result<Vec<PathBuf>> {
+/// Calls `skip` if it omits a subdirectory.
+fn find_local(name: &str, skip: &impl Fn()) -> io::Result<Vec<PathBuf>> {
     let path = Path::new(name);
     if path.is_file() {
         return Ok(vec![path.to_owned()]);
@@ -248,13 +265,19 @@ fn find_local(name: &str) -> io::Result<Vec<PathBuf>> {
         if found.is_file() && (!is_directory || is_data_file(&file_name)) {
             files.push(found);
         } else if is_directory && found.is_dir() && is_partition_directory(&file_name) {
-            files.extend(find_local(&found.to_string_lossy())?);
+            files.extend(find_local(&found.to_string_lossy(), skip)?);
+        } else if is_directory && found.is_dir() && is_visible(&file_name) {
+            skip();
         }
     }
     Ok(files)
 }
 
-async fn find_remote(name: &str, runtime: &RuntimeEnv) -> Result<Vec<FileLocation>> {
+async fn find_remote(
+    name: &str,
+    runtime: &RuntimeEnv,
+    skip: impl Fn(),
+) -> Result<Vec<FileLocation>> {
     let wildcard = name.find(WILDCARDS).and_then(|at| name[..at].rfind('/'));
     let (base, pattern) = name.split_at(wildcard.map_or(name.len(), |slash| slash + 1));
     let url = ListingTableUrl::parse(base)?;
@@ -278,6 +301,9 @@ async fn find_remote(name: &str, runtime: &RuntimeEnv) -> Result<Vec<FileLocatio
             Some(pattern) => pattern.matches_with(relative, options),
             None => is_data_file(parts.next()?) && parts.all(is_partition_directory),
         };
+        if !is_selected && pattern.is_none() && relative.split('/').all(is_visible) {
+            skip();
+        }
         let url = format!("{}/{relative}", base.strip_suffix('/').unwrap_or(base));
         is_selected.then(|| location(path, url))
     });
@@ -287,6 +313,11 @@ async fn find_remote(name: &str, runtime: &RuntimeEnv) -> Result<Vec<FileLocatio
 /// Returns whether a file belongs to the table of its directory. Markers such as `_SUCCESS` and hidden files do not.
 fn is_data_file(name: &str) -> bool {
     !name.is_empty() && !name.starts_with('.') && (!name.starts_with('_') || name.contains('.'))
+}
+
+/// Returns whether a file or a directory is neither hidden nor a marker.
+pub(super) fn is_visible(name: &str) -> bool {
+    is_data_file(name) || is_partition_directory(name)
 }
 
 fn is_partition_directory(name: &str) -> bool {

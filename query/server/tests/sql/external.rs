@@ -330,3 +330,85 @@ fn a_table_fails_instead_of_losing_values() {
         assert!(found.contains(message), "{script}: {found}");
     }
 }
+
+#[test]
+fn markers_and_hidden_files_are_not_data() {
+    for format in ["csv", "parquet"] {
+        let mut local = Local::new();
+        local.csv(&format!("COPY (SELECT 1 AS n) TO '@/d/y=1/a.{format}'; COPY (SELECT 2 AS n) TO '@/d/_temporary/b.{format}'"));
+        local.write("d/_SUCCESS", "");
+        local.write(&format!("d/y=1/.a.{format}"), "n\n4\n");
+        for columns in ["", "(n BIGINT, y INT)"] {
+            let sql = format!(
+                "CREATE OR REPLACE EXTERNAL TABLE t {columns} STORED AS {format} PARTITIONED BY (y) LOCATION '@/d/'; FROM t"
+            );
+            assert_eq!(
+                (local.csv(&sql), local.warnings()),
+                ("n,y\n1,1\n".into(), String::new()),
+                "{sql}"
+            );
+        }
+    }
+}
+
+#[test]
+fn omitted_and_further_files_are_reported() {
+    for (location, message) in [
+        ("d/", "c.csv is not read, because it is in a subdirectory"),
+        ("d/", "a.csv.bak is also read"),
+        ("d/*/*.csv", "spans directories"),
+        ("d/*.tsv", "has no files"),
+        ("none.csv", "has no files"),
+    ] {
+        let mut local = Local::new();
+        local.csv("COPY (SELECT 1 AS n) TO '@/d/a.csv'; COPY (SELECT 1 AS n) TO '@/d/y=1/old/c.csv'; COPY (SELECT 1 AS n) TO '@/d/y=1/b.csv'");
+        local.write("d/a.csv.bak", "n\n1\n");
+        let found = local.csv(&format!(
+            "CREATE EXTERNAL TABLE t (n INT) STORED AS CSV LOCATION '@/{location}'; FROM t"
+        )) + &local.warnings();
+        assert!(found.contains(message), "{location}: {found}");
+        assert_eq!(local.csv("SELECT count(*) AS n FROM '@/d/'"), "n\n2\n");
+        assert!(local.warnings().contains("subdirectories are read only if"));
+    }
+}
+
+#[test]
+fn csv_that_would_be_misread_is_reported() {
+    for (content, columns, message) in [
+        ("id,s\n1,\"a\n2,b\n", "(id INT, s TEXT)", "row 2 is never closed"),
+        ("id,s\n1,\"a \\\"b\\\" c\"\n", "", "follows a closing quote"),
+        ("1,a\n2,b\n", "(id INT, s TEXT)", "skipped as a header"),
+        ("s\r\na\r\n\r\nb\r\n", "", "blank lines"),
+        ("t\n2024-01-01 10:00:00+02:00\n", "", "has offsets"),
+        ("s,2024\r\n5\" disk,\"a\"\"\r\n\"\r\n", "", ""),
+        ("\u{feff}\"s,\"\"t\"\r\na\r\n", "", ""),
+    ] {
+        let mut local = Local::new();
+        local.write("t.csv", content);
+        let found = local.csv(&format!(
+            "CREATE EXTERNAL TABLE t {columns} STORED AS CSV LOCATION '@/t.csv'; FROM t"
+        ));
+        let report = if found.starts_with("error") { found } else { local.warnings() };
+        assert!(
+            report.contains(message) && report.is_empty() == message.is_empty(),
+            "{content}: {report}"
+        );
+    }
+}
+
+#[test]
+fn a_declared_type_applies_before_a_condition() {
+    let mut local = Local::new();
+    local.csv(
+        "COPY (SELECT 19.986::DECIMAL(10, 4) AS p, TIMESTAMP '2026-01-01 10:00:00.2' AS t, TIMESTAMP '2026-01-01 10:00:00' AS d, 7 AS n) TO '@/a.parquet';
+         CREATE EXTERNAL TABLE t (p DECIMAL(10, 2), t TIMESTAMP(0), d DATE, n TIMESTAMP) STORED AS PARQUET LOCATION '@/a.parquet'",
+    );
+    for condition in ["p = 19.99", "p >= 19.99", "t = '2026-01-01 10:00:00'", "d = '2026-01-01'"] {
+        assert_eq!(
+            local.csv(&format!("SELECT count(*) AS n FROM t WHERE {condition}")),
+            "n\n1\n",
+            "{condition}"
+        );
+    }
+    assert!(local.warnings().contains("`n` has numbers"));
+}

@@ -202,6 +202,9 @@ fn copy_loads_a_whole_file_or_fails() {
     shop.run(&format!("COPY t TO '{}'; TRUNCATE t", path("t.csv.gz"))).unwrap();
     load("t.csv.gz").unwrap();
     shop.check("SELECT * FROM t ORDER BY id", "1,4142\n2,\n");
+    let single = shop.run(&format!("COPY (SELECT b FROM t) TO '{}'", path("b.csv")));
+    assert!(single.unwrap_err().contains("only cell"));
+    assert!(shop.run("COPY t FROM 't.tsv'").unwrap_err().contains("needs FORMAT"));
     for (content, message) in [
         ("id,5\" disk\n1,a\n", "unclosed quote"),
         ("id,b\r1,a\r", "carriage return"),

@@ -78,6 +78,10 @@ fn options(parser: &mut Parser<'_>, file: Option<&str>) -> Parsed<(CopyFormat, R
             }
         }
     }
+    if rdf.format == "tsv" {
+        let text = "a .tsv file needs FORMAT text, or FORMAT csv and DELIMITER E'\\t' if its cells can have quotes";
+        return Err(ParserError::ParserError(text.to_owned()));
+    }
     let is_csv = rdf.format == "csv";
     let format = CopyFormat {
         quoting: is_csv.then_some((quote, escape.unwrap_or(quote))),

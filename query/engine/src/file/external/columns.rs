@@ -53,6 +53,14 @@ impl Columns {
             };
             let found = found.unwrap_or_default();
             all.stored = respelled(&all.stored, &found, &mut all.warnings);
+            let has_numbers = |it: &&FieldRef| {
+                named(&found, it.name()).is_some_and(|it| it.data_type().is_numeric())
+            };
+            let times =
+                all.stored.iter().filter(|it| it.data_type().is_temporal()).filter(has_numbers);
+            all.warnings.extend(times.map(|it| {
+                format!("`{}` has numbers, which count the units of its type since 1970: declare it as BIGINT, and convert it with to_timestamp or to_timestamp_millis", it.name())
+            }));
         }
         Ok(all)
     }

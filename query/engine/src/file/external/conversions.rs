@@ -60,7 +60,7 @@ impl PhysicalExprAdapterFactory for WithoutLoss {
     }
 }
 
-/// Checks the columns of one file before they are cast to integers.
+/// Checks the columns of one file before a cast rounds them.
 #[derive(Debug)]
 struct CheckedCasts {
     casts: Arc<dyn PhysicalExprAdapter>,
@@ -74,7 +74,8 @@ impl PhysicalExprAdapter for CheckedCasts {
             let name = expr.downcast_ref::<Column>().map(Column::name);
             let field = |it: &Schema| it.field_with_name(name?).ok().cloned();
             match (field(&self.file), field(&self.table)) {
-                (Some(from), Some(to)) if may_truncate(from.data_type(), to.data_type()) => {
+                // The call also keeps a comparison from being moved below a cast that rounds.
+                (Some(from), Some(to)) if may_round(from.data_type(), to.data_type()) => {
                     let (name, own) = (format!("whole {}", to.name()), from.data_type());
                     let check = conversion(&name, [own.clone(), own.clone()], move |values| {
                         check_whole(values, &to).map(|()| Arc::clone(values))
@@ -205,8 +206,8 @@ fn has_places(number: &DataType) -> bool {
     number.is_floating() || number.is_decimal()
 }
 
-fn may_truncate(from: &DataType, to: &DataType) -> bool {
-    from != to && contains(from, has_places) && contains(to, DataType::is_integer)
+fn may_round(from: &DataType, to: &DataType) -> bool {
+    from != to && (contains(from, has_places) || from.is_temporal())
 }
 
 fn check_whole(values: &ArrayRef, to: &Field) -> Result<()> {

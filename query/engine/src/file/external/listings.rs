@@ -1,22 +1,30 @@
-//! Checks the files of a table before a statement reads them, because `DataFusion` matches the columns of CSV and Arrow files by position.
+//! Checks the files of a table before a statement reads them. `DataFusion` omits some silently, and matches the columns of CSV and Arrow
+//! files by position.
 
+use std::collections::BTreeMap;
+use std::io::BufReader;
 use std::sync::Arc;
 
 use datafusion::arrow::datatypes::FieldRef;
 use datafusion::catalog::Session;
 use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::common::{Result, exec_err};
+use datafusion::datasource::file_format::csv::CsvFormat;
 use datafusion::datasource::listing::{ListingTable, ListingTableUrl};
 use datafusion::datasource::source_as_provider;
 use datafusion::logical_expr::LogicalPlan;
 use datafusion::prelude::SessionContext;
 use futures_util::TryStreamExt as _;
-use object_store::ObjectMeta;
+use glob::MatchOptions;
 
+use super::csv_check::CsvCheck;
+use super::hidden::without_hidden_files;
 use super::{ExternalTable, compression_of, file_schema, list, listing_table};
+use crate::bridge::blocking;
 use crate::file::columnar::with_plain_encoding;
-use crate::file::format_extension;
 use crate::file::location::FileLocation;
+use crate::file::{decompressed, format_extension};
+use crate::limits::READ_BYTES;
 
 /// Checks the current files of the tables in a plan, and warns of those that a table omits although they have its format.
 ///
@@ -29,68 +37,111 @@ pub(crate) async fn check_files(
 ) -> Result<()> {
     let mut tables = Vec::new();
     plan.apply_with_subqueries(|node| {
-        let source = match node {
-            LogicalPlan::TableScan(scan) => Some(&scan.source),
-            LogicalPlan::Dml(change) => Some(&change.target),
-            _ => None,
+        let (source, is_read) = match node {
+            LogicalPlan::TableScan(scan) => (&scan.source, true),
+            LogicalPlan::Dml(change) => (&change.target, false),
+            _ => return Ok(TreeNodeRecursion::Continue),
         };
-        tables.extend(source.and_then(|it| source_as_provider(it).ok()));
+        tables.extend(source_as_provider(source).ok().map(|it| (it, is_read)));
         Ok(TreeNodeRecursion::Continue)
     })?;
-    for table in &tables {
+    for (table, is_read) in &tables {
+        let Some(files) = listing_table(&**table) else { continue };
         let external = table.downcast_ref::<ExternalTable>();
-        external.into_iter().flat_map(|it| &it.warnings).cloned().for_each(&warn);
-        let Some(table) = listing_table(&**table) else { continue };
-        let format = table.options().format.get_ext();
-        if matches!(&*format, "csv" | "arrow") {
-            check_positions(table, &context.state()).await?;
+        if external.is_none() && files.options().format.get_ext() != "arrow" {
+            continue;
         }
-        for url in table.table_paths() {
-            check_omitted(table, url, &context.state(), &warn).await?;
+        let state = &without_hidden_files(&context.state())?;
+        external.into_iter().flat_map(|it| &it.warnings).cloned().for_each(&warn);
+        if external.is_some() && *is_read {
+            for url in files.table_paths() {
+                check_omitted(files, url, state, &warn).await?;
+                check_text(files, url, state, &warn).await?;
+            }
+        }
+        if matches!(&*files.options().format.get_ext(), "csv" | "arrow") {
+            check_positions(files, state).await?;
         }
     }
     Ok(())
 }
 
-/// Reports the files that a table omits, although its location seems to include them.
+/// Reports where the files of a table are not those that its location seems to include.
 async fn check_omitted(
     table: &ListingTable,
     url: &ListingTableUrl,
     state: &dyn Session,
     warn: &impl Fn(String),
 ) -> Result<()> {
-    let (store, format) =
-        (state.runtime_env().object_store(url)?, table.options().format.get_ext());
-    let name = |file: &ObjectMeta| FileLocation::listed(&store, file);
-    // `jsonl` and `ndjson` are also JSON.
-    let has_format = |it: &&ObjectMeta| format_extension(it.location.as_ref()).contains(&format);
-    if let Some((column, _)) = table.options().table_partition_cols.first() {
-        let outside = store.list_with_delimiter(Some(url.prefix())).await?.objects;
-        if let Some(file) = outside.iter().find(has_format).map(name) {
-            warn(format!("{file} is not read, because it is not in a directory `{column}=…`"));
+    let (store, options) = (state.runtime_env().object_store(url)?, table.options());
+    let (format, is_flat) = (
+        options.format.get_ext(),
+        state.config_options().execution.listing_table_ignore_subdirectory,
+    );
+    // `DataFusion` gives a directory such a pattern.
+    let pattern =
+        url.get_glob().as_ref().filter(|it| !it.as_str().starts_with(&format!("*.{format}")));
+    let exactly = MatchOptions { require_literal_separator: true, ..MatchOptions::new() };
+    let (mut files, mut reasons) = (store.list(Some(url.prefix())), BTreeMap::new());
+    let (mut has_files, mut has_format, mut other) = (false, false, None);
+    while url.is_collection()
+        && let Some(file) = files.try_next().await?
+    {
+        let name = FileLocation::listed(&store, &file).to_string();
+        let path = file.location.as_ref()[url.prefix().as_ref().len()..].trim_start_matches('/');
+        // `jsonl` and `ndjson` are also JSON.
+        let is_of_format = format_extension(&name).contains(&format);
+        let is_wanted = pattern.map_or(is_of_format, |it| it.matches_with(path, exactly));
+        let is_outside = !options.table_partition_cols.is_empty() && !path.contains('/');
+        if url.contains(&file.location, is_flat) && !is_outside {
+            (has_files, has_format) = (true, has_format || is_of_format);
+            other =
+                other.or(Some(name).filter(|_| !is_wanted && pattern.is_none() && file.size > 0));
+        } else if is_wanted && pattern.is_some_and(|it| it.as_str().contains('/')) {
+            return exec_err!(
+                "an external table cannot read {name}, because its pattern spans directories\nquery the pattern as a path in single quotes"
+            );
+        } else if is_wanted {
+            let reason = match path.rsplit('/').skip(1).all(|it| it.contains('=')) {
+                _ if is_outside => "it is not in the directory of a partition".to_owned(),
+                true => format!(
+                    "its name does not match {}",
+                    url.get_glob().as_ref().map_or("", |it| it.as_str())
+                ),
+                false => "it is in a subdirectory".to_owned(),
+            };
+            reasons.entry(reason).or_insert(name);
         }
     }
-    let Some(pattern) = url.get_glob().as_ref().map(ToString::to_string) else { return Ok(()) };
-    if pattern == format!("*.{format}") {
-        let directory = ListingTableUrl::try_new(url.get_url().clone(), None)?;
-        for file in list(&directory, "", state).await?.iter().filter(has_format) {
-            if !file.location.as_ref().ends_with(&pattern[1..]) {
-                warn(format!(
-                    "{} is not read, because its name does not end with .{format}",
-                    name(file)
-                ));
-            }
-        }
-    } else if pattern.contains('/') {
-        let is_flat = state.config_options().execution.listing_table_ignore_subdirectory;
-        let all: Vec<_> = store.list(Some(url.prefix())).try_collect().await?;
-        let is_omitted = |it: &&ObjectMeta| {
-            url.contains(&it.location, false) && !url.contains(&it.location, is_flat)
-        };
-        if let Some(file) = all.iter().find(is_omitted).map(name) {
-            return exec_err!(
-                "an external table cannot read {file}, because its pattern spans directories\nquery the pattern as a path in single quotes"
-            );
+    for (reason, name) in reasons {
+        warn(format!("{name} is not read, because {reason}"));
+    }
+    if let Some(name) = other.filter(|_| has_format) {
+        warn(format!("{name} is also read, although its name does not end with .{format}"));
+    }
+    if !has_files && list(url, &options.file_extension, state).await?.is_empty() {
+        warn(format!("the table at /{} has no files", url.prefix()));
+    }
+    Ok(())
+}
+
+/// Checks the content of the files of a CSV table.
+async fn check_text(
+    table: &ListingTable,
+    url: &ListingTableUrl,
+    state: &dyn Session,
+    warn: &impl Fn(String),
+) -> Result<()> {
+    let Some(csv) = table.options().format.downcast_ref::<CsvFormat>() else { return Ok(()) };
+    let store = state.runtime_env().object_store(url)?;
+    for file in list(url, &table.options().file_extension, state).await? {
+        let file = FileLocation::listed(&store, &file);
+        let (name, check) =
+            (file.to_string(), CsvCheck::new(csv.options().clone(), file_schema(table).fields));
+        let Ok(input) = blocking(move || decompressed(file.open()?)).await else { continue }; // The scan reports the error.
+        match blocking(move || check.run(BufReader::with_capacity(READ_BYTES, input))).await {
+            Ok(warnings) => warnings.iter().for_each(|it| warn(format!("{name}: {it}"))),
+            Err(error) => return exec_err!("{name}: {error}"),
         }
     }
     Ok(())
@@ -98,8 +149,14 @@ async fn check_omitted(
 
 async fn check_positions(table: &ListingTable, state: &dyn Session) -> Result<()> {
     let (expected, options) = (file_schema(table), table.options());
-    let mut first = None;
-    let is_arrow = options.format.get_ext() == "arrow";
+    let (mut first, is_arrow) = (None, options.format.get_ext() == "arrow");
+    // Only the names are needed.
+    let format = match options.format.downcast_ref::<CsvFormat>() {
+        Some(csv) => Arc::new(
+            CsvFormat::default().with_options(csv.options().clone()).with_schema_infer_max_rec(1),
+        ),
+        None => Arc::clone(&options.format),
+    };
     for url in table.table_paths() {
         let store = state.runtime_env().object_store(url)?;
         for file in list(url, &options.file_extension, state).await? {
@@ -114,7 +171,7 @@ async fn check_positions(table: &ListingTable, state: &dyn Session) -> Result<()
             let footer = if is_arrow { location.arrow_schema().await? } else { None };
             let own = match footer {
                 Some(schema) => Ok(Arc::new(schema)),
-                None => options.format.infer_schema(state, &store, &[file]).await,
+                None => format.infer_schema(state, &store, &[file]).await,
             };
             // The scan reports a file that cannot be read.
             let Ok(own) = own else { continue };
