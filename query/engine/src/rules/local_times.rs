@@ -60,17 +60,32 @@ impl VisitorMut for ZonedStrings {
         {
             mark(time, ZONED);
         }
-        // Without a zone as its second argument, this function returns the local time of UTC.
-        if let ast::Expr::Function(call) = expr
-            && call.name.to_string().eq_ignore_ascii_case("from_unixtime")
-            && let FunctionArguments::List(list) = &mut call.args
-            && let (1, DataType::Timestamp(_, Some(zone))) = (list.args.len(), &self.0)
-            && !is_utc(zone)
-        {
-            let zone = ast::Expr::value(ast::Value::SingleQuotedString(zone.to_string()));
-            list.args.push(FunctionArg::Unnamed(FunctionArgExpr::Expr(zone)));
+        let DataType::Timestamp(_, Some(zone)) = &self.0 else { return ControlFlow::Continue(()) };
+        match expr {
+            // `AT TIME ZONE 'UTC'` is the usual way to make its result an instant.
+            ast::Expr::AtTimeZone { timestamp, time_zone }
+                if !time_zone.to_string().eq_ignore_ascii_case("'UTC'") =>
+            {
+                add_zone(timestamp, zone);
+            }
+            other if !is_utc(zone) => add_zone(other, zone),
+            _ => {}
         }
         ControlFlow::Continue(())
+    }
+}
+
+/// Makes a call of `from_unixtime` return an instant. Without a zone as its second argument, it returns the local time of UTC.
+fn add_zone(expr: &mut ast::Expr, zone: &str) {
+    match expr {
+        ast::Expr::Nested(inner) => add_zone(inner, zone),
+        ast::Expr::Function(ast::Function {
+            name, args: FunctionArguments::List(list), ..
+        }) if name.to_string().eq_ignore_ascii_case("from_unixtime") && list.args.len() == 1 => {
+            let zone = ast::Expr::value(ast::Value::SingleQuotedString(zone.to_owned()));
+            list.args.push(FunctionArg::Unnamed(FunctionArgExpr::Expr(zone)));
+        }
+        _ => {}
     }
 }
 

@@ -5,15 +5,17 @@ use std::ops::ControlFlow;
 
 use chrono::{DateTime, NaiveTime};
 use datafusion::arrow::array::timezone::Tz;
-use datafusion::arrow::datatypes::DataType;
+use datafusion::arrow::datatypes::{DataType, TimeUnit};
 use datafusion::common::tree_node::{TreeNode as _, TreeNodeRecursion};
 use datafusion::common::{Result, ScalarValue, plan_err};
+use datafusion::datasource::{MemTable, source_as_provider};
 use datafusion::logical_expr::utils::merge_schema;
 use datafusion::logical_expr::{
-    BinaryExpr, Distinct, Expr, ExprSchemable as _, LogicalPlan, Operator, SortExpr,
+    BinaryExpr, Cast, Distinct, Expr, ExprSchemable as _, LogicalPlan, Operator, SortExpr, TryCast,
 };
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{self, BinaryOperator, Value, VisitorMut};
+use serde_json::value::RawValue;
 
 use crate::mixed::parse_timestamp;
 use crate::origin::{self, comes_from, is_computed_from};
@@ -33,6 +35,8 @@ const TWO_DIVISIONS: &str = "one `/` of this sum drops its remainder, and the ot
 const QUOTIENTS: &str = "a quotient or an average of decimals is rounded differently from one of doubles, so equal values may not match: round both, or compute them in the same way";
 const FIRST_MATCH: &str = "array_remove and array_replace change only the first match: append _all to the name, or _n and give a count";
 const OFFSET: &str = "a TIMESTAMP or DATE literal with an offset is converted to the session's time zone: write TIMESTAMPTZ, or omit the offset";
+const NOT_JSON: &str = "`->` gives JSON text, in which a string has quotes, so it never equals this literal: write ->>";
+const TICKS: &str = "this number is cast to a timestamp as a count of nanoseconds or other fractions of a second: convert it with to_timestamp or to_timestamp_millis";
 const TIME_OF_DAY: &str = "a string that shares a result with a date is read as a date, and loses its time of day: cast the string to DATE, or the date to TIMESTAMP";
 const SPACESHIP: &str = "`<=>` without a vector is IS NOT DISTINCT FROM";
 const SPACESHIP_HINT: &str = "for the cosine distance, write embedding::vector <=> '[1,0]'";
@@ -193,7 +197,9 @@ impl<'a> Pitfalls<'a> {
     /// Fails if rows are sorted by the equality of embeddings in ascending order. Only a search for the nearest rows has that form.
     pub(super) fn check(&self, plan: &LogicalPlan, warn: impl Fn(String)) -> Result<()> {
         self.warnings.iter().for_each(|it| warn((*it).to_owned()));
-        if let LogicalPlan::Dml(change) = plan {
+        if let LogicalPlan::Dml(change) = plan
+            && source_as_provider(&change.target).is_ok_and(|it| it.is::<MemTable>())
+        {
             for name in misread_columns(change) {
                 warn(format!(
                     "`{name}` holds values of any type, so text such as '12' counts as a number in it, also in JSON files"
@@ -255,6 +261,20 @@ impl<'a> Pitfalls<'a> {
                 let differ = |a, b| divide_differently(a, b, node);
                 (differ(&it.left, &it.right) || differ(&it.right, &it.left))
                     .then_some(TWO_DIVISIONS)
+            }
+            Expr::BinaryExpr(it)
+                if matches!(it.op, Operator::Eq | Operator::NotEq)
+                    && let Some(text) = it.right.as_literal().and_then(|it| it.try_as_str()?)
+                    && origin::call(&it.left.clone().unalias()).0 == "json_extract"
+                    && serde_json::from_str::<&RawValue>(text).is_err() =>
+            {
+                Some(NOT_JSON)
+            }
+            Expr::Cast(Cast { expr: value, field })
+            | Expr::TryCast(TryCast { expr: value, field })
+                if matches!(field.data_type(), DataType::Timestamp(unit, _) if *unit != TimeUnit::Second) =>
+            {
+                value.get_type(&merge_schema(&node.inputs())).ok()?.is_numeric().then_some(TICKS)
             }
             Expr::ScalarFunction(it) => {
                 matches!(it.name(), "array_remove" | "array_replace").then_some(FIRST_MATCH)

@@ -2,8 +2,11 @@
 
 use std::fs;
 
+use pyralog_query::output::Format;
+
 use crate::databases::Shop;
 use crate::files::Local;
+use crate::server::Served;
 
 /// `d.a`, `v` and `xs[].a` are only sometimes objects, and `d.l` and `w` only sometimes lists. `m.s` has a string that looks like a number.
 const RECORDS: [&str; 3] = [
@@ -388,4 +391,37 @@ fn large_strings_of_a_file_are_text() {
 fn an_error_shows_no_metadata_of_a_type() {
     let found = values(&mut local(), "SELECT m::TEXT FROM t");
     assert!(found.contains("CAST from Struct") && !found.contains("metadata"), "{found}");
+}
+
+#[test]
+fn common_mistakes_with_fields_cause_warnings() {
+    for (condition, message) in [
+        ("at::TIMESTAMP > '2026-01-01'", "nanoseconds"),
+        ("at::BIGINT::TIMESTAMP > '2026-01-01'", ""),
+        ("value -> 'lv' = 'error'", "write ->>"),
+        ("value -> 'lv' = '\"error\"'", ""),
+        ("http.status = 500", "are different"),
+        ("\"http.status\" = 500", ""),
+        (
+            "from_unixtime(at::BIGINT) AT TIME ZONE 'Asia/Tokyo' = TIMESTAMP '2026-03-29 08:30:00'",
+            "",
+        ),
+    ] {
+        let served = Served::start();
+        served.fill(
+            "e",
+            1,
+            [r#"{"at":1774740600.25,"lv":"error","http":{"status":500},"http.status":500}"#],
+        );
+        let (mut session, _) = served.session();
+        let sql = format!("SELECT count(*) AS n FROM e WHERE {condition}");
+        let found = served.ask_in(&mut session, &sql, Format::Csv).unwrap();
+        let warnings = Vec::from_iter(session.take_warnings()).concat();
+        let is_right = if message.is_empty() {
+            warnings.is_empty() && found == "n\n1\n"
+        } else {
+            warnings.contains(message)
+        };
+        assert!(is_right, "{condition}: {found} {warnings}");
+    }
 }

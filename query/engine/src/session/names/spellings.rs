@@ -144,6 +144,11 @@ fn check_case(is_named: &impl Fn(&str) -> bool, fields: &Fields, warn: &impl Fn(
     let mut spellings = BTreeMap::new();
     for field in fields {
         let (name, key) = (field.name(), field.name().to_ascii_lowercase());
+        if key.split('.').all(is_named) && name.contains('.') && has_path(fields, name) {
+            warn(format!(
+                "the nested field `{name}` and the column \"{name}\" are different: write coalesce({name}, \"{name}\") for both"
+            ));
+        }
         if !is_named(&key) {
             continue;
         }
@@ -156,6 +161,12 @@ fn check_case(is_named: &impl Fn(&str) -> bool, fields: &Fields, warn: &impl Fn(
             check_case(is_named, nested, warn);
         }
     }
+}
+
+/// Returns whether names with dots lead to a nested field.
+fn has_path(fields: &Fields, path: &str) -> bool {
+    let Some((first, rest)) = path.split_once('.') else { return fields.find(path).is_some() };
+    matches!(fields.find(first).map(|it| it.1.data_type()), Some(DataType::Struct(nested)) if has_path(nested, rest))
 }
 
 /// Rejects an outer column that is compared with itself or is all that a subquery selects, if that subquery has a column whose
