@@ -108,6 +108,10 @@ impl Files {
             locations.retain(is_table);
         }
         let first = locations.first().map(ToString::to_string).unwrap_or_default();
+        if extension(&first) == "parquet" && !is_pattern(name) {
+            let delta = location::delta_warning(name, runtime).await;
+            warnings.change(|all| all.extend(delta));
+        }
         let directory = first.rsplit('/').nth(1).filter(|it| !name.contains(it));
         if let Some((column, _)) = directory.and_then(|it| it.split_once('=')) {
             let warning = format!(

@@ -18,7 +18,7 @@ use datafusion::arrow::compute::regexp_is_match_scalar;
 use datafusion::arrow::datatypes::{DataType, Schema, SchemaRef};
 use datafusion::catalog::{Session, TableProvider, TableProviderFactory};
 use datafusion::common::tree_node::TreeNode as _;
-use datafusion::common::{Constraints, Result, plan_err};
+use datafusion::common::{Constraints, DFSchema, Result, plan_err};
 use datafusion::datasource::file_format::csv::CsvFormat;
 use datafusion::datasource::listing::{
     ListingOptions, ListingTable, ListingTableConfig, ListingTableUrl,
@@ -30,8 +30,10 @@ use datafusion::physical_plan::ExecutionPlan;
 use futures_util::TryStreamExt as _;
 use object_store::ObjectMeta;
 
+use super::location::{delta_warning, is_pattern};
+use crate::stores::is_url;
 use columns::Columns;
-use conversions::{WithoutLoss, reject_unwritable, scan_text};
+use conversions::{WithoutLoss, escape_texts, reject_unwritable, scan_text};
 use hidden::without_hidden_files;
 pub(crate) use inserts::InsertTarget;
 pub(crate) use listings::check_files;
@@ -63,10 +65,17 @@ impl TableProviderFactory for ExternalTables {
         state: &dyn Session,
         command: &CreateExternalTable,
     ) -> Result<Arc<dyn TableProvider>> {
+        let (declared, command) = (command.schema.fields(), &with_inferred_columns(command));
+        let delta = delta_warning(&command.locations[0], state.runtime_env()).await;
         let state = &without_hidden_files(state)?;
         let created = create_uncorrected(state, command).await?;
         let Some(table) = created.downcast_ref::<ListingTable>() else { return Ok(created) };
-        let Columns { stored, partitions, warnings } = Columns::of(table, command, state).await?;
+        let Columns { stored, mut partitions, mut warnings } =
+            Columns::of(table, command, state).await?;
+        warnings.extend(delta);
+        for column in partitions.iter_mut().filter(|_| command.schema.fields().is_empty()) {
+            declared.find(column.name()).into_iter().for_each(|it| column.clone_from(it.1));
+        }
         let types = partitions.iter().map(|it| (it.name().clone(), it.data_type().clone()));
         let options = table.options().clone().with_table_partition_cols(types.collect());
         let schema = Arc::new(Schema::new([&stored[..], &partitions].concat()));
@@ -147,8 +156,18 @@ impl TableProvider for ExternalTable {
         rows: Arc<dyn ExecutionPlan>,
         operation: InsertOp,
     ) -> Result<Arc<dyn ExecutionPlan>> {
-        self.files.insert_into(state, reject_unwritable(&self.files, rows)?, operation).await
+        let rows = escape_texts(&self.files, reject_unwritable(&self.files, rows)?)?;
+        self.files.insert_into(state, rows, operation).await
     }
+}
+
+/// Makes a table that declares only its partition columns, as in `PARTITIONED BY (year INT)`, infer the others.
+fn with_inferred_columns(command: &CreateExternalTable) -> CreateExternalTable {
+    let mut command = command.clone();
+    if command.schema.fields().iter().all(|it| command.table_partition_cols.contains(it.name())) {
+        command.schema = Arc::new(DFSchema::empty());
+    }
+    command
 }
 
 /// Creates `DataFusion`'s table. If it can, it infers the types of text files from all records instead of the first ones.
@@ -157,6 +176,14 @@ async fn create_uncorrected(
     command: &CreateExternalTable,
 ) -> Result<Arc<dyn TableProvider>> {
     let (factory, mut command) = (DefaultTableFactory::new(), command.clone());
+    if command.locations.iter().any(|it| is_url(it) && is_pattern(it)) {
+        return plan_err!(
+            "the URL of an external table cannot have wildcards\nuse a directory, or query the pattern as a path in single quotes"
+        );
+    }
+    if let Some(tab) = command.options.get_mut("format.delimiter").filter(|it| *it == "\\t") {
+        *tab = "\t".into();
+    }
     if let Some(pattern) = null_pattern(&command) {
         // An invalid expression would panic during inference.
         if regexp_is_match_scalar(&StringArray::from(vec![""]), &pattern, None).is_err() {

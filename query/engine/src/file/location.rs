@@ -22,7 +22,7 @@ use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt as _};
 use pyralog_text::Stream;
 use url::Url;
 
-use super::Warnings;
+use super::{BINARY, Warnings, extension};
 use crate::bridge::{block_on, blocking};
 use crate::error::external;
 use crate::export::STAGING_PREFIX;
@@ -248,6 +248,16 @@ pub(super) async fn find(
         return Err(io::Error::new(io::ErrorKind::NotFound, message).into());
     }
     Ok(found)
+}
+
+/// Returns a warning if a name is the directory of a Delta Lake table.
+pub(super) async fn delta_warning(name: &str, runtime: &RuntimeEnv) -> Option<String> {
+    let directory = FileLocation::named(name, runtime)
+        .ok()
+        .filter(|_| name.ends_with('/') || !BINARY.contains(&&*extension(name)))?;
+    directory.directories().await.ok()?.iter().any(|it| it == "_delta_log").then(|| {
+        format!("{name}: `_delta_log` is not read, so the result includes the rows that Delta Lake has deleted or replaced")
+    })
 }
 
 /// Calls `skip` if it omits a subdirectory.

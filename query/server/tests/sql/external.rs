@@ -336,7 +336,9 @@ fn markers_and_hidden_files_are_not_data() {
     for format in ["csv", "parquet"] {
         let mut local = Local::new();
         local.csv(&format!("COPY (SELECT 1 AS n) TO '@/d/y=1/a.{format}'; COPY (SELECT 2 AS n) TO '@/d/_temporary/b.{format}'"));
-        local.write("d/_SUCCESS", "");
+        for (name, content) in [("_SUCCESS", "{}"), ("y=1_$folder$", ""), ("README.md", "Sales")] {
+            local.write(&format!("d/{name}"), content);
+        }
         local.write(&format!("d/y=1/.a.{format}"), "n\n4\n");
         for columns in ["", "(n BIGINT, y INT)"] {
             let sql = format!(
@@ -411,4 +413,54 @@ fn a_declared_type_applies_before_a_condition() {
         );
     }
     assert!(local.warnings().contains("`n` has numbers"));
+}
+
+#[test]
+fn text_survives_an_escape_character() {
+    let rows = r#"VALUES ('C:\dir,x'), ('a,\'), ('b\c'), ('"')"#;
+    for options in ["'format.escape' '\\'", "'format.escape' '\\', 'format.double_quote' 'false'"] {
+        let mut local = Local::new();
+        let sql = format!(
+            "CREATE EXTERNAL TABLE t (s TEXT) STORED AS CSV LOCATION '@/d/' OPTIONS ({options});
+             INSERT INTO t {rows}; COPY ({rows}) TO '@/d/copy.csv' OPTIONS ({options});
+             SELECT count(*) AS n FROM t WHERE s IN ({rows})"
+        );
+        assert_eq!(local.csv(&sql), "n\n8\n", "{options}");
+    }
+}
+
+#[test]
+fn inferred_columns_keep_all_values() {
+    let mut local = Local::new();
+    let sql = "COPY (SELECT '2026-01-01 00:00:00' AS t) TO '@/d/y=1/a.csv';
+               CREATE EXTERNAL TABLE t STORED AS CSV LOCATION '@/d/' PARTITIONED BY (y INT);
+               INSERT INTO t VALUES ('2026-12-31 23:59:59.789', 2); SELECT t, y + 1 AS n FROM t ORDER BY y";
+    assert_eq!(local.csv(sql), "t,n\n2026-01-01T00:00:00,2\n2026-12-31T23:59:59.789,3\n");
+    local.csv(
+        "CREATE EXTERNAL TABLE u STORED AS CSV LOCATION '@/d/'; INSERT INTO u VALUES (NULL, 3)",
+    );
+    assert_eq!(local.warnings(), "");
+}
+
+#[test]
+fn other_layouts_are_reported() {
+    for (script, message) in [
+        ("FROM '@/d/'", "_delta_log"),
+        ("CREATE EXTERNAL TABLE t STORED AS PARQUET LOCATION '@/d/'; FROM t", "_delta_log"),
+        (
+            "CREATE EXTERNAL TABLE t (s TEXT) STORED AS CSV LOCATION '@/*.csv'; FROM t",
+            "different headers",
+        ),
+        (
+            "CREATE EXTERNAL TABLE t (s TEXT) STORED AS CSV LOCATION 'memory:///d/?.csv'",
+            "wildcards",
+        ),
+    ] {
+        let mut local = Local::new();
+        local.csv("COPY (SELECT 1) TO '@/d/a.parquet'; COPY (SELECT 1) TO '@/d/_delta_log/0.json'");
+        local.write("a.csv", "ann\nbob\n");
+        local.write("b.csv", "cy\ndan\n");
+        let found = local.csv(script) + &local.warnings();
+        assert!(found.contains(message), "{script}: {found}");
+    }
 }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use datafusion::arrow::datatypes::{DataType, Field, FieldRef, Fields};
+use datafusion::arrow::datatypes::{DataType, Field, FieldRef, Fields, TimeUnit};
 use datafusion::catalog::Session;
 use datafusion::common::Result;
 use datafusion::datasource::listing::ListingTable;
@@ -139,6 +139,10 @@ fn with_type(field: &Field, data_type: DataType) -> FieldRef {
 /// Corrects an inferred field. Dates stay dates, as in earlier releases.
 fn inferred(field: &FieldRef, own: &FieldRef) -> FieldRef {
     match (field.data_type(), own.data_type()) {
+        // Later rows may have more places.
+        (DataType::Timestamp(TimeUnit::Second | TimeUnit::Millisecond, zone), _) => {
+            with_type(field, DataType::Timestamp(TimeUnit::Microsecond, zone.clone()))
+        }
         (DataType::List(item), DataType::List(own)) => {
             with_type(field, DataType::List(inferred(item, own)))
         }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use datafusion::arrow::array::{ArrayRef, AsArray as _, make_array, new_null_array};
+use datafusion::arrow::array::{ArrayRef, AsArray as _, StringArray, make_array, new_null_array};
 use datafusion::arrow::compute::kernels::numeric::sub;
 use datafusion::arrow::compute::{
     CastOptions, cast, cast_with_options, nullif, regexp_is_match_scalar,
@@ -12,9 +12,11 @@ use datafusion::arrow::datatypes::{
 };
 use datafusion::arrow::util::display::array_value_to_string;
 use datafusion::catalog::{Session, TableProvider as _};
+use datafusion::common::parsers::CsvQuoteStyle;
 use datafusion::common::scalar::copy_array_data;
 use datafusion::common::tree_node::{Transformed, TreeNode as _};
 use datafusion::common::{Result, exec_err};
+use datafusion::datasource::file_format::csv::CsvFormat;
 use datafusion::datasource::listing::ListingTable;
 use datafusion::logical_expr::{Expr, ScalarUDF};
 use datafusion::physical_expr::expressions::Column;
@@ -148,6 +150,28 @@ pub(super) fn reject_unwritable(table: &ListingTable, rows: Plan) -> Result<Plan
                 return exec_err!("INSERT cannot write NaN or infinity to `{name}` in JSON\nwrite such rows with COPY");
             }
             Ok(Arc::clone(values))
+        }))
+    })
+}
+
+/// Doubles the escape character in the text that an `INSERT` writes to CSV. The writer does not, but the reader expects it.
+pub(super) fn escape_texts(table: &ListingTable, rows: Plan) -> Result<Plan> {
+    let options = table.options().format.downcast_ref::<CsvFormat>().map(CsvFormat::options);
+    let escape = options.and_then(|it| {
+        it.escape.filter(|escape| *escape != it.quote && it.quote_style != CsvQuoteStyle::Never)
+    });
+    let Some(escape) = escape.map(char::from) else { return Ok(rows) };
+    let stored = file_schema(table);
+    convert_columns(rows, |field| {
+        let own = stored
+            .field_with_name(field.name())
+            .ok()
+            .map(|_| field.data_type())
+            .filter(|it| it.is_string())?;
+        Some(conversion(&format!("escape {escape}"), [own.clone(), own.clone()], move |values| {
+            let (texts, twice) = (cast(values, &DataType::Utf8)?, format!("{escape}{escape}"));
+            let texts = texts.as_string::<i32>().iter().map(|it| Some(it?.replace(escape, &twice)));
+            Ok(cast(&texts.collect::<StringArray>(), values.data_type())?)
         }))
     })
 }

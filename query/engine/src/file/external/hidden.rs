@@ -61,7 +61,10 @@ impl fmt::Display for Store {
 
 fn is_listed(file: &ObjectMeta, directory: Option<&Path>) -> bool {
     let start = directory.map_or(0, |it| it.parts().count());
-    file.location.parts().skip(start).all(|it| is_visible(it.as_ref()))
+    // Some programs mark a directory with an empty file.
+    let is_data =
+        file.size > 0 && !file.location.filename().is_some_and(|it| it.starts_with("README"));
+    is_data && file.location.parts().skip(start).all(|it| is_visible(it.as_ref()))
 }
 
 #[async_trait]

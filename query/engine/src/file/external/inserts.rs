@@ -42,9 +42,9 @@ impl<'a> InsertTarget<'a> {
     pub(crate) fn redirected(&self, directory: ListingTableUrl) -> Result<Arc<dyn TableProvider>> {
         let ExternalTable { files, schema, .. } = self.0;
         let mut options = files.options().clone();
-        // A row that starts with the comment character would be skipped.
+        // A row that starts with the comment character would be skipped, and only quoted cells have escapes.
         if let Some(csv) = options.format.downcast_ref::<CsvFormat>().map(CsvFormat::options)
-            && csv.comment.is_some()
+            && csv.comment.or(csv.escape).is_some()
             && csv.quote_style == CsvQuoteStyle::Necessary
         {
             let csv = csv.clone().with_quote_style(CsvQuoteStyle::NonNumeric);

@@ -60,7 +60,7 @@ pub(crate) async fn check_files(
             }
         }
         if matches!(&*files.options().format.get_ext(), "csv" | "arrow") {
-            check_positions(files, state).await?;
+            check_positions(files, state, &warn).await?;
         }
     }
     Ok(())
@@ -95,8 +95,7 @@ async fn check_omitted(
         let is_outside = !options.table_partition_cols.is_empty() && !path.contains('/');
         if url.contains(&file.location, is_flat) && !is_outside {
             (has_files, has_format) = (true, has_format || is_of_format);
-            other =
-                other.or(Some(name).filter(|_| !is_wanted && pattern.is_none() && file.size > 0));
+            other = other.or(Some(name).filter(|_| !is_wanted && pattern.is_none()));
         } else if is_wanted && pattern.is_some_and(|it| it.as_str().contains('/')) {
             return exec_err!(
                 "an external table cannot read {name}, because its pattern spans directories\nquery the pattern as a path in single quotes"
@@ -110,10 +109,10 @@ async fn check_omitted(
                 ),
                 false => "it is in a subdirectory".to_owned(),
             };
-            reasons.entry(reason).or_insert(name);
+            reasons.entry((reason, format_extension(&name))).or_insert(name);
         }
     }
-    for (reason, name) in reasons {
+    for ((reason, _), name) in reasons {
         warn(format!("{name} is not read, because {reason}"));
     }
     if let Some(name) = other.filter(|_| has_format) {
@@ -147,7 +146,11 @@ async fn check_text(
     Ok(())
 }
 
-async fn check_positions(table: &ListingTable, state: &dyn Session) -> Result<()> {
+async fn check_positions(
+    table: &ListingTable,
+    state: &dyn Session,
+    warn: &impl Fn(String),
+) -> Result<()> {
     let (expected, options) = (file_schema(table), table.options());
     let (mut first, is_arrow) = (None, options.format.get_ext() == "arrow");
     // Only the names are needed.
@@ -187,6 +190,15 @@ async fn check_positions(table: &ListingTable, state: &dyn Session) -> Result<()
                     "{location} does not have the columns of its table in the same order\n\
                      read each file by its path, and combine them with UNION ALL BY NAME"
                 );
+            }
+            if own
+                .fields()
+                .iter()
+                .all(|it| known.iter().all(|known| known.index_of(it.name()).is_err()))
+                && !own.fields().is_empty()
+                && !is_arrow
+            {
+                warn("the files of a table have different headers: add OPTIONS ('format.has_header' 'false') if their first rows are data".to_owned());
             }
             let mut pairs = own.fields().iter().zip(known[1].fields()).filter(|_| is_arrow);
             if let Some((field, _)) = pairs.find(|(own, other)| differ_in_encoding(own, other)) {
