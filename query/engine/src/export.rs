@@ -9,6 +9,7 @@ mod safetensors;
 mod staging;
 mod zarr;
 
+use std::collections::BTreeSet;
 use std::io::{self, Write as _};
 use std::sync::Arc;
 
@@ -79,6 +80,8 @@ pub(crate) struct Export {
     target: Target,
     /// The directory that `DataFusion` writes to.
     encoded: ObjectPath,
+    /// The path of the target.
+    location: ObjectPath,
     /// The path of the finished file or directory: in the staging directory if it is local, otherwise the target.
     finished: ObjectPath,
     local: Option<LocalStaging>,
@@ -225,7 +228,8 @@ impl Export {
         let escaped = encoded.as_ref().replace('%', "%25");
         url.set_path(&format!("/{escaped}/{file_name}"));
         let store = state.runtime_env().object_store(location)?;
-        let export = Self { format, store, target, encoded, finished, local };
+        let location = location.prefix().clone();
+        let export = Self { format, store, target, encoded, location, finished, local };
         Ok((export, ListingTableUrl::try_new(url, None)?))
     }
 
@@ -301,13 +305,44 @@ impl Export {
     }
 
     /// Changes the target if the query has succeeded, and removes the staged files in any case.
-    pub(crate) async fn finish(mut self, has_succeeded: bool) -> Result<()> {
+    pub(crate) async fn finish(mut self, has_succeeded: bool, session: &Session) -> Result<()> {
+        if has_succeeded
+            && self.target == Target::Directory
+            && let Ok(Some(file)) = self.other_file().await
+        {
+            session.warn(format!(
+                "/{file} remains beside the new files, because COPY replaces only its own"
+            ));
+        }
         let published = if has_succeeded { self.publish().await } else { Ok(()) };
         if let Ok(left) = self.list(&self.encoded).await {
             // Readers ignore staged files, so a failure to remove them does not fail the statement.
             self.delete(&left).await.ok();
         }
         published
+    }
+
+    /// Returns a file of the same format, but not from `COPY`, in one of the directories that get new files.
+    async fn other_file(&self) -> Result<Option<ObjectPath>> {
+        let mut directories = BTreeSet::from([self.location.clone()]);
+        for file in self.list(&self.encoded).await? {
+            let path = self.finished_path(&file)?;
+            let partitions = relative(&path, &self.finished).rsplit_once('/').map_or("", |it| it.0);
+            directories.insert(ObjectPath::parse(format!("{}/{partitions}", self.location))?);
+        }
+        for directory in directories {
+            let files = self.store.list_with_delimiter(Some(&directory)).await?.objects;
+            let is_other =
+                |name: &str| format_extension(name) == self.format.extension && !is_exported(name);
+            let found = files
+                .into_iter()
+                .map(|it| it.location)
+                .find(|it| it.filename().is_some_and(is_other));
+            if found.is_some() {
+                return Ok(found);
+            }
+        }
+        Ok(None)
     }
 
     async fn publish(&mut self) -> Result<()> {

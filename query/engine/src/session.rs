@@ -447,7 +447,7 @@ impl Session {
             None => self.execute(plan, tables, sink).await,
         };
         if let Some(export) = export {
-            Box::pin(export.finish(read.is_ok())).await.map_err(Stopped::Execution)?;
+            Box::pin(export.finish(read.is_ok(), self)).await.map_err(Stopped::Execution)?;
         }
         // After a failure, the statement may run again with other types.
         let read = read?;

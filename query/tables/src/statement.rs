@@ -6,7 +6,8 @@ use std::time::Duration;
 use datafusion::arrow::datatypes::SchemaRef;
 use datafusion::sql::parser::{DFParser, Statement as EngineStatement};
 use datafusion::sql::sqlparser::ast::{
-    CreateTable, Expr, Ident, ObjectName, ObjectType, SetExpr, Statement as Sql, TableObject,
+    CreateTable, Expr, FromTable, Ident, ObjectName, ObjectType, SetExpr, Statement as Sql,
+    TableObject,
 };
 use datafusion::sql::sqlparser::dialect::PostgreSqlDialect;
 use datafusion::sql::sqlparser::keywords::Keyword;
@@ -20,7 +21,7 @@ use pyralog_rdf::Request;
 
 use crate::catalog::Model;
 use crate::category::syntax::{self, SchemaCommand};
-use crate::change::Clauses;
+use crate::change::plain_table;
 use crate::connection::{RdfAction, RdfCommand};
 use crate::copy::{CopyFrom, syntax::copy_from};
 use crate::databases::DatabaseOptions;
@@ -307,7 +308,12 @@ pub(crate) fn changed_tables(sql: &Sql) -> Vec<&ObjectName> {
             let changes = queries.chain([query]).filter_map(|it| change_in(&it.body));
             changes.flat_map(changed_tables).collect()
         }
-        other => Clauses::of(other).map(|it| it.table).into_iter().collect(),
+        Sql::Update(it) => plain_table(&it.table).map(|it| it.0).into_iter().collect(),
+        Sql::Delete(it) => {
+            let (FromTable::WithFromKeyword(from) | FromTable::WithoutKeyword(from)) = &it.from;
+            from.iter().filter_map(plain_table).map(|it| it.0).collect()
+        }
+        _ => Vec::new(),
     }
 }
 

@@ -374,6 +374,7 @@ impl Joins<'_> {
             }
             JoinConstraint::Natural => {
                 unmatched_field(left, right).into_iter().for_each(self.warn);
+                built_in_key(left, right).into_iter().for_each(self.warn);
                 let names = left.iter().map(JoinColumn::name);
                 // The columns of tables have exact names. Others match in any case, unless the left side has both spellings.
                 let is_only = |name: &Ident| {
@@ -433,6 +434,25 @@ fn unmatched_field(left: &[JoinColumn], right: &[JoinColumn]) -> Option<String> 
     Some(format!(
         "a NATURAL JOIN does not match `{a}` and `{b}`: name the nested field with AS where it is selected"
     ))
+}
+
+/// Returns a warning if a `NATURAL JOIN` of a log compares built-in columns that the other side has probably not selected for that.
+fn built_in_key(left: &[JoinColumn], right: &[JoinColumn]) -> Option<String> {
+    let [left, right] = [left, right].map(|side| {
+        SYSTEM
+            .into_iter()
+            .filter(|name| side.iter().any(|it| it.position.name.eq_ignore_ascii_case(name)))
+            .collect::<Vec<_>>()
+    });
+    let shared: Vec<_> = left.iter().copied().filter(|it| right.contains(it)).collect();
+    let is_log = |names: &[&str]| has_built_in_columns(names.iter().copied());
+    let is_accidental = shared.contains(&"value") || shared.len() > 2;
+    (is_accidental && !is_log(&shared) && (is_log(&left) || is_log(&right))).then(|| {
+        format!(
+            "a NATURAL JOIN also compares the log's built-in `{}`: name the keys with USING",
+            shared.join("`, `")
+        )
+    })
 }
 
 /// Returns whether a column is a built-in one of a log. In a subquery with a join, those of the second log are named like `_offset:1`.

@@ -380,6 +380,7 @@ fn csv_that_would_be_misread_is_reported() {
         ("id,s\n1,\"a\n2,b\n", "(id INT, s TEXT)", "row 2 is never closed"),
         ("id,s\n1,\"a \\\"b\\\" c\"\n", "", "follows a closing quote"),
         ("1,a\n2,b\n", "(id INT, s TEXT)", "skipped as a header"),
+        ("2026-01-01,a\n", "(d DATE, s TEXT)", "skipped as a header"),
         ("s\r\na\r\n\r\nb\r\n", "", "blank lines"),
         ("t\n2024-01-01 10:00:00+02:00\n", "", "has offsets"),
         ("s,2024\r\n5\" disk,\"a\"\"\r\n\"\r\n", "", ""),
@@ -446,6 +447,11 @@ fn inferred_columns_keep_all_values() {
 fn other_layouts_are_reported() {
     for (script, message) in [
         ("FROM '@/d/'", "_delta_log"),
+        ("COPY (FROM '@/d/') TO '@/d/' STORED AS PARQUET", "a.parquet remains"),
+        (
+            "CREATE EXTERNAL TABLE t (typo INT) STORED AS PARQUET LOCATION '@/d/'; FROM t",
+            "no file had the column `typo`",
+        ),
         ("CREATE EXTERNAL TABLE t STORED AS PARQUET LOCATION '@/d/'; FROM t", "_delta_log"),
         (
             "CREATE EXTERNAL TABLE t (s TEXT) STORED AS CSV LOCATION '@/*.csv'; FROM t",

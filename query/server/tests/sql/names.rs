@@ -285,6 +285,13 @@ fn a_natural_join_ignores_the_built_in_columns_of_joined_logs() {
         "WITH v AS (SELECT * FROM p JOIN q USING (k)), w AS (SELECT * FROM p JOIN r USING (k))
                  SELECT x + y + z AS n FROM v NATURAL JOIN w";
     shop.check(query, "n\n15\n");
+    for (items, warns) in [("'red' AS value", true), ("0 AS _offset", false)] {
+        let output = shop
+            .command(&format!("SELECT k FROM p NATURAL JOIN (SELECT 1 AS k, {items}) s"))
+            .output()
+            .unwrap();
+        assert_eq!(String::from_utf8_lossy(&output.stderr).contains("built-in `value`"), warns);
+    }
 }
 
 #[test]

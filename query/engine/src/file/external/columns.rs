@@ -53,6 +53,13 @@ impl Columns {
             };
             let found = found.unwrap_or_default();
             all.stored = respelled(&all.stored, &found, &mut all.warnings);
+            let unknown = all
+                .stored
+                .iter()
+                .filter(|it| !found.is_empty() && named(&found, it.name()).is_none());
+            all.warnings.extend(unknown.map(|it| {
+                format!("no file had the column `{}` when its table was created", it.name())
+            }));
             let has_numbers = |it: &&FieldRef| {
                 named(&found, it.name()).is_some_and(|it| it.data_type().is_numeric())
             };

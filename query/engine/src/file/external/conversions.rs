@@ -144,10 +144,10 @@ pub(super) fn reject_unwritable(table: &ListingTable, rows: Plan) -> Result<Plan
         needs_check.then(|| conversion(&format!("writable {name}"), [own.clone(), own.clone()], move |values| {
             if is_partition && values.logical_null_count() > 0 {
                 return exec_err!(
-                    "INSERT cannot write null to the partition column `{name}`\nwrite such rows with COPY … PARTITIONED BY"
+                    "INSERT cannot write null to the partition column `{name}`\nuse a value that stands for null, or write all rows to another directory with COPY"
                 );
             } else if !is_partition && !are_finite(&make_array(copy_array_data(&values.to_data())))? {
-                return exec_err!("INSERT cannot write NaN or infinity to `{name}` in JSON\nwrite such rows with COPY");
+                return exec_err!("INSERT cannot write NaN or infinity to `{name}` in JSON\nreplace them with null, or write all rows to another file with COPY");
             }
             Ok(Arc::clone(values))
         }))

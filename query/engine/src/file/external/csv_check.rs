@@ -7,13 +7,14 @@ use datafusion::arrow::datatypes::{DataType, Fields};
 use datafusion::common::config::CsvOptions;
 
 use crate::file::is_json_number;
+use crate::time_text::starts_with_date;
 
 /// The rows in which the content of cells is examined.
 const SAMPLE_ROWS: u64 = 100;
 
 const BOM: &[u8] = "\u{feff}".as_bytes();
 
-const HEADER: &str = "the first row is skipped as a header, but has a number: add OPTIONS ('format.has_header' 'false') if it is data";
+const HEADER: &str = "the first row is skipped as a header, but has a number or a date: add OPTIONS ('format.has_header' 'false') if it is data";
 const STRAY_QUOTE: &str = "text follows a closing quote: if quotes are written as \\\", add OPTIONS ('format.escape' '\\')";
 const BLANK: &str = "blank lines are skipped: query the path to read them as nulls";
 
@@ -123,7 +124,9 @@ impl CsvCheck {
         let has_offset = || cell.split_once(':').is_some_and(|it| it.1.contains(['+', '-', 'Z']));
         if self.row == 0 && self.options.has_header != Some(false) {
             // The name of a column can be a year.
-            if is_json_number(&cell) && (self.column == 0 || *column.name() != cell) {
+            if (is_json_number(&cell) || starts_with_date(&self.cell))
+                && (self.column == 0 || *column.name() != cell)
+            {
                 self.warnings.insert(HEADER.to_owned());
             }
         } else if matches!(column.data_type(), DataType::Timestamp(_, None)) && has_offset() {
