@@ -4,13 +4,13 @@
 //! `DataFusion` encodes and partitions the rows. This module then names and compresses the files, and publishes them.
 
 mod columns;
+mod format;
 mod quoting;
 mod safetensors;
 mod staging;
 mod zarr;
 
 use std::collections::BTreeSet;
-use std::io::{self, Write as _};
 use std::sync::Arc;
 
 use datafusion::arrow::array::{ArrayRef, RecordBatch, UInt64Array};
@@ -21,46 +21,27 @@ use datafusion::execution::SessionState;
 use datafusion::logical_expr::dml::{CopyTo, InsertOp};
 use datafusion::logical_expr::{LogicalPlan, WriteOp};
 use datafusion::prelude::SessionContext;
-use datafusion::sql::parser::Statement;
-use datafusion::sql::sqlparser::ast::Value;
 use futures_util::TryStreamExt as _;
 use object_store::path::Path as ObjectPath;
 use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt as _, WriteMultipart};
-use pyralog_zarr::StoreWriter;
 
 use crate::bridge::{blocking, run_blocking};
 use crate::failure::Failure;
-use crate::file::{InsertTarget, extension, format_extension};
+use crate::file::{InsertTarget, format_extension};
 use crate::found::Tables;
 use crate::limits::{EXPORT_BLOCK_BYTES, RENAME_BYTES_MAX};
 use crate::padded::Form;
 use crate::session::{Session, Sink, Stopped};
 use crate::tensors::{Budget, SAFETENSORS, ZARR};
 pub use columns::with_unique_names;
+use format::Compression;
+pub(crate) use format::ExportFormat;
 pub use quoting::Quoting;
 pub(crate) use staging::STAGING_PREFIX;
 use staging::{FILE_PREFIX, LocalStaging, is_exported, staging_name};
 
 /// The name of the file in the staging directory, if the target is a single file.
 const STAGED_FILE: &str = "result.tmp";
-
-/// The file format of a `COPY` statement. The default leaves the files as `DataFusion` has written them.
-#[derive(Default)]
-pub(crate) struct ExportFormat {
-    /// The extension of the files in a target directory, without that of the compression.
-    extension: String,
-    compression: Option<Compression>,
-    /// The options of a Zarr store, if that is the format.
-    zarr: Option<StoreWriter>,
-    /// Whether the statement uses the tables of a database, into which the file may be loaded again.
-    is_on_tables: bool,
-}
-
-#[derive(Clone, Copy)]
-enum Compression {
-    Gzip,
-    Zstd,
-}
 
 /// What an [`Export`] changes.
 #[derive(PartialEq)]
@@ -85,94 +66,6 @@ pub(crate) struct Export {
     /// The path of the finished file or directory: in the staging directory if it is local, otherwise the target.
     finished: ObjectPath,
     local: Option<LocalStaging>,
-}
-
-impl ExportFormat {
-    /// Determines the format of a `COPY` statement, and rewrites the statement to a format that `DataFusion` knows.
-    /// Returns `None` for other statements.
-    pub(crate) fn prepare(statement: &mut Statement, is_on_tables: bool) -> Result<Option<Self>> {
-        let copy = match statement {
-            Statement::CopyTo(copy) => copy,
-            Statement::Explain(explain) => {
-                return Self::prepare(&mut explain.statement, is_on_tables);
-            }
-            _ => return Ok(None),
-        };
-        let is = |key: &str, name| key.to_lowercase().trim_start_matches("format.") == name;
-        let named = copy.stored_as.iter().map(|name| name.to_lowercase());
-        let Some((format, encoder)) =
-            named.chain([format_extension(&copy.target)]).find_map(|name| {
-                let encoder = match &*name {
-                    "parquet" | "parq" => "PARQUET",
-                    "arrow" | "feather" | "ipc" | SAFETENSORS | ZARR => "ARROW",
-                    "csv" | "tsv" | "tab" => "CSV",
-                    "json" | "jsonl" | "ndjson" => "JSON",
-                    _ => return None,
-                };
-                Some((name, encoder))
-            })
-        else {
-            return plan_err!(
-                "cannot determine the format of {}\nuse a file extension or STORED AS with one of: parquet, arrow, csv, tsv, json, jsonl",
-                copy.target
-            );
-        };
-        copy.stored_as = Some(encoder.to_owned());
-        if matches!(&*format, "tsv" | "tab")
-            && !copy.options.iter().any(|it| is(&it.0, "delimiter"))
-        {
-            copy.options.push(("delimiter".to_owned(), Value::SingleQuotedString("\t".to_owned())));
-        }
-        let mut compression = Compression::named(&extension(&copy.target));
-        if !matches!(encoder, "CSV" | "JSON") {
-            if compression.is_some() {
-                return plan_err!("only CSV, TSV and JSON files can be compressed as a whole");
-            }
-            let options = copy.options.iter_mut().filter(|_| encoder == "PARQUET");
-            options.filter(|it| is(&it.0, "compression")).for_each(|it| add_level(&mut it.1));
-        } else if let Some(at) = copy.options.iter().position(|it| is(&it.0, "compression")) {
-            let name = copy.options.remove(at).1.to_string().trim_matches('\'').to_lowercase();
-            compression = Compression::named(&name);
-            if compression.is_none() && !matches!(&*name, "" | "uncompressed") {
-                return plan_err!("the compression {name} is not supported\nuse gzip or zstd");
-            }
-        }
-        let zarr = (format == ZARR).then(|| zarr::writer(std::mem::take(&mut copy.options)));
-        Ok(Some(Self { extension: format, compression, zarr: zarr.transpose()?, is_on_tables }))
-    }
-}
-
-/// Gives a codec of Parquet its usual level, which the writer requires.
-fn add_level(codec: &mut Value) {
-    let leveled = match &*codec.to_string().trim_matches('\'').to_lowercase() {
-        "zstd" => "zstd(3)",
-        "gzip" => "gzip(6)",
-        _ => return,
-    };
-    *codec = Value::SingleQuotedString(leveled.to_owned());
-}
-
-impl Compression {
-    fn named(name: &str) -> Option<Self> {
-        match name {
-            "gz" | "gzip" => Some(Self::Gzip),
-            "zst" | "zstd" => Some(Self::Zstd),
-            _ => None,
-        }
-    }
-
-    /// Compresses a block as an independent member. Both formats define a file as a sequence of members.
-    fn compress(self, block: &[u8]) -> io::Result<Vec<u8>> {
-        match self {
-            Self::Gzip => {
-                let mut encoder =
-                    flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::default());
-                encoder.write_all(block)?;
-                encoder.finish()
-            }
-            Self::Zstd => zstd::encode_all(block, zstd::DEFAULT_COMPRESSION_LEVEL),
-        }
-    }
 }
 
 impl Export {

@@ -30,7 +30,7 @@ use datafusion::physical_plan::ExecutionPlan;
 use futures_util::TryStreamExt as _;
 use object_store::ObjectMeta;
 
-use super::location::{delta_warning, is_pattern};
+use super::location::delta_warning;
 use crate::stores::is_url;
 use columns::Columns;
 use conversions::{WithoutLoss, escape_texts, reject_unwritable, scan_text};
@@ -176,7 +176,7 @@ async fn create_uncorrected(
     command: &CreateExternalTable,
 ) -> Result<Arc<dyn TableProvider>> {
     let (factory, mut command) = (DefaultTableFactory::new(), command.clone());
-    if command.locations.iter().any(|it| is_url(it) && is_pattern(it)) {
+    if command.locations.iter().any(|it| is_url(it) && it.contains(['*', '?'])) {
         return plan_err!(
             "the URL of an external table cannot have wildcards\nuse a directory, or query the pattern as a path in single quotes"
         );

@@ -18,18 +18,15 @@ use datafusion::sql::sqlparser::ast::{
 };
 
 use super::clauses::is_same;
-use super::field_names::field_name;
+use super::natural::{is_built_in, shared_names};
 use super::selects::{
     column_name, each_own_expression, each_select, parse_select, quoted, select_from,
 };
 use super::sets::has_built_in_columns;
-use crate::schema::SYSTEM;
 use crate::statement::{binary, call, dotted, visit};
 
 /// The unknown name in a trial statement, and the start of the names of the tables that separate its other tables.
 const TRIAL: &str = "$trial";
-
-const NO_SHARED_COLUMN: &str = "the sides of a NATURAL JOIN have no column in common, so it returns all pairs of rows: name their columns with AS";
 
 /// Rewrites the joins of each `SELECT`. `*` has a shared column in its left position, as in `DuckDB`. In a statement on tables, it
 /// has the shared columns first, as in `PostgreSQL`.
@@ -373,20 +370,9 @@ impl Joins<'_> {
                 names.iter().map(name).collect::<Result<_>>()?
             }
             JoinConstraint::Natural => {
-                unmatched_field(left, right).into_iter().for_each(self.warn);
-                built_in_key(left, right).into_iter().for_each(self.warn);
-                let names = left.iter().map(JoinColumn::name);
-                // The columns of tables have exact names. Others match in any case, unless the left side has both spellings.
-                let is_only = |name: &Ident| {
-                    left.iter()
-                        .filter(|it| it.position.name.eq_ignore_ascii_case(&name.value))
-                        .count()
-                        == 1
-                };
-                let names = names.map(|it| {
-                    if !self.is_on_tables && is_only(&it) { Ident::new(it.value) } else { it }
-                });
-                names.filter(|name| right.iter().any(|it| is_same(&it.name(), name))).collect()
+                let [left, right] = [left, right]
+                    .map(|side| side.iter().map(|it| &*it.position.name).collect::<Vec<_>>());
+                shared_names(&left, &right, self.is_on_tables, self.warn)
             }
             other => {
                 replace_shared(other, &columns);
@@ -411,54 +397,10 @@ impl Joins<'_> {
             }
         }
         let all = equalities.into_iter().reduce(|a, b| binary(a, BinaryOperator::And, b));
-        if all.is_none() && !self.is_on_tables {
-            (self.warn)(NO_SHARED_COLUMN.to_owned());
-        }
         *constraint = JoinConstraint::On(all.unwrap_or_else(|| Expr::value(Value::Boolean(true))));
         let others = columns.into_iter().enumerate().filter(|it| !removed.contains(&it.0));
         Ok(first.into_iter().chain(others.map(|it| it.1)).collect())
     }
-}
-
-/// Returns a warning if a `NATURAL JOIN` misses a pair of columns, because one has the planner's name for a nested field.
-fn unmatched_field(left: &[JoinColumn], right: &[JoinColumn]) -> Option<String> {
-    let is_missed = |a: &str, b: &str| {
-        let (field, other) = (field_name(a), field_name(b));
-        a != b
-            && field.or(other).is_some()
-            && field.unwrap_or(a).eq_ignore_ascii_case(other.unwrap_or(b))
-    };
-    let mut pairs =
-        left.iter().flat_map(|a| right.iter().map(move |b| (&a.position.name, &b.position.name)));
-    let (a, b) = pairs.find(|(a, b)| is_missed(a, b))?;
-    Some(format!(
-        "a NATURAL JOIN does not match `{a}` and `{b}`: name the nested field with AS where it is selected"
-    ))
-}
-
-/// Returns a warning if a `NATURAL JOIN` of a log compares built-in columns that the other side has probably not selected for that.
-fn built_in_key(left: &[JoinColumn], right: &[JoinColumn]) -> Option<String> {
-    let [left, right] = [left, right].map(|side| {
-        SYSTEM
-            .into_iter()
-            .filter(|name| side.iter().any(|it| it.position.name.eq_ignore_ascii_case(name)))
-            .collect::<Vec<_>>()
-    });
-    let shared: Vec<_> = left.iter().copied().filter(|it| right.contains(it)).collect();
-    let is_log = |names: &[&str]| has_built_in_columns(names.iter().copied());
-    let is_accidental = shared.contains(&"value") || shared.len() > 2;
-    (is_accidental && !is_log(&shared) && (is_log(&left) || is_log(&right))).then(|| {
-        format!(
-            "a NATURAL JOIN also compares the log's built-in `{}`: name the keys with USING",
-            shared.join("`, `")
-        )
-    })
-}
-
-/// Returns whether a column is a built-in one of a log. In a subquery with a join, those of the second log are named like `_offset:1`.
-fn is_built_in(name: &str) -> bool {
-    let numbered = name.rsplit_once(':').filter(|it| it.1.parse::<usize>().is_ok());
-    SYSTEM.contains(&numbered.map_or(name, |it| it.0))
 }
 
 /// Returns the items that `*` stands for.
