@@ -1,13 +1,14 @@
 //! Parses statements: the engine's SQL, and the statements for databases that its grammar lacks.
 
+mod targets;
+
 use std::ops::ControlFlow;
 use std::time::Duration;
 
 use datafusion::arrow::datatypes::SchemaRef;
 use datafusion::sql::parser::{DFParser, Statement as EngineStatement};
 use datafusion::sql::sqlparser::ast::{
-    CreateTable, Expr, FromTable, Ident, ObjectName, ObjectType, SetExpr, Statement as Sql,
-    TableObject,
+    CreateTable, Expr, Ident, ObjectName, ObjectType, SetExpr, Statement as Sql,
 };
 use datafusion::sql::sqlparser::dialect::PostgreSqlDialect;
 use datafusion::sql::sqlparser::keywords::Keyword;
@@ -21,7 +22,6 @@ use pyralog_rdf::Request;
 
 use crate::catalog::Model;
 use crate::category::syntax::{self, SchemaCommand};
-use crate::change::plain_table;
 use crate::connection::{RdfAction, RdfCommand};
 use crate::copy::{CopyFrom, syntax::copy_from};
 use crate::databases::DatabaseOptions;
@@ -32,6 +32,7 @@ use crate::graph::{self, syntax::GraphCommand};
 use crate::iceberg::{self, syntax::IcebergCommand};
 use crate::module::{self, syntax::ModuleCommand};
 use crate::sequence;
+pub(crate) use targets::changed_tables;
 
 /// A statement.
 #[derive(Clone, Debug)]
@@ -203,22 +204,6 @@ impl Statement {
         }
     }
 
-    /// Returns the existing tables whose rows or definitions the statement changes.
-    pub(crate) fn changed_tables(&self) -> Vec<&ObjectName> {
-        let Self::Command(command) = self else {
-            return self.standard().map(changed_tables).unwrap_or_default();
-        };
-        match &**command {
-            Command::Copy(CopyFrom { table, .. })
-            | Command::CreateFeed(table, _)
-            | Command::DropFeed(table)
-            | Command::Alter(
-                Alteration::Identity { table, .. } | Alteration::RenameConstraint { table, .. },
-            ) => vec![table],
-            _ => Vec::new(),
-        }
-    }
-
     /// Returns whether the statement calls a function that reads referenced files.
     #[must_use]
     pub fn reads_referenced_files(&self) -> bool {
@@ -292,28 +277,6 @@ pub(crate) fn change_in(body: &SetExpr) -> Option<&Sql> {
     match body {
         SetExpr::Insert(sql) | SetExpr::Update(sql) | SetExpr::Delete(sql) => Some(sql),
         _ => None,
-    }
-}
-
-/// Works like [`Statement::changed_tables`].
-pub(crate) fn changed_tables(sql: &Sql) -> Vec<&ObjectName> {
-    match sql {
-        Sql::Drop { object_type: ObjectType::Table, names, .. } => names.iter().collect(),
-        Sql::Truncate(it) => it.table_names.iter().map(|it| &it.name).collect(),
-        Sql::AlterTable(it) => vec![&it.name],
-        Sql::CreateIndex(it) => vec![&it.table_name],
-        Sql::Insert(it) if let TableObject::TableName(table) = &it.table => vec![table],
-        Sql::Query(query) => {
-            let queries = query.with.iter().flat_map(|it| &it.cte_tables).map(|it| &it.query);
-            let changes = queries.chain([query]).filter_map(|it| change_in(&it.body));
-            changes.flat_map(changed_tables).collect()
-        }
-        Sql::Update(it) => plain_table(&it.table).map(|it| it.0).into_iter().collect(),
-        Sql::Delete(it) => {
-            let (FromTable::WithFromKeyword(from) | FromTable::WithoutKeyword(from)) = &it.from;
-            from.iter().filter_map(plain_table).map(|it| it.0).collect()
-        }
-        _ => Vec::new(),
     }
 }
 
