@@ -67,7 +67,8 @@ impl TableProviderFactory for ExternalTables {
     ) -> Result<Arc<dyn TableProvider>> {
         let (declared, command) = (command.schema.fields(), &with_inferred_columns(command));
         let delta = delta_warning(&command.locations[0], state.runtime_env()).await;
-        let state = &without_hidden_files(state)?;
+        let locations: Vec<_> = command.locations.iter().flat_map(ListingTableUrl::parse).collect();
+        let state = &*without_hidden_files(state, &locations)?;
         let created = create_uncorrected(state, command).await?;
         let Some(table) = created.downcast_ref::<ListingTable>() else { return Ok(created) };
         let Columns { stored, mut partitions, mut warnings } =
@@ -143,7 +144,8 @@ impl TableProvider for ExternalTable {
         };
         let filters =
             filters.iter().cloned().map(|it| if has_spellings(&it) { it.is_true() } else { it });
-        let (filters, state) = (filters.collect::<Vec<_>>(), &without_hidden_files(state)?);
+        let filters: Vec<_> = filters.collect();
+        let state = &*without_hidden_files(state, self.files.table_paths())?;
         if is_text(&self.files) {
             return scan_text(&self.files, state, projection, &filters, limit).await;
         }

@@ -1,11 +1,13 @@
 //! Hides markers such as `_SUCCESS`, checksums and unfinished files from the listings of `DataFusion`, which would take them for data.
 
+use std::borrow::Cow;
 use std::fmt;
 use std::sync::Arc;
 
 use async_trait::async_trait;
 use datafusion::catalog::Session;
 use datafusion::common::{Result, internal_err};
+use datafusion::datasource::listing::ListingTableUrl;
 use datafusion::execution::object_store::ObjectStoreRegistry;
 use datafusion::execution::runtime_env::RuntimeEnv;
 use datafusion::execution::{SessionState, SessionStateBuilder};
@@ -21,16 +23,22 @@ use url::Url;
 use crate::file::location::is_visible;
 
 /// Returns a state whose stores list only [visible](is_visible) files.
-pub(super) fn without_hidden_files(state: &dyn Session) -> Result<SessionState> {
+pub(super) fn without_hidden_files<'s>(
+    state: &'s dyn Session,
+    locations: &[ListingTableUrl],
+) -> Result<Cow<'s, SessionState>> {
     let Some(state) = state.as_any().downcast_ref::<SessionState>() else {
         return internal_err!("an external table needs the state of a session");
     };
+    // Building a state is slow for a short query, and a single file is not listed.
+    if locations.iter().all(|it| it.scheme() == "file" && !it.is_collection()) {
+        return Ok(Cow::Borrowed(state));
+    }
     let object_store_registry =
         Arc::new(Stores(Arc::clone(&state.runtime_env().object_store_registry)));
     let runtime = RuntimeEnv { object_store_registry, ..RuntimeEnv::clone(state.runtime_env()) };
-    Ok(SessionStateBuilder::new_from_existing(state.clone())
-        .with_runtime_env(Arc::new(runtime))
-        .build())
+    let state = SessionStateBuilder::new_from_existing(state.clone());
+    Ok(Cow::Owned(state.with_runtime_env(Arc::new(runtime)).build()))
 }
 
 #[derive(Debug)]

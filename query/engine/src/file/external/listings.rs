@@ -45,13 +45,15 @@ pub(crate) async fn check_files(
         tables.extend(source_as_provider(source).ok().map(|it| (it, is_read)));
         Ok(TreeNodeRecursion::Continue)
     })?;
+    let mut state = None;
     for (table, is_read) in &tables {
         let Some(files) = listing_table(&**table) else { continue };
         let external = table.downcast_ref::<ExternalTable>();
         if external.is_none() && files.options().format.get_ext() != "arrow" {
             continue;
         }
-        let state = &without_hidden_files(&context.state())?;
+        let state = state.get_or_insert_with(|| context.state());
+        let state = &*without_hidden_files(&*state, files.table_paths())?;
         external.into_iter().flat_map(|it| &it.warnings).cloned().for_each(&warn);
         if external.is_some() && *is_read {
             for url in files.table_paths() {
