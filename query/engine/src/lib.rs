@@ -93,6 +93,7 @@ pub use interval::{
 pub use json::{
     JSONB, JsonEncoders, is_double, is_json, json_of_text, mixed_document, nested_json,
 };
+pub use list_text::parse_array;
 pub use mixed::{classified_items, is_mixed};
 pub use rules::{
     ExpandRowComparisons, builds_json, compared_operands, free_names, is_of_doubles, is_volatile,

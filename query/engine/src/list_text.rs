@@ -2,30 +2,63 @@
 
 /// Returns the text of each element, or `None` if the text is not a list. A nested list or object stays as it is written.
 pub(crate) fn split(text: &str) -> Option<Vec<Option<String>>> {
-    let text = text.trim();
-    let braced = text.strip_prefix('{').and_then(|it| it.strip_suffix('}'));
-    let mut rest = braced.or_else(|| text.strip_prefix('[')?.strip_suffix(']'))?;
+    let Some(content) = text.trim().strip_prefix('[') else { return array_elements(text, true) };
+    elements(content.strip_suffix(']')?, |rest| {
+        let (element, after) = rest.split_at(element_length(rest, true)?);
+        let value = match element.trim_end() {
+            quoted if quoted.starts_with('"') => serde_json::from_str(quoted).ok()?,
+            quoted if quoted.starts_with('\'') => Some(unquote(quoted, python_escape)?),
+            plain => plain_element(plain)?,
+        };
+        Some((value, after))
+    })
+}
+
+/// Splits a one-dimensional array literal of `PostgreSQL` into its elements. Returns `None` if it is malformed.
+#[must_use]
+pub fn parse_array(text: &str) -> Option<Vec<Option<String>>> {
+    array_elements(text, false)
+}
+
+fn array_elements(text: &str, allows_nesting: bool) -> Option<Vec<Option<String>>> {
+    elements(text.trim().strip_prefix('{')?.strip_suffix('}')?, |rest| {
+        let is_enclosed = rest.starts_with('"') || allows_nesting && rest.starts_with('{');
+        let length = if is_enclosed {
+            element_length(rest, false)?
+        } else {
+            rest.find(',').unwrap_or(rest.len())
+        };
+        let (element, after) = rest.split_at(length);
+        let value = match element.trim_end() {
+            quoted if quoted.starts_with('"') => Some(unquote(quoted, Some)?),
+            plain if is_enclosed || !plain.contains(['{', '}', '"', '\\']) => plain_element(plain)?,
+            _ => return None,
+        };
+        Some((value, after))
+    })
+}
+
+/// Splits text at commas. `next` returns the element at the start of a text, and the rest.
+fn elements(
+    mut rest: &str,
+    next: impl Fn(&str) -> Option<(Option<String>, &str)>,
+) -> Option<Vec<Option<String>>> {
     let mut elements = Vec::new();
     if rest.trim().is_empty() {
         return Some(elements);
     }
     loop {
-        let (element, after) = rest.split_at(element_length(rest, braced.is_none())?);
-        elements.push(match element.trim() {
-            "" => return None,
-            null if null.eq_ignore_ascii_case("null") => None,
-            quoted if quoted.starts_with('"') && braced.is_none() => {
-                serde_json::from_str(quoted).ok()?
-            }
-            quoted if quoted.starts_with('"') => Some(unquote(quoted, Some)?),
-            quoted if quoted.starts_with('\'') && braced.is_none() => {
-                Some(unquote(quoted, python_escape)?)
-            }
-            plain => Some(plain.to_owned()),
-        });
+        let (element, after) = next(rest.trim_start())?;
+        elements.push(element);
         let Some(after) = after.strip_prefix(',') else { return Some(elements) };
         rest = after;
     }
+}
+
+/// Returns the value of an element without quotes, or `None` if it is missing.
+#[expect(clippy::option_option, reason = "the value can be null")]
+fn plain_element(text: &str) -> Option<Option<String>> {
+    (!text.is_empty()).then(|| (!text.eq_ignore_ascii_case("null")).then(|| text.to_owned()))
 }
 
 /// Returns the length up to the first comma outside quotes and brackets, or `None` if these are not balanced.
@@ -89,6 +122,7 @@ mod tests {
             (r#"{a,"b \"c\n",NULL,{1,2}}"#, r#"a|b "cn|-|{1,2}"#),
             ("[(1, ')'), f(a,b)]", "(1, ')')|f(a,b)"),
             ("{:),(}", ":)|("),
+            ("{'tis,[a}", "'tis|[a"),
             ("[ ]", ""),
         ] {
             let elements = split(text).unwrap().into_iter().map(|it| it.unwrap_or("-".into()));

@@ -7,42 +7,10 @@ use datafusion::sql::sqlparser::ast::{
     Array, ArrayElemTypeDef, BinaryOperator as Op, CastKind, DataType, Expr, Select, SelectItem,
     TableFactor, Value, VisitorMut,
 };
+use pyralog_engine::parse_array;
 
 use crate::dialect::{binary, literal, take};
 use crate::error::{Result, fail};
-
-/// Splits an array literal into its elements. Returns `None` if it is malformed.
-#[must_use]
-pub fn parse_array(text: &str) -> Option<Vec<Option<String>>> {
-    let mut rest = text.trim().strip_prefix('{')?.strip_suffix('}')?.trim();
-    let mut elements = Vec::new();
-    while !rest.is_empty() {
-        if !elements.is_empty() {
-            rest = rest.strip_prefix(',')?.trim_start();
-        }
-        if let Some(quoted) = rest.strip_prefix('"') {
-            let (mut characters, mut element) = (quoted.chars(), String::new());
-            loop {
-                match characters.next()? {
-                    '"' => break,
-                    '\\' => element.push(characters.next()?),
-                    character => element.push(character),
-                }
-            }
-            rest = characters.as_str().trim_start();
-            elements.push(Some(element));
-        } else {
-            let (element, after) = rest.split_at(rest.find(',').unwrap_or(rest.len()));
-            if element.is_empty() || element.contains(['{', '}', '"', '\\']) {
-                return None;
-            }
-            let element = element.trim_end();
-            elements.push((!element.eq_ignore_ascii_case("NULL")).then(|| element.to_owned()));
-            rest = after;
-        }
-    }
-    Some(elements)
-}
 
 /// Splits an array literal like [`parse_array`], or fails as `PostgreSQL` does.
 pub(crate) fn elements(text: &str) -> Result<Vec<Option<String>>> {

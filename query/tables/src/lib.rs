@@ -61,7 +61,6 @@ mod typing;
 mod whole_row;
 mod writer;
 
-pub use array_literal::parse_array;
 pub use category::syntax::SchemaCommand;
 pub use column_type::{ColumnType, TimeType};
 pub use connection::{

@@ -156,7 +156,7 @@ impl Decoder<'_> {
                 if dimensions == 0 { (0, 0) } else { (fields.long()?, fields.long()?) };
             (0..count).map(|_| fields.value()).collect::<Result<_, _>>()?
         } else {
-            let Some(elements) = pyralog_tables::parse_array(utf8(&bytes)?) else {
+            let Some(elements) = pyralog_engine::parse_array(utf8(&bytes)?) else {
                 return Ok(None);
             };
             elements.into_iter().map(|it| it.map(Bytes::from)).collect::<Vec<_>>()
