@@ -7,6 +7,7 @@ mod columnar;
 mod dialect;
 mod external;
 pub(crate) mod intervals;
+mod layout;
 pub(crate) mod location;
 mod notation;
 mod options;
@@ -156,7 +157,7 @@ impl Files {
         let tasks = files.tasks(&bounds, streams).await?;
         let mut schema = infer(tasks, records_max, Progress::default()).await?;
         // The findings only grow, and the columns have few of them.
-        while self.options.revise_formats(&schema) {
+        while self.options.layout.is_none() && self.options.revise_formats(&schema) {
             let tasks = files.tasks(&bounds, streams).await?;
             schema = infer(tasks, records_max, Progress::default()).await?;
         }

@@ -23,7 +23,7 @@ mod writer;
 pub(crate) use cursor::Cursor;
 pub use digits::is_double;
 pub(crate) use digits::{Digits, shortest_text};
-pub(crate) use kind::{Kind, OTHER, Selector, free_name};
+pub(crate) use kind::{Fields, Kind, OTHER, Selector, free_name};
 pub(crate) use layouts::Layouts;
 pub(crate) use literal::as_json;
 pub use literal::mixed_document;

@@ -170,8 +170,8 @@ impl Session {
     /// # Errors
     /// Fails if temporary files cannot be set up.
     pub fn new(settings: Settings) -> Result<Self, Failure> {
-        let context = context::new(&settings).map_err(|error| explain(&error))?;
-        let cache = QueryCache::default();
+        let warnings = Warnings::default();
+        let context = context::new(&settings, warnings.clone()).map_err(|error| explain(&error))?;
         Ok(Self {
             context,
             settings,
@@ -182,11 +182,11 @@ impl Session {
             parameters: Vec::new(),
             field_names: BTreeSet::new(),
             progress: None,
-            cache,
+            cache: QueryCache::default(),
             views: Views::default(),
             prepared: prepared::PreparedQueries::default(),
             stored_cells: bridge::SharedCell::default(),
-            warnings: bridge::SharedCell::default(),
+            warnings,
         })
     }
 

@@ -14,8 +14,13 @@ pub(super) const NO_DELIMITER: u8 = b'\n';
 #[derive(Clone, Copy)]
 pub(super) struct RowSyntax {
     pub(super) delimiter: u8,
-    /// Whether `\"` and `\\` are escapes in quoted cells. A doubled quote always is.
-    pub(super) has_backslash_escapes: bool,
+    pub(super) quote: u8,
+    /// The character that can precede a quote, the delimiter or itself in a quoted cell. A doubled quote is always an escape.
+    pub(super) escape: Option<u8>,
+    /// The character that ends a row instead of a line break.
+    pub(super) terminator: Option<u8>,
+    /// The character that begins a line which is not a row.
+    pub(super) comment: Option<u8>,
     /// Whether spaces follow the delimiters, and are therefore not part of unquoted cells.
     pub(super) is_padded: bool,
 }
@@ -26,7 +31,8 @@ pub(super) struct Row<'a> {
     pub(super) cells: Vec<Cow<'a, str>>,
     /// The offset of the next row.
     pub(super) end: usize,
-    /// Whether a cell begins with a quote but continues after the closing quote. Such a cell is taken literally.
+    /// Whether a cell begins with a quote but continues after the closing quote. Such a cell is read with `\"` for a
+    /// quote if that explains it, and is otherwise taken literally.
     pub(super) has_stray_quote: bool,
 }
 
@@ -38,20 +44,29 @@ impl Row<'_> {
 }
 
 impl RowSyntax {
+    pub(super) fn new(delimiter: u8, escape: Option<u8>) -> Self {
+        Self { delimiter, quote: b'"', escape, terminator: None, comment: None, is_padded: false }
+    }
+
     /// Parses the row at `start`. Returns `None` if no complete row is loaded.
     pub(super) fn row(
         self,
         window: Window<'_>,
-        start: usize,
+        mut start: usize,
     ) -> Result<Option<Row<'_>>, SyntaxError> {
         let (text, bytes) = (window.text, window.text.as_bytes());
+        while self.comment.is_some() && bytes.get(start) == self.comment.as_ref() {
+            let Some(line) = window.line(start) else { return Ok(None) };
+            start += line.len();
+        }
         if start == text.len() {
             return Ok(None);
         }
+        let [stop, other_stop] = self.terminator.map_or(*b"\n\r", |it| [it; 2]);
         let after_spaces =
             |at: usize| at + bytes[at..].iter().take_while(|it| **it == b' ').count();
         let cell_end = |at: usize| {
-            memchr::memchr3(self.delimiter, b'\n', b'\r', &bytes[at..])
+            memchr::memchr3(self.delimiter, stop, other_stop, &bytes[at..])
                 .map_or(text.len(), |n| at + n)
         };
         // The capacity saves most rows from reallocating.
@@ -61,11 +76,21 @@ impl RowSyntax {
             let (open, mut end) = (after_spaces(at), cell_end(at));
             let mut cell =
                 Cow::Borrowed(if self.is_padded { text[at..end].trim() } else { &text[at..end] });
-            if open < end && bytes[open] == b'"' {
-                match self.quoted(&text[open + 1..]).map(|(it, len)| (it, open + 1 + len)) {
+            if open < end && bytes[open] == self.quote {
+                let quoted =
+                    |it: Self| it.quoted(&text[open + 1..]).map(|(it, len)| (it, open + 1 + len));
+                let ends_cell = |close: usize| text[close..cell_end(close)].trim().is_empty();
+                match quoted(self) {
                     None if !window.is_last => return Ok(None),
-                    Some((content, close)) if text[close..cell_end(close)].trim().is_empty() => {
+                    Some((content, close)) if ends_cell(close) => {
                         (cell, end) = (content, cell_end(close));
+                    }
+                    _ if self.escape.is_none()
+                        && let Some((content, close)) =
+                            quoted(Self { escape: Some(b'\\'), ..self })
+                        && ends_cell(close) =>
+                    {
+                        (cell, end, row.has_stray_quote) = (content, cell_end(close), true);
                     }
                     Some((content, _)) if !content.contains(['\n', '\r']) => {
                         row.has_stray_quote = true;
@@ -86,17 +111,19 @@ impl RowSyntax {
     /// Parses the text after an opening quote. Returns the content and its length including the closing quote.
     fn quoted(self, text: &str) -> Option<(Cow<'_, str>, usize)> {
         let (bytes, mut content) = (text.as_bytes(), Cow::Borrowed(""));
-        let escape = if self.has_backslash_escapes { b'\\' } else { b'"' };
+        let (quote, escape) = (self.quote, self.escape.unwrap_or(self.quote));
         let (mut copied, mut at) = (0, 0);
         loop {
-            at += memchr::memchr2(b'"', escape, &bytes[at..])?;
-            match (bytes[at], bytes.get(at + 1)) {
-                (b'"', Some(b'"')) | (b'\\', Some(b'"' | b'\\')) => {
+            at += memchr::memchr2(quote, escape, &bytes[at..])?;
+            match (bytes[at] == quote, bytes.get(at + 1)) {
+                (is_quote, Some(&next))
+                    if next == quote || !is_quote && [escape, self.delimiter].contains(&next) =>
+                {
                     content += &text[copied..at];
                     (copied, at) = (at + 1, at + 2);
                 }
-                (b'"', _) => return Some((content + &text[copied..at], at + 1)),
-                _ => at += 1,
+                (true, _) => return Some((content + &text[copied..at], at + 1)),
+                (false, _) => at += 1,
             }
         }
     }

@@ -4,6 +4,7 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use super::cells::{NO_DELIMITER, Row, RowSyntax, is_code};
+use super::layout::RowRules;
 use super::notation::{self, ColumnFormat, Notation, is_number};
 use super::text::Window;
 use crate::limits::{SNIFFED_ROWS, TITLE_ROWS_MAX};
@@ -32,16 +33,18 @@ pub(super) struct Dialect {
     pub(super) has_numbers: bool,
     /// The warnings about the guesses that may be wrong.
     pub(super) doubts: Vec<&'static str>,
+    /// The stricter rules for a file of a table.
+    pub(super) rules: Option<RowRules>,
 }
 
 /// The first rows of a file, as one syntax splits them.
-struct Sample<'a> {
+pub(super) struct Sample<'a> {
     syntax: RowSyntax,
-    rows: Vec<Row<'a>>,
+    pub(super) rows: Vec<Row<'a>>,
     /// The most common number of cells among the rows that have several, or 1.
     width: usize,
     /// The number of well-formed rows that have this many cells.
-    matches: usize,
+    pub(super) matches: usize,
 }
 
 impl Dialect {
@@ -50,15 +53,12 @@ impl Dialect {
         let (declared, start) = preamble(window);
         let preferred = if matches!(extension, "tsv" | "tab") { b'\t' } else { b',' };
         let delimiters = declared.map_or(b"|\t;,".to_vec(), |delimiter| vec![delimiter]);
-        let escapes: &[bool] = if window.text.contains("\\\"") { &[true, false] } else { &[false] };
-        let sample = |delimiter, has_backslash_escapes| {
-            Sample::new(
-                RowSyntax { delimiter, has_backslash_escapes, is_padded: false },
-                window,
-                start,
-            )
-        };
-        let samples = delimiters.iter().flat_map(|it| escapes.iter().map(|has| sample(*it, *has)));
+        let escapes: &[_] =
+            if window.text.contains("\\\"") { &[Some(b'\\'), None] } else { &[None] };
+        let sample =
+            |delimiter, escape| Sample::new(RowSyntax::new(delimiter, escape), window, start);
+        let samples =
+            delimiters.iter().flat_map(|it| escapes.iter().map(|escape| sample(*it, *escape)));
         let mut best = samples.max_by_key(|it| {
             let is_preferred = it.syntax.delimiter == preferred;
             (
@@ -72,7 +72,7 @@ impl Dialect {
         let mut first = best.title_rows();
         if best.rows.get(first).is_some_and(|row| row.cells.len() == 1 && !has_number(row)) {
             // The header has one name, so any delimiter in the rows is part of a value.
-            (best, first) = (sample(NO_DELIMITER, best.syntax.has_backslash_escapes), 0);
+            (best, first) = (sample(NO_DELIMITER, best.syntax.escape), 0);
         }
         let has_header = best.rows.get(first).is_some_and(|row| !has_number(row))
             && !starts_with_values(&best.rows[first..]);
@@ -90,6 +90,7 @@ impl Dialect {
             columns: notation::detect(data, cells.len(), best.syntax.delimiter),
             has_numbers: data.iter().any(has_number),
             doubts: Vec::new(),
+            rules: None,
         };
         let mut later = dialect.header.iter().zip(&dialect.columns).skip(1);
         // The index of pandas is a first column without a name.
@@ -135,7 +136,7 @@ impl Dialect {
 }
 
 impl<'a> Sample<'a> {
-    fn new(syntax: RowSyntax, window: Window<'a>, start: usize) -> Self {
+    pub(super) fn new(syntax: RowSyntax, window: Window<'a>, start: usize) -> Self {
         let (mut rows, mut widths) = (Vec::<Row<'_>>::new(), BTreeMap::new());
         while rows.len() < SNIFFED_ROWS
             && let Ok(Some(row)) = syntax.row(window, rows.last().map_or(start, |row| row.end))
@@ -234,7 +235,7 @@ fn starts_with_values(rows: &[Row<'_>]) -> bool {
 }
 
 /// Skips leading blank lines and Excel's `sep=;` line. Returns the declared delimiter and the offset of the rest.
-fn preamble(window: Window<'_>) -> (Option<u8>, usize) {
+pub(super) fn preamble(window: Window<'_>) -> (Option<u8>, usize) {
     let (mut declared, mut at) = (None, 0);
     while let Some(line) = window.line(at) {
         match line.trim_end_matches(['\r', '\n']).trim_matches('"').as_bytes() {

@@ -1,25 +1,27 @@
 //! The tables of `CREATE EXTERNAL TABLE`.
 //!
-//! `DataFusion` reads and writes their files, because its options and its `INSERT` are released. This module corrects their columns
-//! and values, so that a table gives the results of a query on its files.
+//! `DataFusion` lists and writes their files, because its options and its `INSERT` are released. It also reads Parquet and Arrow.
+//! CSV and JSON go through the reader that a query on a path uses.
 
 mod columns;
 mod conversions;
-mod csv_check;
 mod hidden;
 mod inserts;
 mod listings;
+mod text_columns;
+mod text_scan;
+mod text_values;
 
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use datafusion::arrow::array::StringArray;
-use datafusion::arrow::compute::regexp_is_match_scalar;
-use datafusion::arrow::datatypes::{DataType, Schema, SchemaRef};
+use datafusion::arrow::datatypes::{DataType, Field, Fields, Schema, SchemaRef};
 use datafusion::catalog::{Session, TableProvider, TableProviderFactory};
+use datafusion::common::parsers::CompressionTypeVariant;
 use datafusion::common::tree_node::TreeNode as _;
 use datafusion::common::{Constraints, DFSchema, Result, plan_err};
 use datafusion::datasource::file_format::csv::CsvFormat;
+use datafusion::datasource::file_format::file_compression_type::FileCompressionType;
 use datafusion::datasource::listing::{
     ListingOptions, ListingTable, ListingTableConfig, ListingTableUrl,
 };
@@ -30,15 +32,14 @@ use datafusion::physical_plan::ExecutionPlan;
 use futures_util::TryStreamExt as _;
 use object_store::ObjectMeta;
 
+use super::layout::Layout;
 use super::location::delta_warning;
 use crate::stores::is_url;
 use columns::Columns;
-use conversions::{WithoutLoss, escape_texts, reject_unwritable, scan_text};
+use conversions::{WithoutLoss, escape_texts, reject_unwritable};
 use hidden::without_hidden_files;
 pub(crate) use inserts::InsertTarget;
 pub(crate) use listings::check_files;
-
-const NULL_REGEX: &str = "format.null_regex";
 
 /// Creates external tables.
 #[derive(Debug)]
@@ -49,6 +50,8 @@ struct ExternalTable {
     files: ListingTable,
     /// The columns of `files`, with the classes of the partition columns.
     schema: SchemaRef,
+    /// How to read the files, if they are text.
+    layout: Option<Layout>,
     /// The doubts about the columns, which every query reports.
     warnings: Vec<String>,
 }
@@ -71,8 +74,10 @@ impl TableProviderFactory for ExternalTables {
         let state = &*without_hidden_files(state, &locations)?;
         let created = create_uncorrected(state, command).await?;
         let Some(table) = created.downcast_ref::<ListingTable>() else { return Ok(created) };
+        let layout = text_layout(table, command, state)?;
         let Columns { stored, mut partitions, mut warnings } =
-            Columns::of(table, command, state).await?;
+            Columns::of(table, command, layout.as_ref(), state).await?;
+        let layout = layout.map(|it| Layout { columns: stored.clone().into(), ..it });
         warnings.extend(delta);
         for column in partitions.iter_mut().filter(|_| command.schema.fields().is_empty()) {
             declared.find(column.name()).into_iter().for_each(|it| column.clone_from(it.1));
@@ -81,13 +86,15 @@ impl TableProviderFactory for ExternalTables {
         let options = table.options().clone().with_table_partition_cols(types.collect());
         let schema = Arc::new(Schema::new([&stored[..], &partitions].concat()));
         let is_declared = !command.schema.fields().is_empty();
-        let config = reconfigured(table, options, Schema::new(stored))
+        let config = ListingTableConfig::new_with_multi_paths(table.table_paths().clone())
+            .with_listing_options(options)
+            .with_schema(Arc::new(Schema::new(stored)))
             .with_expr_adapter_factory(Arc::new(WithoutLoss { is_declared }));
         let files = ListingTable::try_new(config)?
             .with_definition(command.definition.clone())
             .with_constraints(command.constraints.clone())
             .with_column_defaults(command.column_defaults.clone());
-        Ok(Arc::new(ExternalTable { files, schema, warnings }))
+        Ok(Arc::new(ExternalTable { files, schema, layout, warnings }))
     }
 }
 
@@ -146,10 +153,10 @@ impl TableProvider for ExternalTable {
             filters.iter().cloned().map(|it| if has_spellings(&it) { it.is_true() } else { it });
         let filters: Vec<_> = filters.collect();
         let state = &*without_hidden_files(state, self.files.table_paths())?;
-        if is_text(&self.files) {
-            return scan_text(&self.files, state, projection, &filters, limit).await;
+        match &self.layout {
+            Some(layout) => self.scan_text(layout, state, (projection, &filters, limit)).await,
+            None => self.files.scan(state, projection, &filters, limit).await,
         }
-        self.files.scan(state, projection, &filters, limit).await
     }
 
     async fn insert_into(
@@ -172,7 +179,7 @@ fn with_inferred_columns(command: &CreateExternalTable) -> CreateExternalTable {
     command
 }
 
-/// Creates `DataFusion`'s table. If it can, it infers the types of text files from all records instead of the first ones.
+/// Creates `DataFusion`'s table. If it has text files and no declared columns, its own columns are a placeholder.
 async fn create_uncorrected(
     state: &dyn Session,
     command: &CreateExternalTable,
@@ -186,28 +193,53 @@ async fn create_uncorrected(
     if let Some(tab) = command.options.get_mut("format.delimiter").filter(|it| *it == "\\t") {
         *tab = "\t".into();
     }
-    if let Some(pattern) = null_pattern(&command) {
-        // An invalid expression would panic during inference.
-        if regexp_is_match_scalar(&StringArray::from(vec![""]), &pattern, None).is_err() {
-            return plan_err!("{NULL_REGEX} is not a valid regular expression");
-        }
-        command.options.insert(NULL_REGEX.into(), pattern);
+    if !matches!(&*command.file_type, "CSV" | "JSON") || command.unbounded {
+        return factory.create(state, &command).await;
     }
-    if command.file_type == "CSV" {
-        // Otherwise a large file would be split at line breaks, even within quotes.
-        command.options.entry("format.newlines_in_values".into()).or_insert("true".into());
+    if let Some(codec) = command.locations.first().and_then(|it| compression_of(it)) {
+        command.options.entry("format.compression".into()).or_insert(codec.into());
     }
-    if matches!(&*command.file_type, "CSV" | "JSON") {
-        if let Some(codec) = command.locations.first().and_then(|it| compression_of(it)) {
-            command.options.entry("format.compression".into()).or_insert(codec.into());
-        }
-        let mut all = command.clone();
-        all.options.entry("format.schema_infer_max_rec".into()).or_insert(usize::MAX.to_string());
-        if let Ok(table) = factory.create(state, &all).await {
-            return Ok(table);
+    if !command.schema.fields().is_empty() {
+        return factory.create(state, &command).await;
+    }
+    let placeholder = Schema::new(vec![Field::new("", DataType::Null, true)]);
+    command.schema = Arc::new(placeholder.try_into()?);
+    let partitions = std::mem::take(&mut command.table_partition_cols);
+    let created = factory.create(state, &command).await?;
+    match created.downcast_ref() {
+        Some(table) => Ok(Arc::new(with_found_partitions(table, partitions, state).await?)),
+        None => Ok(created),
+    }
+}
+
+/// Gives a table without declared columns the partitions and the patterns that `DataFusion` would have inferred.
+async fn with_found_partitions(
+    table: &ListingTable,
+    mut names: Vec<String>,
+    state: &dyn Session,
+) -> Result<ListingTable> {
+    let (options, mut urls) = (table.options().clone(), table.table_paths().clone());
+    if names.is_empty() && state.config_options().execution.listing_table_factory_infer_partitions {
+        names = options.infer_partitions(state, &urls[0]).await?;
+    }
+    let text = DataType::Dictionary(Box::new(DataType::UInt16), Box::new(DataType::Utf8));
+    let options =
+        options.with_table_partition_cols(names.into_iter().map(|it| (it, text.clone())).collect());
+    for url in &mut urls {
+        options.validate_partitions(state, url).await?;
+        if url.is_folder() && url.get_glob().is_none() {
+            *url = url.clone().with_glob(&default_pattern(&options)?)?;
         }
     }
-    factory.create(state, &command).await
+    let config = ListingTableConfig::new_with_multi_paths(urls).with_listing_options(options);
+    ListingTable::try_new(config.with_schema(table.schema()))
+}
+
+/// Returns the pattern for the names of files in the format of a table, such as `*.csv.gz`.
+fn default_pattern(options: &ListingOptions) -> Result<String> {
+    let compression =
+        options.format.compression_type().unwrap_or(FileCompressionType::UNCOMPRESSED);
+    Ok(format!("*.{}", options.format.get_ext_with_compression(&compression)?))
 }
 
 /// Returns the compression that the extension of a file names.
@@ -219,33 +251,28 @@ fn compression_of(name: &str) -> Option<&'static str> {
     }
 }
 
-/// Returns a regular expression for the whole cells of a CSV table that are null, unless only the empty ones are.
-fn null_pattern(command: &CreateExternalTable) -> Option<String> {
-    let escaped = |text: &String| text.chars().map(|it| it.escape_unicode().to_string()).collect();
-    let value = command.options.get("format.null_value").map(escaped);
-    let patterns: Vec<String> =
-        value.into_iter().chain(command.options.get(NULL_REGEX).cloned()).collect();
-    (command.file_type == "CSV" && !patterns.is_empty())
-        .then(|| format!("^(?:|{})$", patterns.join("|")))
-}
-
-/// Returns the [`null_pattern`] of a table.
-fn null_regex(table: &ListingTable) -> Option<&str> {
-    table.options().format.downcast_ref::<CsvFormat>()?.options().null_regex.as_deref()
-}
-
-fn is_text(table: &ListingTable) -> bool {
-    matches!(&*table.options().format.get_ext(), "csv" | "json")
-}
-
-fn reconfigured(
+/// Returns how to read the files of a table, if they are text. It has no columns yet.
+fn text_layout(
     table: &ListingTable,
-    options: ListingOptions,
-    stored: Schema,
-) -> ListingTableConfig {
-    ListingTableConfig::new_with_multi_paths(table.table_paths().clone())
-        .with_listing_options(options)
-        .with_schema(Arc::new(stored))
+    command: &CreateExternalTable,
+    state: &dyn Session,
+) -> Result<Option<Layout>> {
+    let format = &table.options().format;
+    let mut csv = format.downcast_ref::<CsvFormat>().map(|it| it.options().clone());
+    if let Some(csv) = csv.as_mut().filter(|_| !state.config_options().catalog.has_header) {
+        csv.has_header.get_or_insert(false);
+    }
+    let layout = Layout {
+        compression: format
+            .compression_type()
+            .map_or(CompressionTypeVariant::UNCOMPRESSED, Into::into),
+        csv,
+        states_delimiter: command.options.contains_key("format.delimiter"),
+        columns: Fields::empty(),
+        is_declared: !command.schema.fields().is_empty(),
+    };
+    layout.check()?;
+    Ok(matches!(&*format.get_ext(), "csv" | "json").then_some(layout))
 }
 
 /// Returns the files of a URL that have this suffix and are not empty.

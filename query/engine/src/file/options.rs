@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use super::layout::Layout;
 use super::spelling::{Revision, Spelling};
 use crate::bridge::SharedCell;
 use crate::json::Kind;
@@ -16,6 +17,8 @@ pub type Warnings = SharedCell<BTreeSet<String>>;
 #[derive(Clone, Debug, Default)]
 pub(super) struct ReadOptions {
     pub(super) needs: Needs,
+    /// What a table states about the files. Without it, everything is detected.
+    pub(super) layout: Option<Arc<Layout>>,
     /// The spellings of the columns of delimited text, by name.
     pub(super) spellings: SharedCell<BTreeMap<String, Spelling>>,
     pub(super) revisions: SharedCell<BTreeMap<String, Revision>>,
@@ -23,7 +26,7 @@ pub(super) struct ReadOptions {
     pub(super) has_json: SharedCell<bool>,
     pub(super) warnings: Warnings,
     /// The name and the columns of the delimited file that was opened first.
-    pub(super) first_header: SharedCell<Option<(String, BTreeSet<String>)>>,
+    pub(super) first_header: SharedCell<Option<(String, Vec<String>)>>,
 }
 
 /// The part of delimited text that a pass needs. Converting cells to JSON costs more than splitting them.
@@ -64,17 +67,23 @@ impl ReadOptions {
         Some(Spelling { is_beside_json: self.has_json.read(|it| *it), ..found })
     }
 
+    /// Returns the name and the columns of the file that was opened first, which may be this one.
+    pub(super) fn first_header(&self, file: &str, columns: &[String]) -> (String, Vec<String>) {
+        let own = || (file.to_owned(), columns.to_vec());
+        self.first_header.change(|first| _ = first.get_or_insert_with(own));
+        self.first_header.read(Clone::clone).unwrap_or_else(own)
+    }
+
     /// Warns if a file and the first one each have a column that the other lacks. Their first rows may then be data.
-    pub(super) fn compare_header(&self, file: &str, columns: &BTreeSet<String>) {
-        self.first_header.change(|first| {
-            let (other, known) = first.get_or_insert_with(|| (file.to_owned(), columns.clone()));
-            if !known.is_subset(columns) && !columns.is_subset(known) {
-                let [a, b] = [other.as_str().min(file), other.as_str().max(file)];
-                self.warn([format!(
-                    "{a} and {b} have different headers; columns are matched by name, and a first row without numbers is a header"
-                )]);
-            }
-        });
+    pub(super) fn compare_header(&self, file: &str, columns: &[String]) {
+        let (other, known) = self.first_header(file, columns);
+        let [known, columns] = [&known, columns].map(BTreeSet::from_iter);
+        if !known.is_subset(&columns) && !columns.is_subset(&known) {
+            let [a, b] = [other.as_str().min(file), other.as_str().max(file)];
+            self.warn([format!(
+                "{a} and {b} have different headers; columns are matched by name, and a first row without numbers is a header"
+            )]);
+        }
     }
 
     /// Adds warnings, up to their limit.

@@ -116,14 +116,12 @@ impl RowParser {
         let mut at = std::mem::take(&mut self.dialect.data_start);
         // Each record repeats the column names, so the records can be much larger than the window.
         while records.text.len() < READ_BYTES
-            && let Some(row) = self.dialect.syntax.row(window, at)?
+            && let Some(mut row) = self.dialect.syntax.row(window, at)?
         {
             if row.has_stray_quote && row.cells.len() != self.dialect.header.len() {
                 return Err(quote_error(at));
             }
-            if row.cells.iter().any(|cell| !cell.trim().is_empty())
-                || window.text[at..row.end].contains('"')
-            {
+            if !self.is_empty(&row, &window.text[at..row.end]) {
                 while self.empty_rows > 0 && records.text.len() < READ_BYTES {
                     self.empty_rows -= 1;
                     self.write(&Row { cells: Vec::new(), ..row }, records);
@@ -132,6 +130,9 @@ impl RowParser {
                     break;
                 }
                 self.check_header(&row, at)?;
+                if let Some(rules) = &self.dialect.rules {
+                    rules.apply(&mut row).map_err(|message| SyntaxError { at, message })?;
+                }
                 self.write(&row, records);
                 if window.is_last && has_number(&row) {
                     let label =
@@ -140,12 +141,26 @@ impl RowParser {
                         |label: &&str| TOTALS.contains(&label.to_lowercase().trim_end_matches(':'));
                     self.total = label.filter(is_total).map(str::to_owned);
                 }
-            } else if row.cells.len() > 1 || self.dialect.syntax.delimiter == NO_DELIMITER {
+            } else if row.cells.len() > 1 || self.has_one_column() {
                 self.empty_rows += 1;
             }
             at = row.end;
         }
         Ok(at)
+    }
+
+    /// Returns whether a row with this text has no value. In a table, only a blank line has none.
+    fn is_empty(&self, row: &Row<'_>, text: &str) -> bool {
+        let has_no_cells = match &self.dialect.rules {
+            Some(rules) => rules.is_blank(row),
+            None => row.cells.iter().all(|cell| cell.trim().is_empty()),
+        };
+        has_no_cells && !text.contains(char::from(self.dialect.syntax.quote))
+    }
+
+    fn has_one_column(&self) -> bool {
+        let Dialect { syntax, rules, header, .. } = &self.dialect;
+        syntax.delimiter == NO_DELIMITER || rules.is_some() && header.len() == 1
     }
 
     /// Notes a row that has the names of the header, as that of an appended file has. Fails if their order differs.
@@ -242,16 +257,15 @@ impl RowParser {
             self.columns.iter().enumerate().take(if is_first { usize::MAX } else { filled });
         for (index, column) in columns.filter(|(_, it)| it.is_needed || it.text_key.is_some()) {
             let cell = row.cells.get(index).map_or("", |cell| cell);
-            let token = column.token(cell);
-            let is_null = token.as_deref() == Some("null");
+            let is_null = column.is_null(cell);
             if let Some(key) = column.text_key.as_ref().filter(|_| !is_null) {
                 json.extend_from_slice(key);
                 write_string(cell, json);
                 json.push(b',');
             }
-            if is_first || !is_null {
+            if column.is_needed && (is_first || !is_null) {
                 json.extend_from_slice(&column.key);
-                match token {
+                match column.token(cell) {
                     Some(token) => json.extend_from_slice(token.as_bytes()),
                     // The numbers beside a code are codes too, so inference must see a number in a string.
                     None if is_for_types && is_code(cell) => write_string("0", json),
@@ -279,10 +293,15 @@ fn key(name: &str) -> Vec<u8> {
 }
 
 impl Column {
+    fn is_null(&self, cell: &str) -> bool {
+        let ColumnFormat { is_numeric, notation, .. } = self.format;
+        cell.is_empty() || (is_numeric || notation.is_some()) && cell.trim().is_empty()
+    }
+
     /// Returns the JSON token for a cell, or `None` if the cell is a string.
     fn token<'a>(&self, cell: &'a str) -> Option<Cow<'a, str>> {
         let ColumnFormat { is_numeric, notation, .. } = self.format;
-        if cell.is_empty() || (is_numeric || notation.is_some()) && cell.trim().is_empty() {
+        if self.is_null(cell) {
             return Some("null".into());
         }
         let is_plain = is_plain_number(cell) || matches!(cell, "true" | "false");

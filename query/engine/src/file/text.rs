@@ -7,6 +7,7 @@ use pyralog_text::{Stream, decompress};
 
 use super::dialect::Dialect;
 use super::format_extension;
+use super::layout::Layout;
 use super::location::FileLocation;
 use super::options::ReadOptions;
 use super::rows::RowParser;
@@ -58,17 +59,15 @@ impl TextFile {
     /// Fails if the file cannot be read, or if its compression or encoding is not supported.
     pub(super) fn open(location: &FileLocation, options: &ReadOptions) -> io::Result<Self> {
         let name = location.to_string();
-        let buffer = location.open().and_then(TextBuffer::new).map_err(|it| in_file(&name, &it))?;
-        let extension = format_extension(&name);
-        let format = if let Some(splitter) = JsonSplitter::detect(&buffer.text, &extension) {
-            TextFormat::Json(splitter)
-        } else if let Some(dialect) = Dialect::detect(buffer.window(), &extension) {
-            let parser = RowParser::new(dialect, options.clone());
-            options.compare_header(&name, &parser.names().into_iter().collect());
-            TextFormat::Delimited(Box::new(parser))
-        } else {
-            TextFormat::Plain
+        let open = || {
+            let Some(layout) = &options.layout else {
+                let buffer = TextBuffer::new(location.open()?)?;
+                return Ok((TextFormat::detect(&buffer, &name, options), buffer));
+            };
+            let mut buffer = TextBuffer::new(layout.decompress(location.open()?)?)?;
+            Ok((TextFormat::of_table(layout, &mut buffer, &name, options)?, buffer))
         };
+        let (format, buffer) = open().map_err(|it| in_file(&name, &it))?;
         if buffer.text.starts_with("```") && !matches!(format, TextFormat::Plain) {
             let message = "the data is in a Markdown code block; remove the lines with ```";
             return Err(in_file(&name, &buffer.error(0, message)));
@@ -123,6 +122,39 @@ impl TextFile {
                 return Ok(None);
             }
             self.buffer.fill()?;
+        }
+    }
+}
+
+impl TextFormat {
+    fn detect(buffer: &TextBuffer, name: &str, options: &ReadOptions) -> Self {
+        let extension = format_extension(name);
+        if let Some(splitter) = JsonSplitter::detect(&buffer.text, &extension) {
+            Self::Json(splitter)
+        } else if let Some(dialect) = Dialect::detect(buffer.window(), &extension) {
+            let parser = RowParser::new(dialect, options.clone());
+            options.compare_header(name, &parser.names());
+            Self::Delimited(Box::new(parser))
+        } else {
+            Self::Plain
+        }
+    }
+
+    fn of_table(
+        layout: &Layout,
+        buffer: &mut TextBuffer,
+        name: &str,
+        options: &ReadOptions,
+    ) -> io::Result<Self> {
+        let Some(csv) = &layout.csv else { return Ok(Self::Json(JsonSplitter::of_objects())) };
+        loop {
+            let found = layout.dialect(csv, buffer.window(), (name, options));
+            match found.map_err(|error| buffer.error(error.at, &error.message))? {
+                Some(it) => {
+                    return Ok(Self::Delimited(Box::new(RowParser::new(it, options.clone()))));
+                }
+                None => buffer.fill()?,
+            }
         }
     }
 }

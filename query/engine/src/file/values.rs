@@ -13,10 +13,14 @@ use crate::records::Lines;
 const SEPARATORS: [char; 7] = [' ', '\t', '\r', '\n', ',', '\x1e', '\u{feff}'];
 
 /// The state of splitting one file.
+#[derive(Default)]
+#[expect(clippy::struct_excessive_bools, reason = "the flags are independent")]
 pub(super) struct JsonSplitter {
     /// Whether the file is JSON Lines. Applications mix other output into such files, so a line that is not JSON is a
     /// record without fields, as in a log. In any other file, invalid JSON is an error.
     is_lines: bool,
+    /// Whether a value that is not an object is an error.
+    needs_objects: bool,
     is_in_array: bool,
     has_records: bool,
 }
@@ -48,7 +52,12 @@ impl JsonSplitter {
             "csv" | "tsv" | "tab" => is_array || starts_object(start),
             _ => is_array || starts_object(start) || is_lines && !has_tuples,
         };
-        is_json.then_some(Self { is_lines, is_in_array: false, has_records: false })
+        is_json.then_some(Self { is_lines, ..Self::default() })
+    }
+
+    /// Returns a splitter for the file of a table, which has no column for other content.
+    pub(super) fn of_objects() -> Self {
+        Self { needs_objects: true, ..Self::default() }
     }
 
     /// Appends the complete values in the window to `records`. Returns the number of bytes consumed.
@@ -75,6 +84,10 @@ impl JsonSplitter {
             } else if rest.starts_with(if self.is_in_array { ']' } else { '[' }) {
                 self.is_in_array = !self.is_in_array;
                 Some(1)
+            } else if self.needs_objects && !rest.starts_with('{') {
+                let message =
+                    "the value is not a JSON object; a query on the path can read it".to_owned();
+                return Err(SyntaxError { at, message });
             } else {
                 parse_value(window, at, records)?
             };

@@ -57,6 +57,8 @@ pub(crate) struct ObjectColumn {
     parts: Vec<(String, Column)>,
     /// Whether the last part holds the values that are not objects.
     has_other: bool,
+    /// Whether further fields are skipped. Otherwise they are a mismatch.
+    is_selection: bool,
     nulls: NullBufferBuilder,
 }
 
@@ -84,11 +86,12 @@ impl Column {
             Kind::Text | Kind::Time => Self::Text(StringViewBuilder::new()),
             Kind::Mixed | Kind::Ambiguous => Self::Mixed(StringViewBuilder::new()),
             Kind::Json => Self::Json(StringViewBuilder::new()),
-            Kind::Object(fields) => {
+            Kind::Object(fields) | Kind::Selection(fields) => {
                 let parts = fields.parts();
                 Self::Object(Box::new(ObjectColumn {
                     fields: parts.iter().map(|(name, kind)| kind.field(name)).collect(),
                     has_other: parts.len() > fields.named.len(),
+                    is_selection: matches!(kind, Kind::Selection(_)),
                     parts: parts.into_iter().map(|(name, kind)| (name, Self::new(&kind))).collect(),
                     nulls: NullBufferBuilder::new(0),
                 }))
@@ -262,7 +265,14 @@ impl ObjectColumn {
         cursor.take(b'{');
         while let Some(name) = cursor.field(&mut is_first)? {
             let from = |start: usize| (start..named).find(|at| name.is(&self.parts[*at].0));
-            let index = from(hint).or_else(|| from(0)).ok_or(ValueError::TypeMismatch)?;
+            let index = match from(hint).or_else(|| from(0)) {
+                Some(index) => index,
+                None if self.is_selection => {
+                    cursor.raw()?;
+                    continue;
+                }
+                None => return Err(ValueError::TypeMismatch),
+            };
             hint = index + 1;
             let part = &mut self.parts[index].1;
             if part.len() > row {

@@ -42,6 +42,8 @@ pub(crate) enum Kind {
     List(Box<Kind>),
     /// Values of any type, as JSON text. Inference never gives this type.
     Json,
+    /// Some fields of objects, which may have others. Inference never gives this type.
+    Selection(Fields),
 }
 
 /// The type of a struct column.
@@ -167,7 +169,7 @@ impl Kind {
             Self::Null | Self::Text | Self::Time | Self::Mixed | Self::Ambiguous | Self::Json => {
                 DataType::Utf8View
             }
-            Self::Object(fields) => {
+            Self::Object(fields) | Self::Selection(fields) => {
                 let parts = fields.parts();
                 DataType::Struct(parts.iter().map(|(name, kind)| kind.field(name)).collect())
             }

@@ -87,6 +87,12 @@ impl ObservedFields {
         self.0.iter().map(|(name, _)| name.as_str())
     }
 
+    /// Sorts the fields by name, at any depth.
+    pub(crate) fn sort(&mut self) {
+        self.0.sort_by(|a, b| a.0.cmp(&b.0));
+        self.0.iter_mut().for_each(|it| it.1.sort());
+    }
+
     /// Adds a field that has had no value yet.
     pub(crate) fn add_null_field(&mut self, name: &str) {
         self.0.push((name.to_owned(), Observed::default()));
@@ -157,6 +163,11 @@ impl ObservedFields {
 }
 
 impl Observed {
+    fn sort(&mut self) {
+        self.object.iter_mut().for_each(ObservedFields::sort);
+        self.list.iter_mut().for_each(|it| it.sort());
+    }
+
     fn make_opaque(&mut self) {
         let is_ambiguous = self.is_ambiguous;
         *self = Self { scalar: Kind::Mixed, is_opaque: true, is_ambiguous, ..Self::default() };

@@ -16,12 +16,13 @@ use datafusion::logical_expr::expr::ScalarFunction;
 use datafusion::logical_expr::utils::{grouping_set_to_exprlist, merge_schema};
 use datafusion::logical_expr::{
     Aggregate, BinaryExpr, Cast, Distinct, Expr, ExprSchemable as _, LogicalPlan, Operator,
-    TryCast, Window, binary_expr, cast, lit, when,
+    TryCast, Window, binary_expr, cast, lit, try_cast, when,
 };
 use datafusion::optimizer::AnalyzerRule as _;
 use datafusion::optimizer::analyzer::resolve_grouping_function::ResolveGroupingFunction;
 
 use super::arithmetic::has_quotient;
+use super::casts::counterpart;
 use super::final_types::{CHOICES, IMPLICIT, implicit};
 use super::mean::into_sum;
 use super::operands::is_long_literal;
@@ -220,9 +221,42 @@ impl ExactValues<'_> {
                 **value = exact.value;
                 None
             }
+            Expr::Cast(Cast { expr: value, field }) => {
+                self.cast_fields(value, field.data_type(), cast);
+                None
+            }
+            Expr::TryCast(TryCast { expr: value, field }) => {
+                self.cast_fields(value, field.data_type(), try_cast);
+                None
+            }
             _ => None,
         };
         computed.map_or(expr, |it| implicit(it, DataType::Float64))
+    }
+
+    /// Casts the exact values among the fields of the structs that an expression builds, if `to` has integers or decimals for them.
+    fn cast_fields(self, value: &mut Expr, to: &DataType, cast: fn(Expr, DataType) -> Expr) {
+        let Some(from) = to.is_nested().then(|| value.get_type(self.schema).ok()).flatten() else {
+            return;
+        };
+        let Expr::ScalarFunction(call) = value else { return };
+        let (step, is_list) = match call.name() {
+            "named_struct" => (2, false),
+            "struct" => (1, false),
+            "make_array" => (1, true),
+            _ => return,
+        };
+        for (index, part) in call.args.iter_mut().skip(step - 1).step_by(step).enumerate() {
+            let Some(to) = counterpart(&from, if is_list { 0 } else { index }, to) else {
+                continue;
+            };
+            match self.of(part) {
+                Some(exact) if element(to).is_integer() || element(to).is_decimal() => {
+                    *part = cast(exact.value, to.clone());
+                }
+                _ => self.cast_fields(part, to, cast),
+            }
+        }
     }
 
     /// Computes an operation in a decimal that cannot overflow.

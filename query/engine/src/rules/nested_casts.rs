@@ -12,6 +12,7 @@ use datafusion::arrow::array::{
 use datafusion::arrow::compute;
 use datafusion::arrow::datatypes::{DataType, Field, FieldRef, Schema};
 use datafusion::common::config::ConfigOptions;
+use datafusion::common::format::DEFAULT_CAST_OPTIONS;
 use datafusion::common::scalar::copy_array_data;
 use datafusion::common::tree_node::Transformed;
 use datafusion::common::{DFSchema, Result, exec_err, internal_err};
@@ -77,7 +78,22 @@ impl AnalyzerRule for CastParts {
     }
 }
 
-type Convert = dyn Fn(&ArrayRef) -> Result<ArrayRef> + Send + Sync;
+/// Returns a function that casts values outside a plan, as `CAST` would.
+pub(crate) fn explicit_cast(
+    from: &DataType,
+    to: &DataType,
+    options: &ConfigOptions,
+) -> Result<Arc<Convert>> {
+    let (corrected, to) =
+        (Caster { options, is_explicit: true, is_try: false }.of(from, to)?, to.clone());
+    Ok(Arc::new(move |values| {
+        let values =
+            corrected.as_ref().map_or(Ok(Arc::clone(values)), |it| (it.convert)(values))?;
+        Ok(compute::cast_with_options(&values, &to, &DEFAULT_CAST_OPTIONS)?)
+    }))
+}
+
+pub(crate) type Convert = dyn Fn(&ArrayRef) -> Result<ArrayRef> + Send + Sync;
 
 #[derive(Clone)]
 struct Converter {

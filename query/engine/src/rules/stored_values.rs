@@ -15,7 +15,7 @@ use super::arithmetic::{STORED, is_text, mark};
 use super::casts::{check_fields, contains, forbid_rounding};
 use super::{as_text, bytes, in_zone};
 
-const UNITS: &str = "a number is stored as a date or a time, or the reverse, and counts days or nanoseconds since 1970: convert it with to_timestamp, to_date or extract";
+const UNITS: &str = "a number is stored as a date or a time, or the reverse, and counts the units of that type: convert it with to_date or extract";
 
 /// Marks the outputs of the query of an `INSERT`, so that only the cast to its column rounds a quotient. Also prepares the values of an `UPDATE`.
 pub(crate) fn mark_inserted(statement: &mut Statement) {
@@ -110,7 +110,7 @@ fn convert(value: &mut Expr, schema: &DFSchema, zone: &str, warn: &dyn Fn(String
                 if from.is_numeric() && to.is_temporal() || from.is_temporal() && to.is_numeric() {
                     warn(UNITS.to_owned());
                 }
-                // The literals in a struct are plain doubles, so their digits may already differ.
+                // A double in a struct may come from a literal with other digits.
                 if from != *to && contains(&from, |it| matches!(it, DataType::Struct(_))) {
                     forbid_rounding(outer, from);
                 }

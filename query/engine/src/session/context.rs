@@ -10,7 +10,7 @@ use datafusion::prelude::{SessionConfig, SessionContext};
 
 use super::{CATALOG, SCHEMA};
 use crate::computed::ComputedValues;
-use crate::file::ExternalTables;
+use crate::file::{ExternalTables, Warnings};
 use crate::joins::with_join_estimates;
 use crate::json::functions::JsonPlanner;
 use crate::rules;
@@ -19,9 +19,10 @@ use crate::spill::Encrypting;
 use crate::stores::Stores;
 
 /// Returns the context of a new session.
-pub(super) fn new(settings: &Settings) -> Result<SessionContext> {
+pub(super) fn new(settings: &Settings, warnings: Warnings) -> Result<SessionContext> {
     let mut config = SessionConfig::new()
         .with_information_schema(true)
+        .with_extension(Arc::new(warnings))
         .with_target_partitions(settings.threads)
         .with_default_catalog_and_schema(CATALOG, SCHEMA);
     let options = config.options_mut();

@@ -98,6 +98,7 @@ impl Session {
 
     /// Adds all further warnings to this set.
     pub fn report_warnings_to(&mut self, warnings: Warnings) {
+        self.context.state_ref().write().config_mut().set_extension(Arc::new(warnings.clone()));
         self.warnings = warnings;
     }
 

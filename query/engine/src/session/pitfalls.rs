@@ -5,13 +5,13 @@ use std::ops::ControlFlow;
 
 use chrono::{DateTime, NaiveTime};
 use datafusion::arrow::array::timezone::Tz;
-use datafusion::arrow::datatypes::{DataType, TimeUnit};
+use datafusion::arrow::datatypes::DataType;
 use datafusion::common::tree_node::{TreeNode as _, TreeNodeRecursion};
 use datafusion::common::{Result, ScalarValue, plan_err};
 use datafusion::datasource::{MemTable, source_as_provider};
 use datafusion::logical_expr::utils::merge_schema;
 use datafusion::logical_expr::{
-    BinaryExpr, Cast, Distinct, Expr, ExprSchemable as _, LogicalPlan, Operator, SortExpr, TryCast,
+    BinaryExpr, Distinct, Expr, ExprSchemable as _, LogicalPlan, Operator, SortExpr,
 };
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{self, BinaryOperator, Value, VisitorMut};
@@ -36,7 +36,6 @@ const QUOTIENTS: &str = "a quotient or an average of decimals is rounded differe
 const FIRST_MATCH: &str = "array_remove and array_replace change only the first match: append _all to the name, or _n and give a count";
 const OFFSET: &str = "a TIMESTAMP or DATE literal with an offset is converted to the session's time zone: write TIMESTAMPTZ, or omit the offset";
 const NOT_JSON: &str = "`->` gives JSON text, in which a string has quotes, so it never equals this literal: write ->>";
-const TICKS: &str = "this number is cast to a timestamp as a count of nanoseconds or other fractions of a second: convert it with to_timestamp or to_timestamp_millis";
 const TIME_OF_DAY: &str = "a string that shares a result with a date is read as a date, and loses its time of day: cast the string to DATE, or the date to TIMESTAMP";
 const SPACESHIP: &str = "`<=>` without a vector is IS NOT DISTINCT FROM";
 const SPACESHIP_HINT: &str = "for the cosine distance, write embedding::vector <=> '[1,0]'";
@@ -269,12 +268,6 @@ impl<'a> Pitfalls<'a> {
                     && serde_json::from_str::<&RawValue>(text).is_err() =>
             {
                 Some(NOT_JSON)
-            }
-            Expr::Cast(Cast { expr: value, field })
-            | Expr::TryCast(TryCast { expr: value, field })
-                if matches!(field.data_type(), DataType::Timestamp(unit, _) if *unit != TimeUnit::Second) =>
-            {
-                value.get_type(&merge_schema(&node.inputs())).ok()?.is_numeric().then_some(TICKS)
             }
             Expr::ScalarFunction(it) => {
                 matches!(it.name(), "array_remove" | "array_replace").then_some(FIRST_MATCH)

@@ -40,7 +40,7 @@ impl Session {
         // The limit may have failed a step whose errors are ignored or reworded.
         check_time_limit()?;
         let plan = rules::ConvertedTables(self.explicit_time_zone()).convert_copied(plan?)?;
-        let mut plan = rules::use_json_types(plan)?;
+        let mut plan = rules::convert_epochs(rules::use_json_types(plan)?)?;
         for warning in
             rules::function_warnings(&plan)?.into_iter().chain(rules::equality_warning(&plan)?)
         {

@@ -133,7 +133,9 @@ impl Session {
 
     /// Returns and clears the warnings about the files that statements have read.
     pub fn take_warnings(&mut self) -> BTreeSet<String> {
-        std::mem::take(&mut self.warnings).read(Clone::clone)
+        let mut taken = BTreeSet::new();
+        self.warnings.change(|all| taken = std::mem::take(all));
+        taken
     }
 
     /// Warns if a quoted name has opened a log that is spelled differently. Earlier releases accept that.

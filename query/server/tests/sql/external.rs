@@ -8,7 +8,6 @@ use crate::files::Local;
 fn the_files_of_a_table_cannot_change_the_meaning_of_a_column() {
     let mut local = Local::new();
     for (format, later, problem) in [
-        ("csv", "2 AS b, 1 AS a", "same order"),
         ("arrow", "2 AS b, 1 AS a", "same order"),
         ("parquet", "1.9 AS a, '' AS b", "changed the type of `a`"),
     ] {
@@ -321,7 +320,6 @@ fn a_large_file_is_not_split_within_a_quoted_cell() {
 fn a_table_fails_instead_of_losing_values() {
     for (script, message) in [
         ("CSV LOCATION '@/d/*/*.gz'; FROM t", "spans directories"),
-        ("CSV LOCATION '@/d/x/'; FROM t", "is compressed"),
         ("JSON LOCATION '@/j/'; INSERT INTO t VALUES ('NaN'::DOUBLE)", "NaN or infinity"),
     ] {
         let found = Local::new().csv(&format!(
@@ -375,35 +373,10 @@ fn omitted_and_further_files_are_reported() {
 }
 
 #[test]
-fn csv_that_would_be_misread_is_reported() {
-    for (content, columns, message) in [
-        ("id,s\n1,\"a\n2,b\n", "(id INT, s TEXT)", "row 2 is never closed"),
-        ("id,s\n1,\"a \\\"b\\\" c\"\n", "", "follows a closing quote"),
-        ("1,a\n2,b\n", "(id INT, s TEXT)", "skipped as a header"),
-        ("2026-01-01,a\n", "(d DATE, s TEXT)", "skipped as a header"),
-        ("s\r\na\r\n\r\nb\r\n", "", "blank lines"),
-        ("t\n2024-01-01 10:00:00+02:00\n", "", "has offsets"),
-        ("s,2024\r\n5\" disk,\"a\"\"\r\n\"\r\n", "", ""),
-        ("\u{feff}\"s,\"\"t\"\r\na\r\n", "", ""),
-    ] {
-        let mut local = Local::new();
-        local.write("t.csv", content);
-        let found = local.csv(&format!(
-            "CREATE EXTERNAL TABLE t {columns} STORED AS CSV LOCATION '@/t.csv'; FROM t"
-        ));
-        let report = if found.starts_with("error") { found } else { local.warnings() };
-        assert!(
-            report.contains(message) && report.is_empty() == message.is_empty(),
-            "{content}: {report}"
-        );
-    }
-}
-
-#[test]
 fn a_declared_type_applies_before_a_condition() {
     let mut local = Local::new();
     local.csv(
-        "COPY (SELECT 19.986::DECIMAL(10, 4) AS p, TIMESTAMP '2026-01-01 10:00:00.2' AS t, TIMESTAMP '2026-01-01 10:00:00' AS d, 7 AS n) TO '@/a.parquet';
+        "COPY (SELECT 19.986::DECIMAL(10, 4) AS p, TIMESTAMP '2026-01-01 10:00:00.2' AS t, TIMESTAMP '2026-01-01 10:00:00' AS d, 1774740600 AS n) TO '@/a.parquet';
          CREATE EXTERNAL TABLE t (p DECIMAL(10, 2), t TIMESTAMP(0), d DATE, n TIMESTAMP) STORED AS PARQUET LOCATION '@/a.parquet'",
     );
     for condition in ["p = 19.99", "p >= 19.99", "t = '2026-01-01 10:00:00'", "d = '2026-01-01'"] {
@@ -413,7 +386,7 @@ fn a_declared_type_applies_before_a_condition() {
             "{condition}"
         );
     }
-    assert!(local.warnings().contains("`n` has numbers"));
+    assert!(local.csv("SELECT n FROM t").contains("unlikely to be a number of nanoseconds"));
 }
 
 #[test]
@@ -453,10 +426,7 @@ fn other_layouts_are_reported() {
             "no file had the column `typo`",
         ),
         ("CREATE EXTERNAL TABLE t STORED AS PARQUET LOCATION '@/d/'; FROM t", "_delta_log"),
-        (
-            "CREATE EXTERNAL TABLE t (s TEXT) STORED AS CSV LOCATION '@/*.csv'; FROM t",
-            "different headers",
-        ),
+        ("CREATE EXTERNAL TABLE t STORED AS CSV LOCATION '@/*.csv'; FROM t", "different headers"),
         (
             "CREATE EXTERNAL TABLE t (s TEXT) STORED AS CSV LOCATION 'memory:///d/?.csv'",
             "wildcards",

@@ -396,7 +396,7 @@ fn an_error_shows_no_metadata_of_a_type() {
 #[test]
 fn common_mistakes_with_fields_cause_warnings() {
     for (condition, message) in [
-        ("at::TIMESTAMP > '2026-01-01'", "nanoseconds"),
+        ("at::TIMESTAMP > '2026-01-01'", ""),
         ("at::BIGINT::TIMESTAMP > '2026-01-01'", ""),
         ("value -> 'lv' = 'error'", "write ->>"),
         ("value -> 'lv' = '\"error\"'", ""),

@@ -82,3 +82,41 @@ fn nested_numbers_that_become_text_cause_a_warning() {
         assert_eq!(local.warnings().contains("text"), warns, "{query}");
     }
 }
+
+#[test]
+fn a_literal_in_a_struct_is_rounded_like_any_other() {
+    for (query, expected) in [
+        ("SELECT ({'a': 2.5}::STRUCT<a INT>)['a'] AS x", "3"),
+        ("SELECT (struct('b', 0.5 + 2)::STRUCT<c0 TEXT, c1 INT>)['c1'] AS x", "3"),
+        ("SELECT ([{'a': [1.005]}]::STRUCT<a DECIMAL(4, 2)[]>[])[1]['a'][1] AS x", "1.01"),
+        ("SELECT TRY_CAST({'a': 1e10, 'b': 2.5} AS STRUCT<a INT, b INT>)['b'] AS x", "3"),
+        ("SELECT ({'a': 2.5::DOUBLE}::STRUCT<a INT>)['a'] AS x", "2"),
+        (
+            "CREATE TABLE t AS SELECT {'n': 1::DECIMAL(38, 2)} AS s; UPDATE t SET s = {'n': 12345678901234567.89}; SELECT s['n'] AS x FROM t",
+            "12345678901234567.89",
+        ),
+    ] {
+        assert_eq!(Local::new().csv(query), format!("x\n{expected}\n"), "{query}");
+    }
+}
+
+#[test]
+fn a_number_that_is_cast_to_a_time_does_not_move_to_1970() {
+    for (value, expected) in [
+        ("1774740600.25::TIMESTAMP", "2026-03-28T23:30:00.250"),
+        ("1774740600::INT::TIMESTAMP", "2026-03-28T23:30:00"),
+        ("1774740600250::TIMESTAMP(3)", "2026-03-28T23:30:00.250"),
+        ("1774740600000000001::BIGINT UNSIGNED::TIMESTAMP", "2026-03-28T23:30:00.000000001"),
+        ("20454::DATE", "2026-01-01"),
+        ("TRY_CAST(1774740600 AS TIMESTAMP(6)) IS NULL", "true"),
+        ("1774740600::TIMESTAMP(6)", "unlikely to be a number of microseconds"),
+        ("1774740600250.5::TIMESTAMP", "unlikely to be a number of nanoseconds"),
+        ("20260101::DATE", "unlikely to be a number of days"),
+    ] {
+        let found = Local::new().csv(&format!("SELECT {value} AS x"));
+        let is_error = found.starts_with("error")
+            && expected.starts_with("unlikely")
+            && found.contains(expected);
+        assert!(is_error || found == format!("x\n{expected}\n"), "{value}: {found}");
+    }
+}

@@ -65,15 +65,15 @@ fn a_stored_value_is_not_silently_changed() {
             "has a fraction",
         ),
         (
-            "CREATE TABLE t AS SELECT [{'n': 1}] AS s; UPDATE t SET s = [{'n': 9.99}]",
+            "CREATE TABLE t AS SELECT [{'n': 1}] AS s; UPDATE t SET s = [{'n': 9.99::DOUBLE}]",
             "has a fraction",
         ),
         (
-            "CREATE TABLE t AS SELECT {'n': 1::DECIMAL(8, 2)} AS s; UPDATE t SET s = {'n': 1.005}",
+            "CREATE TABLE t AS SELECT {'n': 1::DECIMAL(8, 2)} AS s; UPDATE t SET s = {'n': 1.005::DOUBLE}",
             "more places",
         ),
         (
-            "CREATE TABLE t AS SELECT {'n': 1::DECIMAL(38, 2)} AS s; UPDATE t SET s = {'n': 12345678901234567.89}",
+            "CREATE TABLE t AS SELECT {'n': 1::DECIMAL(38, 2)} AS s; INSERT INTO t SELECT {'n': 12345678901234567.89}",
             "too many digits",
         ),
         ("CREATE TABLE t (r REAL); INSERT INTO t VALUES (1e300)", "out of range"),

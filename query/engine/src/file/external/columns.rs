@@ -1,17 +1,18 @@
-//! Corrects the columns that `DataFusion` gives a new external table, by comparing them with those that a query on its files has.
+//! Determines the columns of a new external table, and compares the declared ones with those of its files.
 
 use std::sync::Arc;
 
-use datafusion::arrow::datatypes::{DataType, Field, FieldRef, Fields, TimeUnit};
+use datafusion::arrow::datatypes::{DataType, Field, FieldRef, Fields};
 use datafusion::catalog::Session;
-use datafusion::common::Result;
+use datafusion::common::{Result, plan_err};
 use datafusion::datasource::listing::ListingTable;
 use datafusion::logical_expr::CreateExternalTable;
 
-use super::{file_schema, is_text, list, null_regex};
+use super::text_columns::infer;
+use super::{file_schema, list};
+use crate::file::is_json_number;
+use crate::file::layout::Layout;
 use crate::file::location::FileLocation;
-use crate::file::options::ReadOptions;
-use crate::file::{Files, is_json_number};
 use crate::mixed::TextClass;
 
 /// The columns of a table.
@@ -27,6 +28,7 @@ impl Columns {
     pub(super) async fn of(
         table: &ListingTable,
         command: &CreateExternalTable,
+        layout: Option<&Layout>,
         state: &dyn Session,
     ) -> Result<Self> {
         let (options, files) = (table.options(), all_files(table, state).await?);
@@ -35,20 +37,26 @@ impl Columns {
         let stored = file_schema(table).fields.to_vec();
         let mut all = Self { stored, partitions: partitions.collect(), warnings: Vec::new() };
         all.warnings.extend(moved_partition(command));
-        // A reader may fail for lack of the table's options. The columns then stay as they are.
         if command.schema.fields().is_empty() {
             all.number_partitions(&files);
+            if let Some(layout) = layout {
+                all.stored = infer(&files, layout, state, &mut all.warnings).await?;
+                all.stored.retain(|it| named(&all.partitions, it.name()).is_none());
+                if all.stored.is_empty() {
+                    return plan_err!(
+                        "there are no files with columns at {}\ndeclare the columns, or select the files with a pattern such as 'events/*.jsonl'",
+                        table.table_paths()[0].prefix()
+                    );
+                }
+            }
             // A column that one file requires may be missing from another.
             all.stored.iter_mut().for_each(|it| Arc::make_mut(it).set_nullable(true));
-            // Our own reader would take a marker of nulls for text.
-            if is_text(table) && null_regex(table).is_none() {
-                all.infer(files, options.format.get_ext() == "csv", state).await.ok();
-            }
         } else if !files.is_empty() {
             all.find_undeclared_partitions(&files);
-            let found = match &*options.format.get_ext() {
-                "json" => own_columns(&files, ReadOptions::default(), state).await.ok(),
-                "parquet" => parquet_columns(table, state).await.ok(),
+            // The scan reports a file that cannot be read.
+            let found = match (&*options.format.get_ext(), layout) {
+                ("json", Some(layout)) => infer(&files, layout, state, &mut Vec::new()).await.ok(),
+                ("parquet", _) => parquet_columns(table, state).await.ok(),
                 _ => None,
             };
             let found = found.unwrap_or_default();
@@ -59,14 +67,6 @@ impl Columns {
                 .filter(|it| !found.is_empty() && named(&found, it.name()).is_none());
             all.warnings.extend(unknown.map(|it| {
                 format!("no file had the column `{}` when its table was created", it.name())
-            }));
-            let has_numbers = |it: &&FieldRef| {
-                named(&found, it.name()).is_some_and(|it| it.data_type().is_numeric())
-            };
-            let times =
-                all.stored.iter().filter(|it| it.data_type().is_temporal()).filter(has_numbers);
-            all.warnings.extend(times.map(|it| {
-                format!("`{}` has numbers, which count the units of its type since 1970: declare it as BIGINT, and convert it with to_timestamp or to_timestamp_millis", it.name())
             }));
         }
         Ok(all)
@@ -90,37 +90,6 @@ impl Columns {
             format!("`{name}` is read from the files; to read it from the directories `{name}=…`, add PARTITIONED BY ({name})")
         }));
     }
-
-    /// Takes over the exact numbers and the classes of text that our own reader infers.
-    async fn infer(
-        &mut self,
-        files: Vec<FileLocation>,
-        is_csv: bool,
-        state: &dyn Session,
-    ) -> Result<()> {
-        if files.is_empty() {
-            return Ok(());
-        }
-        let options = ReadOptions::default();
-        let own = own_columns(&files, options.clone(), state).await?;
-        for (at, column) in self.stored.iter_mut().enumerate() {
-            // The readers name the columns of a file without a header differently.
-            let unnamed =
-                own.get(at).filter(|_| is_csv && *column.name() == format!("column_{}", at + 1));
-            if let Some(own) = named(&own, column.name()).or(unnamed) {
-                *column = inferred(column, own);
-            }
-        }
-        let numbers = self.stored.iter().filter(|it| is_csv && it.data_type().is_floating());
-        for name in numbers.map(|it| it.name()) {
-            if options.spelling(name).is_some_and(|it| it.is_doubtful) {
-                self.warnings.push(format!(
-                    "`{name}` has cells such as 1.10, which are read as numbers; if they are versions or codes, declare the column as TEXT"
-                ));
-            }
-        }
-        Ok(())
-    }
 }
 
 /// Returns a warning if the columns are not declared in the table's order, which ends with those of `PARTITIONED BY`.
@@ -141,35 +110,6 @@ fn named<'a>(fields: &'a [FieldRef], name: &str) -> Option<&'a FieldRef> {
 
 fn with_type(field: &Field, data_type: DataType) -> FieldRef {
     Arc::new(field.clone().with_data_type(data_type))
-}
-
-/// Corrects an inferred field. Dates stay dates, as in earlier releases.
-fn inferred(field: &FieldRef, own: &FieldRef) -> FieldRef {
-    match (field.data_type(), own.data_type()) {
-        // Later rows may have more places.
-        (DataType::Timestamp(TimeUnit::Second | TimeUnit::Millisecond, zone), _) => {
-            with_type(field, DataType::Timestamp(TimeUnit::Microsecond, zone.clone()))
-        }
-        (DataType::List(item), DataType::List(own)) => {
-            with_type(field, DataType::List(inferred(item, own)))
-        }
-        (DataType::Struct(fields), DataType::Struct(own)) => {
-            let correct = |it: &FieldRef| {
-                named(own, it.name()).map_or(Arc::clone(it), |own| inferred(it, own))
-            };
-            with_type(field, DataType::Struct(fields.iter().map(correct).collect()))
-        }
-        (theirs, ours) if theirs.is_string() && ours.is_string() => {
-            Arc::new(Field::clone(field).with_metadata(own.metadata().clone()))
-        }
-        (theirs, ours)
-            if (theirs.is_numeric() || theirs.is_null())
-                && (ours.is_numeric() || ours.is_string()) =>
-        {
-            Arc::new(Field::clone(own).with_name(field.name()))
-        }
-        _ => Arc::clone(field),
-    }
 }
 
 /// Gives declared fields the letter case that they have in the files, in which they would otherwise be missing.
@@ -233,17 +173,6 @@ async fn parquet_columns(table: &ListingTable, state: &dyn Session) -> Result<Ve
         }
     }
     Ok(columns)
-}
-
-/// Returns the columns that a query on the paths of text files has.
-async fn own_columns(
-    files: &[FileLocation],
-    options: ReadOptions,
-    state: &dyn Session,
-) -> Result<Vec<FieldRef>> {
-    let files = Files { name: String::new(), locations: files.to_vec(), options };
-    let schema = files.infer_schema(state.config().target_partitions(), u64::MAX).await?;
-    Ok(schema.file_columns(&|_| false).into_iter().map(|it| it.field).collect())
 }
 
 async fn all_files(table: &ListingTable, state: &dyn Session) -> Result<Vec<FileLocation>> {

@@ -1,24 +1,19 @@
-//! Converts the values that `DataFusion` would truncate or replace when it reads or writes the files of a table.
+//! Converts the values that `DataFusion` would truncate or replace when it reads Parquet or writes the files of a table.
 
 use std::sync::Arc;
 
-use datafusion::arrow::array::{ArrayRef, AsArray as _, StringArray, make_array, new_null_array};
+use datafusion::arrow::array::{ArrayRef, AsArray as _, StringArray, make_array};
+use datafusion::arrow::compute::cast;
 use datafusion::arrow::compute::kernels::numeric::sub;
-use datafusion::arrow::compute::{
-    CastOptions, cast, cast_with_options, nullif, regexp_is_match_scalar,
-};
-use datafusion::arrow::datatypes::{
-    DECIMAL128_MAX_PRECISION, DataType, Field, FieldRef, Float64Type, Schema, SchemaRef,
-};
+use datafusion::arrow::datatypes::{DataType, Field, Float64Type, Schema, SchemaRef};
 use datafusion::arrow::util::display::array_value_to_string;
-use datafusion::catalog::{Session, TableProvider as _};
 use datafusion::common::parsers::CsvQuoteStyle;
 use datafusion::common::scalar::copy_array_data;
 use datafusion::common::tree_node::{Transformed, TreeNode as _};
 use datafusion::common::{Result, exec_err};
 use datafusion::datasource::file_format::csv::CsvFormat;
 use datafusion::datasource::listing::ListingTable;
-use datafusion::logical_expr::{Expr, ScalarUDF};
+use datafusion::logical_expr::ScalarUDF;
 use datafusion::physical_expr::expressions::Column;
 use datafusion::physical_expr::{PhysicalExpr, ScalarFunctionExpr};
 use datafusion::physical_expr_adapter::{
@@ -27,12 +22,9 @@ use datafusion::physical_expr_adapter::{
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::projection::ProjectionExec;
 
-use super::{file_schema, null_regex, reconfigured};
+use super::file_schema;
 use crate::function::conversion;
-use crate::rules::contains;
-
-/// The type as which an integer of JSON is read. It holds every 64-bit integer, and shows a fraction.
-const WIDE_INTEGER: DataType = DataType::Decimal128(DECIMAL128_MAX_PRECISION, 18);
+use crate::rules::{check_epoch, contains};
 
 type Plan = Arc<dyn ExecutionPlan>;
 
@@ -77,9 +69,12 @@ impl PhysicalExprAdapter for CheckedCasts {
             let field = |it: &Schema| it.field_with_name(name?).ok().cloned();
             match (field(&self.file), field(&self.table)) {
                 // The call also keeps a comparison from being moved below a cast that rounds.
-                (Some(from), Some(to)) if may_round(from.data_type(), to.data_type()) => {
+                (Some(from), Some(to)) if needs_check(from.data_type(), to.data_type()) => {
                     let (name, own) = (format!("whole {}", to.name()), from.data_type());
                     let check = conversion(&name, [own.clone(), own.clone()], move |values| {
+                        if values.data_type().is_numeric() {
+                            check_epoch(values, to.data_type())?;
+                        }
                         check_whole(values, &to).map(|()| Arc::clone(values))
                     });
                     call(check, expr, &self.file).map(Transformed::yes)
@@ -91,48 +86,6 @@ impl PhysicalExprAdapter for CheckedCasts {
     }
 }
 
-/// Scans CSV or JSON. Their readers drop the digits that a type lacks, so numbers are read with more places and then converted.
-pub(super) async fn scan_text(
-    table: &ListingTable,
-    state: &dyn Session,
-    projection: Option<&Vec<usize>>,
-    filters: &[Expr],
-    limit: Option<usize>,
-) -> Result<Plan> {
-    let is_json = table.options().format.get_ext() == "json";
-    let (stored, nulls) = (file_schema(table), null_regex(table));
-    // The reader of CSV takes only empty cells for null. To find the others, all cells are read as text.
-    let read = |it: &FieldRef| match nulls {
-        Some(_) => Arc::new(Field::clone(it).with_data_type(DataType::Utf8)),
-        None => widened(it, is_json),
-    };
-    let wide = Schema::new(stored.fields.iter().map(read).collect::<Vec<_>>());
-    let wide = ListingTable::try_new(reconfigured(table, table.options().clone(), wide))?;
-    convert_columns(wide.scan(state, projection, filters, limit).await?, |from| {
-        let to = stored.field_with_name(from.name()).ok()?.clone();
-        let (types, nulls) =
-            ([from.data_type().clone(), to.data_type().clone()], nulls.map(str::to_owned));
-        (types[0] != types[1] || nulls.is_some()).then(|| {
-            conversion(&format!("narrow {}", to.name()), types, move |values| {
-                let values = match &nulls {
-                    Some(it) => &nullif(
-                        values,
-                        &regexp_is_match_scalar(values.as_string::<i32>(), it, None)?,
-                    )?,
-                    None => values,
-                };
-                // A column with only nulls has a type to which text cannot be cast.
-                if values.null_count() == values.len() {
-                    return Ok(new_null_array(to.data_type(), values.len()));
-                }
-                check_whole(values, &to)?;
-                let options = CastOptions { safe: false, ..CastOptions::default() };
-                Ok(cast_with_options(values, to.data_type(), &options)?)
-            })
-        })
-    })
-}
-
 /// Makes the rows of an `INSERT` fail for the values that `DataFusion` would change: a null partition value, which it writes like 0 or an
 /// empty string, and NaN or infinity in JSON, which it writes as null.
 pub(super) fn reject_unwritable(table: &ListingTable, rows: Plan) -> Result<Plan> {
@@ -140,8 +93,8 @@ pub(super) fn reject_unwritable(table: &ListingTable, rows: Plan) -> Result<Plan
     convert_columns(rows, |field| {
         let (name, own) = (field.name().clone(), field.data_type());
         let is_partition = table.options().table_partition_cols.iter().any(|it| it.0 == name);
-        let needs_check = is_partition || is_json && contains(own, DataType::is_floating);
-        needs_check.then(|| conversion(&format!("writable {name}"), [own.clone(), own.clone()], move |values| {
+        let is_checked = is_partition || is_json && contains(own, DataType::is_floating);
+        is_checked.then(|| conversion(&format!("writable {name}"), [own.clone(), own.clone()], move |values| {
             if is_partition && values.logical_null_count() > 0 {
                 return exec_err!(
                     "INSERT cannot write null to the partition column `{name}`\nuse a value that stands for null, or write all rows to another directory with COPY"
@@ -212,26 +165,16 @@ fn call(
     )?))
 }
 
-/// Gives the numbers of a field the places that are needed to round or to reject them.
-fn widened(field: &FieldRef, is_json: bool) -> FieldRef {
-    let data_type = match *field.data_type() {
-        DataType::List(ref item) => DataType::List(widened(item, is_json)),
-        DataType::Struct(ref fields) => {
-            DataType::Struct(fields.iter().map(|it| widened(it, is_json)).collect())
-        }
-        DataType::Decimal128(digits, places) => DataType::Decimal256(digits + 1, places + 1),
-        ref other if is_json && other.is_integer() => WIDE_INTEGER,
-        ref other => other.clone(),
-    };
-    Arc::new(Field::clone(field).with_data_type(data_type))
-}
-
 fn has_places(number: &DataType) -> bool {
     number.is_floating() || number.is_decimal()
 }
 
-fn may_round(from: &DataType, to: &DataType) -> bool {
-    from != to && (contains(from, has_places) || from.is_temporal())
+/// Returns whether a cast may round a value, or read a number in the wrong unit of time.
+fn needs_check(from: &DataType, to: &DataType) -> bool {
+    from != to
+        && (contains(from, has_places)
+            || from.is_temporal()
+            || from.is_numeric() && to.is_temporal())
 }
 
 fn check_whole(values: &ArrayRef, to: &Field) -> Result<()> {

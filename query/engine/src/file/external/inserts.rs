@@ -6,10 +6,9 @@ use datafusion::catalog::TableProvider;
 use datafusion::common::parsers::CsvQuoteStyle;
 use datafusion::common::{Result, plan_err};
 use datafusion::datasource::file_format::csv::CsvFormat;
-use datafusion::datasource::file_format::file_compression_type::FileCompressionType;
 use datafusion::datasource::listing::{ListingTable, ListingTableConfig, ListingTableUrl};
 
-use super::{ExternalTable, file_schema};
+use super::{ExternalTable, default_pattern, file_schema};
 
 /// The external table to which an `INSERT` adds files.
 pub(crate) struct InsertTarget<'a>(&'a ExternalTable);
@@ -21,11 +20,10 @@ impl<'a> InsertTarget<'a> {
 
     /// Returns the directory of the new files, and their name, in which `*` stands for a unique part.
     pub(crate) fn location(&self) -> Result<(&'a ListingTableUrl, String)> {
-        let (directory, format) = (&self.0.files.table_paths()[0], &self.0.files.options().format);
-        let compression = format.compression_type().unwrap_or(FileCompressionType::UNCOMPRESSED);
+        let directory = &self.0.files.table_paths()[0];
         let name = match directory.get_glob() {
             Some(pattern) => pattern.to_string(),
-            None => format!("*.{}", format.get_ext_with_compression(&compression)?),
+            None => default_pattern(self.0.files.options())?,
         };
         if !directory.is_collection()
             || name.matches('*').count() != 1
@@ -52,6 +50,11 @@ impl<'a> InsertTarget<'a> {
         }
         let config = ListingTableConfig::new(directory).with_listing_options(options);
         let files = ListingTable::try_new(config.with_schema(Arc::new(file_schema(files))))?;
-        Ok(Arc::new(ExternalTable { files, schema: Arc::clone(schema), warnings: Vec::new() }))
+        Ok(Arc::new(ExternalTable {
+            files,
+            schema: Arc::clone(schema),
+            layout: None,
+            warnings: Vec::new(),
+        }))
     }
 }

@@ -1,15 +1,13 @@
-//! Checks the files of a table before a statement reads them. `DataFusion` omits some silently, and matches the columns of CSV and Arrow
+//! Checks the files of a table before a statement reads them. `DataFusion` omits some silently, and matches the columns of Arrow
 //! files by position.
 
 use std::collections::BTreeMap;
-use std::io::BufReader;
 use std::sync::Arc;
 
 use datafusion::arrow::datatypes::FieldRef;
 use datafusion::catalog::Session;
 use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::common::{Result, exec_err};
-use datafusion::datasource::file_format::csv::CsvFormat;
 use datafusion::datasource::listing::{ListingTable, ListingTableUrl};
 use datafusion::datasource::source_as_provider;
 use datafusion::logical_expr::LogicalPlan;
@@ -17,14 +15,11 @@ use datafusion::prelude::SessionContext;
 use futures_util::TryStreamExt as _;
 use glob::MatchOptions;
 
-use super::csv_check::CsvCheck;
 use super::hidden::without_hidden_files;
-use super::{ExternalTable, compression_of, file_schema, list, listing_table};
-use crate::bridge::blocking;
+use super::{ExternalTable, file_schema, list, listing_table};
 use crate::file::columnar::with_plain_encoding;
+use crate::file::format_extension;
 use crate::file::location::FileLocation;
-use crate::file::{decompressed, format_extension};
-use crate::limits::READ_BYTES;
 
 /// Checks the current files of the tables in a plan, and warns of those that a table omits although they have its format.
 ///
@@ -58,11 +53,10 @@ pub(crate) async fn check_files(
         if external.is_some() && *is_read {
             for url in files.table_paths() {
                 check_omitted(files, url, state, &warn).await?;
-                check_text(files, url, state, &warn).await?;
             }
         }
-        if matches!(&*files.options().format.get_ext(), "csv" | "arrow") {
-            check_positions(files, state, &warn).await?;
+        if files.options().format.get_ext() == "arrow" {
+            check_positions(files, state).await?;
         }
     }
     Ok(())
@@ -126,57 +120,16 @@ async fn check_omitted(
     Ok(())
 }
 
-/// Checks the content of the files of a CSV table.
-async fn check_text(
-    table: &ListingTable,
-    url: &ListingTableUrl,
-    state: &dyn Session,
-    warn: &impl Fn(String),
-) -> Result<()> {
-    let Some(csv) = table.options().format.downcast_ref::<CsvFormat>() else { return Ok(()) };
-    let store = state.runtime_env().object_store(url)?;
-    for file in list(url, &table.options().file_extension, state).await? {
-        let file = FileLocation::listed(&store, &file);
-        let (name, check) =
-            (file.to_string(), CsvCheck::new(csv.options().clone(), file_schema(table).fields));
-        let Ok(input) = blocking(move || decompressed(file.open()?)).await else { continue }; // The scan reports the error.
-        match blocking(move || check.run(BufReader::with_capacity(READ_BYTES, input))).await {
-            Ok(warnings) => warnings.iter().for_each(|it| warn(format!("{name}: {it}"))),
-            Err(error) => return exec_err!("{name}: {error}"),
-        }
-    }
-    Ok(())
-}
-
-async fn check_positions(
-    table: &ListingTable,
-    state: &dyn Session,
-    warn: &impl Fn(String),
-) -> Result<()> {
-    let (expected, options) = (file_schema(table), table.options());
-    let (mut first, is_arrow) = (None, options.format.get_ext() == "arrow");
-    // Only the names are needed.
-    let format = match options.format.downcast_ref::<CsvFormat>() {
-        Some(csv) => Arc::new(
-            CsvFormat::default().with_options(csv.options().clone()).with_schema_infer_max_rec(1),
-        ),
-        None => Arc::clone(&options.format),
-    };
+/// Fails if the Arrow files of a table differ in their columns.
+async fn check_positions(table: &ListingTable, state: &dyn Session) -> Result<()> {
+    let (expected, options, mut first) = (file_schema(table), table.options(), None);
     for url in table.table_paths() {
         let store = state.runtime_env().object_store(url)?;
         for file in list(url, &options.file_extension, state).await? {
             let location = FileLocation::listed(&store, &file);
-            if let Some(codec) = compression_of(file.location.as_ref())
-                && options.format.compression_type().is_some_and(|it| !it.is_compressed())
-            {
-                return exec_err!(
-                    "{location} is compressed, but its table is not\nadd OPTIONS ('format.compression' '{codec}')"
-                );
-            }
-            let footer = if is_arrow { location.arrow_schema().await? } else { None };
-            let own = match footer {
+            let own = match location.arrow_schema().await? {
                 Some(schema) => Ok(Arc::new(schema)),
-                None => format.infer_schema(state, &store, &[file]).await,
+                None => options.format.infer_schema(state, &store, &[file]).await,
             };
             // The scan reports a file that cannot be read.
             let Ok(own) = own else { continue };
@@ -186,23 +139,14 @@ async fn check_positions(
             let is_moved =
                 |at, name| known.iter().any(|it| it.index_of(name).is_ok_and(|it| it != at));
             if fields.any(|(at, it)| is_moved(at, it.name()))
-                || is_arrow && own.fields().len() < expected.fields().len()
+                || own.fields().len() < expected.fields().len()
             {
                 return exec_err!(
                     "{location} does not have the columns of its table in the same order\n\
                      read each file by its path, and combine them with UNION ALL BY NAME"
                 );
             }
-            if own
-                .fields()
-                .iter()
-                .all(|it| known.iter().all(|known| known.index_of(it.name()).is_err()))
-                && !own.fields().is_empty()
-                && !is_arrow
-            {
-                warn("the files of a table have different headers: add OPTIONS ('format.has_header' 'false') if their first rows are data".to_owned());
-            }
-            let mut pairs = own.fields().iter().zip(known[1].fields()).filter(|_| is_arrow);
+            let mut pairs = own.fields().iter().zip(known[1].fields());
             if let Some((field, _)) = pairs.find(|(own, other)| differ_in_encoding(own, other)) {
                 return exec_err!(
                     "{location} encodes `{}` differently from another file\n\

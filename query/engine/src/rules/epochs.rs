@@ -1,0 +1,113 @@
+//! Casts numbers to times.
+//!
+//! The planner reads a `BIGINT` as seconds since 1970, and Arrow reads any other number as the units of the type. A field that widens to
+//! a double would then move to 1970.
+
+use datafusion::arrow::array::{ArrayRef, AsArray as _, BooleanArray};
+use datafusion::arrow::compute::kernels::zip::zip;
+use datafusion::arrow::compute::{CastOptions, cast, cast_with_options, nullif};
+use datafusion::arrow::datatypes::{
+    DataType, Decimal128Type, Float64Type, TimeUnit, TimestampNanosecondType,
+};
+use datafusion::arrow::util::display::array_value_to_string;
+use datafusion::common::tree_node::Transformed;
+use datafusion::common::{DFSchema, Result, exec_err};
+use datafusion::logical_expr::{Cast, Expr, ExprSchemable as _, LogicalPlan, TryCast};
+
+use super::{input_schema, rewrite_expressions};
+use crate::function::conversion;
+
+/// The seconds from 1970 to 2262, where timestamps with nanoseconds end.
+const SECONDS_MAX: f64 = 9.2e9;
+
+/// The seconds from 1970 to the year 10000.
+const SECONDS_END: f64 = 2.534e11;
+
+const DAY_SECONDS: f64 = 86_400.0;
+
+/// Rewrites the casts from numbers to dates and timestamps. In the analyzer, rules add such casts of their own.
+pub(crate) fn convert_epochs(plan: LogicalPlan) -> Result<LogicalPlan> {
+    let rewritten = plan.transform_up_with_subqueries(|node| {
+        let schema = input_schema(&node);
+        let rewrite = |mut expr| {
+            convert(&mut expr, &schema);
+            Ok(expr)
+        };
+        rewrite_expressions(node, rewrite).map(Transformed::yes)
+    });
+    Ok(rewritten?.data)
+}
+
+fn convert(expr: &mut Expr, schema: &DFSchema) {
+    let is_try = matches!(expr, Expr::TryCast(_));
+    if let Expr::Cast(Cast { expr: value, field }) | Expr::TryCast(TryCast { expr: value, field }) =
+        expr
+        && let to @ (DataType::Timestamp(..) | DataType::Date32) = field.data_type()
+        && let Ok(from) = value.get_type(schema)
+        && (from.is_integer() || from.is_numeric() && *to != DataType::Date32)
+        // The planner puts this cast before that of a `BIGINT` to a timestamp, and functions such as `from_unixtime` use it.
+        && !matches!(to, DataType::Timestamp(TimeUnit::Second, _))
+    {
+        let name = format!("{}number_as_{to}", if is_try { "try_" } else { "" });
+        let own = to.clone();
+        let function =
+            conversion(&name, [from, to.clone()], move |numbers| times(numbers, &own, is_try));
+        **value = function.call(vec![std::mem::take(value)]);
+    }
+}
+
+/// Reads numbers as units of the type. For nanoseconds, which is the default, those that can be seconds are.
+fn times(numbers: &ArrayRef, to: &DataType, is_try: bool) -> Result<ArrayRef> {
+    let doubles = cast(numbers, &DataType::Float64)?;
+    let select = |test: &dyn Fn(f64) -> bool| {
+        BooleanArray::from_unary(doubles.as_primitive::<Float64Type>(), test)
+    };
+    let is_default = matches!(to, DataType::Timestamp(TimeUnit::Nanosecond, _));
+    let are_seconds = select(&|it| is_default && it.abs() < SECONDS_MAX);
+    let mut units = nullif(numbers, &are_seconds)?;
+    if is_try {
+        units = nullif(&units, &select(&|it| has_other_unit(it, to)))?;
+    }
+    check_epoch(&units, to)?;
+    let options = CastOptions { safe: is_try, ..CastOptions::default() };
+    let times = cast(&cast_with_options(&units, &DataType::Int64, &options)?, to)?;
+    if are_seconds.true_count() == 0 {
+        return Ok(times);
+    }
+    // A double has no more places for a recent time.
+    let seconds = cast(numbers, &DataType::Decimal128(16, 6))?;
+    let nanoseconds = seconds
+        .as_primitive::<Decimal128Type>()
+        .unary_opt::<_, TimestampNanosecondType>(|it| (it * 1000).try_into().ok());
+    Ok(zip(&are_seconds, &nanoseconds.with_data_type(to.clone()), &times)?)
+}
+
+/// Fails if a number cannot be meant as a count of the units of a date or a timestamp.
+pub(crate) fn check_epoch(numbers: &ArrayRef, to: &DataType) -> Result<()> {
+    let doubles = cast(numbers, &DataType::Float64)?;
+    let mut doubles = doubles.as_primitive::<Float64Type>().iter();
+    let Some(row) = doubles.position(|it| it.is_some_and(|it| has_other_unit(it, to))) else {
+        return Ok(());
+    };
+    let unit = match to {
+        DataType::Timestamp(unit, _) => format!("{unit:?}").to_lowercase(),
+        _ => "day".to_owned(),
+    };
+    exec_err!(
+        "{} is unlikely to be a number of {unit}s since 1970\nconvert the number with to_timestamp, to_timestamp_millis or to_timestamp_micros",
+        array_value_to_string(numbers, row)?
+    )
+}
+
+/// Returns whether a number is a time after the year 9999, or one in 1970 although it would be a recent time in a longer unit.
+fn has_other_unit(number: f64, to: &DataType) -> bool {
+    let seconds = match to {
+        DataType::Date32 => DAY_SECONDS,
+        DataType::Timestamp(TimeUnit::Second, _) => 1.0,
+        DataType::Timestamp(TimeUnit::Millisecond, _) => 1e-3,
+        DataType::Timestamp(TimeUnit::Microsecond, _) => 1e-6,
+        DataType::Timestamp(TimeUnit::Nanosecond, _) => 1e-9,
+        _ => return false,
+    } * number.abs();
+    seconds > SECONDS_END || number.abs() >= 1e8 && seconds < 365.0 * DAY_SECONDS
+}
