@@ -1,5 +1,6 @@
 //! Errors as users see them: an exit code, a message, a location in the SQL text, and a hint.
 
+mod hints;
 mod sqlstate;
 
 use std::fmt::Write as _;
@@ -15,8 +16,6 @@ use serde_json::{Value, json};
 
 use crate::error::{StructureConflict, TypeMismatch, cause};
 use crate::padded;
-
-const CAST_TEXT: &str = "cast the text, as in n::DOUBLE, t::TIMESTAMP or b::BOOLEAN; TRY_CAST gives null for the values that it cannot convert";
 
 /// A location in the SQL text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -279,7 +278,7 @@ fn explain_text(status: Status, text: &str) -> Failure {
         let failure = Failure::usage(format!("there is no function {}", without_metadata(call)));
         // A literal is a `Utf8`.
         let has_text = call.replace("List(Utf8View", "").contains("Utf8View");
-        return if has_text { failure.hint(CAST_TEXT) } else { failure };
+        return if has_text { failure.hint(hints::CAST_TEXT) } else { failure };
     }
     if text.contains("does not support logical expression ScalarSubquery") {
         return Failure::usage("a subquery is not supported in this place")
@@ -312,39 +311,18 @@ fn explain_text(status: Status, text: &str) -> Failure {
     let mut lines = text.lines().filter(|line| !line.trim().is_empty());
     let message = without_debug_output(lines.next().unwrap_or("the query failed"));
     let failure = Failure::new(status, message.trim_end_matches('.'));
-    if message.contains("Overflow happened") || message.contains("out of range Int64") {
-        return failure.hint("use CAST(… AS DECIMAL(38, 0)) to compute with larger integers");
-    }
-    if message.contains("using format") && message.contains("input contains invalid characters") {
-        return failure.hint("the format is a strftime pattern, such as '%Y-%m-%d %H:%M:%S'");
-    }
-    if message.contains("arithmetic expression") && message.contains("Utf8") {
-        return failure.hint(CAST_TEXT);
-    }
-    if message.contains("Utf8View") && message.to_lowercase().contains("boolean") {
-        return failure.hint(CAST_TEXT);
-    }
-    if message.contains("Unsupported CAST from Struct") && message.contains(") to Utf8") {
-        return failure.hint("write to_json(x)::TEXT");
-    }
-    if message.contains("Cannot access field") && message.contains("type List(") {
-        return failure.hint("the field is a list in some or all records: select an item first, as in x[1]['name'], or write x ->> 'name'");
-    }
-    if message.contains("comparison operation List(") {
-        return failure.hint("a list can be compared only with a list: cast it to TEXT, or compare its items with ANY");
-    }
     if message.ends_with("operator: PGOverlap") {
         return Failure::usage("`&&` is not supported").hint("write array_has_any(a, b)");
-    }
-    if message.contains("Cannot cast string") {
-        return failure
-            .hint("use TRY_CAST, which gives null for the values that it cannot convert");
     }
     if message.eq_ignore_ascii_case("Field newaxis not found in struct") {
         return Failure::usage("NEWAXIS alone is taken for a name").hint("write t[NEWAXIS, ...]");
     }
     let rest: Vec<&str> = lines.map(str::trim).collect();
-    if rest.is_empty() { failure } else { failure.hint(rest.join(" ")) }
+    match hints::find(message) {
+        Some(hint) => failure.hint(hint),
+        None if rest.is_empty() => failure,
+        None => failure.hint(rest.join(" ")),
+    }
 }
 
 /// Replaces the Arrow types that represent vectors and tensors, such as `Struct("$vector(2)": LargeBinary)`, with their SQL names.

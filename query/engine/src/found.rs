@@ -31,6 +31,17 @@ impl ResolvedTable {
         matches!(self, Self::Files(files, _) if files.has_cells())
     }
 
+    /// Returns a warning if the fields of some records are incomplete.
+    pub(crate) fn warning(&self, name: &TableReference) -> Option<String> {
+        let (Self::Log(_, schema) | Self::Files(_, schema)) = self else { return None };
+        schema.has_malformed_values.then(|| {
+            format!(
+                "`{}` has had malformed JSON, of which only the fields before the error are read: find it with NOT json_exists(value, '$')",
+                name.table()
+            )
+        })
+    }
+
     /// Returns the table of a log or of text files. A field that is only sometimes an object or a list is a struct or a list in it.
     /// A log also gets the `declared` fields that none of its records has.
     pub(crate) fn records(&self, declared: &[String], time_zone: &str) -> Option<RecordTable> {

@@ -27,7 +27,7 @@ pub(crate) use kind::{Fields, Kind, OTHER, Selector, free_name};
 pub(crate) use layouts::Layouts;
 pub(crate) use literal::as_json;
 pub use literal::mixed_document;
-pub(crate) use observed::{IrregularPart, ObservedFields, is_readable};
+pub(crate) use observed::{IrregularPart, ObservedFields, is_malformed_object, is_readable};
 pub(crate) use reader::Reader;
 pub(crate) use writer::encode;
 pub use writer::{JSONB, JsonEncoders, is_json, json_of_text, nested_json};

@@ -2,16 +2,18 @@
 //!
 //! Such a column is ordinary text to every function and client. Only its comparisons and its order differ: the planner
 //! applies them to a *key*, which is text that sorts like the value. Numbers come first and are compared exactly,
-//! whatever their length. Timestamps follow by instant, and then all other text.
+//! whatever their length. Timestamps follow by instant, and then other text. Text that sorts before all digits, such as an
+//! empty string, still does.
 //!
 //! | value | key |
 //! |---|---|
+//! | text before the digits | `0`, the text |
 //! | negative number | `1`, the inverted exponent, the inverted digits, `~` |
 //! | zero | `2` |
 //! | positive number | `3`, the exponent, the digits, `!` |
 //! | NaN | `4` |
 //! | timestamp | `5`, the seconds, the nanoseconds |
-//! | text | `6`, the text |
+//! | other text | `6`, the text |
 
 mod classes;
 
@@ -115,13 +117,13 @@ impl KeyConversion {
             Self::Timestamp => return write_timestamp(text, zone, out).is_some(),
             Self::Instant => write_instant(text, zone, out),
             Self::Value => {
-                let value = text.strip_prefix('6').or(text.split_once(' ').map(|it| it.1));
+                let value = text.strip_prefix(['0', '6']).or(text.split_once(' ').map(|it| it.1));
                 out.push_str(value.unwrap_or_default());
             }
             Self::Comparable | Self::Reversible => {
                 let is_number = class == TextClass::Mixed && write_number(text, out).is_some();
                 if !is_number && write_timestamp(text, zone, out).is_none() {
-                    out.extend(["6", text]);
+                    out.extend([if text < "0" { "0" } else { "6" }, text]);
                 } else if self == Self::Reversible {
                     out.extend([" ", text]);
                 }

@@ -157,7 +157,7 @@ pub(crate) use late_times::reject_late_times;
 pub(crate) use lineage::reads_irregular_parts;
 pub(crate) use lists_of_one::equality_warning;
 pub(crate) use literals::{compute_exactly, element, with_element};
-pub(crate) use local_times::ZonedStrings;
+pub(crate) use local_times::{ZonedStrings, session_zone};
 pub(crate) use long_literals::LongLiterals;
 pub(crate) use natural::name_shared_items;
 pub(crate) use nested_casts::{Convert, explicit_cast};

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use datafusion::arrow::datatypes::{DataType, Field, FieldRef, Fields as ArrowFields, TimeUnit};
 use serde::{Deserialize, Serialize};
 
-use crate::json::{Kind, Layouts, ObservedFields, free_name};
+use crate::json::{Kind, Layouts, ObservedFields, free_name, is_malformed_object};
 use crate::mixed::TextClass;
 use crate::records::Record;
 
@@ -21,6 +21,9 @@ pub(crate) struct RecordSchema {
     pub(crate) fields: ObservedFields,
     /// Whether a value has content that no field represents.
     pub(crate) has_other_values: bool,
+    /// Whether a value starts like a JSON object, but is not one. Only the fields before the error are read.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) has_malformed_values: bool,
     /// Whether a key is not UTF-8.
     binary_keys: bool,
     /// Whether a value is not UTF-8.
@@ -58,14 +61,19 @@ impl RecordSchema {
         self.binary_keys |= !is_text(record.key);
         self.binary_headers |= !record.headers.iter().all(|(_, value)| is_text(value));
         self.binary_values |= !is_text(record.value);
-        self.has_other_values |=
-            record.document().is_some_and(|it| !layouts.observe_record(&mut self.fields, it));
+        if let Some(document) = record.document()
+            && !layouts.observe_record(&mut self.fields, document)
+        {
+            self.has_other_values = true;
+            self.has_malformed_values = self.has_malformed_values || is_malformed_object(document);
+        }
     }
 
     /// Widens the schema so that it holds the records of `other`.
     pub(crate) fn widen(&mut self, other: Self) {
         self.has_other_values |= other.has_other_values | !self.fields.widen_records(other.fields);
         self.fields.enforce_size_limit();
+        self.has_malformed_values |= other.has_malformed_values;
         self.binary_keys |= other.binary_keys;
         self.binary_values |= other.binary_values;
         self.binary_headers |= other.binary_headers;

@@ -539,6 +539,7 @@ impl Session {
         let (usage, time_zone) = (Usage::of(statement), self.time_zone());
         for (reference, found) in tables {
             self.ensure_schema(reference);
+            found.warning(reference).into_iter().for_each(|it| self.warn(it));
             let table: Arc<dyn TableProvider> = match (found, found.records(declared, &time_zone)) {
                 (ResolvedTable::Binary(table), _) => Arc::clone(table),
                 (_, Some(table)) => {

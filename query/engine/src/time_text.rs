@@ -150,6 +150,8 @@ pub(crate) fn to_rfc_3339(text: &str) -> Option<String> {
     let is_fraction = |it: &&str| it.starts_with(|it: char| it.is_ascii_digit());
     rest = rest.strip_prefix('.').filter(|it| !is_fraction(it)).unwrap_or(rest);
     rest = rest.strip_suffix(":00").filter(|it| it.contains(':')).unwrap_or(rest);
+    // Go writes the abbreviation of the zone after the offset.
+    rest = rest.rsplit_once(' ').filter(|it| it.0.contains(['+', '-'])).map_or(rest, |it| it.0);
     // Python's logging and Log4j put a comma before the fraction, which ISO 8601 allows.
     let (point, rest) =
         rest.strip_prefix(',').filter(is_fraction).map_or(("", rest), |it| (".", it));

@@ -15,7 +15,7 @@ pub(super) const NO_DELIMITER: u8 = b'\n';
 pub(super) struct RowSyntax {
     pub(super) delimiter: u8,
     pub(super) quote: u8,
-    /// The character that can precede a quote, the delimiter or itself in a quoted cell. A doubled quote is always an escape.
+    /// The character that can precede a quote, the delimiter, a line break or itself in a quoted cell. A doubled quote is always an escape.
     pub(super) escape: Option<u8>,
     /// The character that ends a row instead of a line break.
     pub(super) terminator: Option<u8>,
@@ -31,9 +31,10 @@ pub(super) struct Row<'a> {
     pub(super) cells: Vec<Cow<'a, str>>,
     /// The offset of the next row.
     pub(super) end: usize,
-    /// Whether a cell begins with a quote but continues after the closing quote. Such a cell is read with `\"` for a
-    /// quote if that explains it, and is otherwise taken literally.
+    /// Whether a cell begins with a quote but continues after the closing quote. Such a cell is taken literally.
     pub(super) has_stray_quote: bool,
+    /// Whether a cell is valid only with `\` as the escape character, although the syntax has none. It is read that way.
+    pub(super) needs_escape: bool,
 }
 
 impl Row<'_> {
@@ -70,8 +71,15 @@ impl RowSyntax {
                 .map_or(text.len(), |n| at + n)
         };
         // The capacity saves most rows from reallocating.
-        let (mut row, mut at) =
-            (Row { cells: Vec::with_capacity(32), end: 0, has_stray_quote: false }, start);
+        let (mut row, mut at) = (
+            Row {
+                cells: Vec::with_capacity(32),
+                end: 0,
+                has_stray_quote: false,
+                needs_escape: false,
+            },
+            start,
+        );
         while row.cells.len() < ROW_CELLS_MAX {
             let (open, mut end) = (after_spaces(at), cell_end(at));
             let mut cell =
@@ -90,7 +98,7 @@ impl RowSyntax {
                             quoted(Self { escape: Some(b'\\'), ..self })
                         && ends_cell(close) =>
                     {
-                        (cell, end, row.has_stray_quote) = (content, cell_end(close), true);
+                        (cell, end, row.needs_escape) = (content, cell_end(close), true);
                     }
                     Some((content, _)) if !content.contains(['\n', '\r']) => {
                         row.has_stray_quote = true;
@@ -117,7 +125,8 @@ impl RowSyntax {
             at += memchr::memchr2(quote, escape, &bytes[at..])?;
             match (bytes[at] == quote, bytes.get(at + 1)) {
                 (is_quote, Some(&next))
-                    if next == quote || !is_quote && [escape, self.delimiter].contains(&next) =>
+                    if next == quote
+                        || !is_quote && [escape, self.delimiter, b'\n', b'\r'].contains(&next) =>
                 {
                     content += &text[copied..at];
                     (copied, at) = (at + 1, at + 2);

@@ -14,7 +14,7 @@ use crate::mixed::is_timestamp;
 const NUMBERED_NAME_BYTES_MAX: usize = 3;
 
 const SECOND_HEADER: &str = "the row after the header has no numbers and is read as data; if it is a second header or has units, keep only one header";
-const TITLE: &str = "the lines above the header are skipped as a title; if they are data, move them to another file";
+pub(super) const TITLE: &str = "the lines above the header are skipped as a title; if they are data, move them to another file";
 const CODE_IN_HEADER: &str =
     "the first row has a code such as 007, and is read as the header; if it is data, add a header";
 const UNNAMED_NUMBERS: &str = "the first row is read as the header, but does not name a column of numbers; if it is data, add a header";
@@ -73,6 +73,9 @@ impl Dialect {
         if best.rows.get(first).is_some_and(|row| row.cells.len() == 1 && !has_number(row)) {
             // The header has one name, so any delimiter in the rows is part of a value.
             (best, first) = (sample(NO_DELIMITER, best.syntax.escape), 0);
+        }
+        if best.width == 1 && best.needs_escape() {
+            best = sample(best.syntax.delimiter, Some(b'\\'));
         }
         let has_header = best.rows.get(first).is_some_and(|row| !has_number(row))
             && !starts_with_values(&best.rows[first..]);
@@ -141,13 +144,17 @@ impl<'a> Sample<'a> {
         while rows.len() < SNIFFED_ROWS
             && let Ok(Some(row)) = syntax.row(window, rows.last().map_or(start, |row| row.end))
         {
-            if row.cells.len() > 1 && !row.has_stray_quote {
+            if row.cells.len() > 1 && !row.has_stray_quote && !row.needs_escape {
                 *widths.entry(row.cells.len()).or_insert(0) += 1;
             }
             rows.push(row);
         }
         let (width, matches) = widths.into_iter().max_by_key(|(_, rows)| *rows).unwrap_or((1, 0));
         Self { syntax, rows, width, matches }
+    }
+
+    pub(super) fn needs_escape(&self) -> bool {
+        self.rows.iter().any(|it| it.needs_escape)
     }
 
     /// Returns whether the first row has a cell such as `1,5`. Splitting such rows at commas can give a regular table too.
@@ -158,7 +165,7 @@ impl<'a> Sample<'a> {
 
     /// Returns the number of rows above the header. Skipping data would be worse than keeping a title, so this
     /// requires evidence.
-    fn title_rows(&self) -> usize {
+    pub(super) fn title_rows(&self) -> usize {
         let is_full = |row: &Row<'_>| {
             row.cells.len() >= self.width
                 && (row.filled() > 1 || row.filled() == 1 && row.cells[0].is_empty())

@@ -11,6 +11,7 @@ mod listings;
 mod text_columns;
 mod text_scan;
 mod text_values;
+mod time_forms;
 
 use std::sync::Arc;
 
@@ -154,7 +155,7 @@ impl TableProvider for ExternalTable {
         let filters: Vec<_> = filters.collect();
         let state = &*without_hidden_files(state, self.files.table_paths())?;
         match &self.layout {
-            Some(layout) => self.scan_text(layout, state, (projection, &filters, limit)).await,
+            Some(layout) => self.scan_text(layout, state, projection, &filters).await,
             None => self.files.scan(state, projection, &filters, limit).await,
         }
     }

@@ -6,7 +6,7 @@ use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::io;
 
-use datafusion::arrow::datatypes::{DataType, Fields};
+use datafusion::arrow::datatypes::Fields;
 use datafusion::common::config::CsvOptions;
 use datafusion::common::parsers::CompressionTypeVariant;
 use datafusion::common::{Result, ScalarValue, plan_err};
@@ -15,13 +15,13 @@ use datafusion::functions::regex::compile_regex;
 use pyralog_text::Stream;
 
 use super::cells::{NO_DELIMITER, Row, RowSyntax, is_code};
-use super::dialect::{Dialect, Sample, preamble};
+use super::dialect::{Dialect, Sample, TITLE, preamble};
 use super::notation::{self, ColumnFormat, Notation, is_number};
 use super::options::ReadOptions;
 use super::text::{SyntaxError, Window};
 use crate::time_text::starts_with_date;
 
-const READ_AS_DATA: &str = "the first row has values and names no column, so it is read as data: state the OPTIONS ('format.has_header' 'false') or 'true'";
+const READ_AS_DATA: &str = "the first row has values, and is read as data: state the OPTIONS ('format.has_header' 'false') or 'true'";
 const READ_AS_HEADER: &str = "the first row is skipped as a header, but may be data: state the OPTIONS ('format.has_header' 'true') or 'false'";
 
 /// What an external table states about its text files.
@@ -77,7 +77,10 @@ impl Layout {
         window: Window<'_>,
         (file, options): (&str, &ReadOptions),
     ) -> Result<Option<Dialect>, SyntaxError> {
-        let (syntax, start) = self.syntax(csv, window);
+        let (mut syntax, top) = self.syntax(csv, window);
+        let start = self.after_title(csv, &Sample::new(syntax, window, top)).unwrap_or(top);
+        let error = |message| SyntaxError { at: start, message };
+        let is_null = null_test(csv).map_err(|it| error(it.to_string()))?;
         let first = syntax.row(window, start)?;
         if first.is_none() && !window.is_last {
             return Ok(None);
@@ -87,9 +90,12 @@ impl Layout {
         let (has_header, doubt) = match csv.has_header {
             _ if first.is_none() => (false, None),
             Some(stated) => (stated, None),
-            None => self.guess_header(&header),
+            None => self.guess_header(&header, is_null.as_deref()),
         };
-        let error = |message| SyntaxError { at: start, message };
+        if let Some([_, later @ ..]) = first.as_ref().map(|it| &it.cells[..]).filter(|_| has_header)
+        {
+            syntax.is_padded = !later.is_empty() && later.iter().all(|it| it.starts_with(' '));
+        }
         if !has_header && self.is_declared {
             header = self.names();
         } else if !has_header {
@@ -98,13 +104,13 @@ impl Layout {
             header = self.declared_names(header, file, options).map_err(error)?;
         } else if self.columns.is_empty() {
             options.compare_header(file, &header);
-        } else if header.iter().all(|it| !it.is_empty() && self.columns.find(it).is_none()) {
-            return Err(error("the header has none of the columns of the table".to_owned()));
+        } else {
+            self.check_inferred_names(&header, file, options).map_err(error)?;
         }
         let rules = RowRules {
             width: header.len(),
             allows_short_rows: csv.truncated_rows == Some(true),
-            is_null: null_test(csv).map_err(|it| error(it.to_string()))?,
+            is_null,
         };
         let data_start = first.filter(|_| has_header).map_or(start, |it| it.end);
         let columns = if self.columns.is_empty() {
@@ -122,7 +128,7 @@ impl Layout {
             data_start,
             columns,
             has_numbers: true,
-            doubts: Vec::from_iter(doubt),
+            doubts: doubt.into_iter().chain((start != top).then_some(TITLE)).collect(),
             rules: Some(rules),
         }))
     }
@@ -155,35 +161,56 @@ impl Layout {
             syntax.delimiter = detected.syntax.delimiter;
         }
         let escaped = RowSyntax { escape: csv.escape.or(Some(b'\\')), ..syntax };
-        let matches = |it| Sample::new(it, window, start).matches;
-        let needs_escapes = window.text.contains("\\\"") && matches(escaped) > matches(syntax);
+        let needs_escapes = window.text.contains("\\\"") && {
+            let [plain, other] = [syntax, escaped].map(|it| Sample::new(it, window, start));
+            plain.needs_escape() || other.matches > plain.matches
+        };
         (if needs_escapes { escaped } else { syntax }, start)
     }
 
+    /// Returns the offset of the header, if a title precedes it.
+    fn after_title(&self, csv: &CsvOptions, sample: &Sample<'_>) -> Option<usize> {
+        let [.., last, header] = sample.rows.get(..=sample.title_rows())? else { return None };
+        let is_header =
+            !self.is_declared || header.cells.iter().any(|it| self.position(it).is_some());
+        (is_header && csv.has_header != Some(false) && self.columns.len() != 1).then_some(last.end)
+    }
+
     /// Returns whether the first row is a header, and the warning if that is uncertain. The default is that it is one.
-    fn guess_header(&self, cells: &[String]) -> (bool, Option<&'static str>) {
-        let is_value = |it: &str| is_number(it) || is_code(it) || starts_with_date(it.as_bytes());
+    fn guess_header(
+        &self,
+        cells: &[String],
+        is_null: Option<&CellTest>,
+    ) -> (bool, Option<&'static str>) {
+        let is_value = |it: &str| {
+            is_number(it)
+                || is_code(it)
+                || starts_with_date(it.as_bytes())
+                || is_null.is_some_and(|test| test(it))
+        };
         if !self.is_declared {
             return (true, cells.iter().any(|it| is_value(it)).then_some(READ_AS_HEADER));
-        } else if cells.iter().any(|it| self.position(it).is_some()) {
+        }
+        let named: BTreeSet<_> = cells.iter().filter_map(|it| self.position(it)).collect();
+        if named.len() == self.columns.len() {
             return (true, None);
         }
-        let (mut has_value, mut has_name) = (false, false);
+        // The name of a column can be a year, and those after a known name can be any numbers.
+        let (mut follows_name, mut may_be_data, mut is_header) = (false, false, false);
         for (cell, column) in cells.iter().zip(&self.columns).filter(|it| !it.0.is_empty()) {
             let own = column.data_type();
-            let fits = |it: &DataType| ScalarValue::try_from_string(cell.clone(), it).is_ok();
-            if is_value(cell) || !own.is_string() && fits(own) {
-                // The name of a column can be a year.
-                has_value |= !matches!(cell.parse(), Ok(1900..=2100_u16));
+            let fits = || ScalarValue::try_from_string(cell.clone(), own).is_ok();
+            if self.position(cell).is_some() {
+                (follows_name, is_header) = (true, is_header || !own.is_string());
+            } else if !is_value(cell) && (own.is_string() || !fits()) {
+                is_header |= !own.is_string();
+            } else if follows_name || is_header || matches!(cell.parse(), Ok(1900..=2100_u16)) {
+                may_be_data = true;
             } else {
-                has_name |= !own.is_string();
+                return (false, Some(READ_AS_DATA));
             }
         }
-        match (has_value, has_name) {
-            (true, _) => (false, Some(READ_AS_DATA)),
-            (false, true) => (true, None),
-            (false, false) => (true, Some(READ_AS_HEADER)),
-        }
+        (true, (!is_header && (may_be_data || named.is_empty())).then_some(READ_AS_HEADER))
     }
 
     /// Returns the position of the declared column that a header names, as `Order ID` names `order_id`.
@@ -191,6 +218,24 @@ impl Layout {
         let key = |it: &str| it.to_lowercase().replace([' ', '_', '-'], "");
         let alike = || self.columns.iter().position(|it| key(it.name()) == key(name));
         self.columns.find(name).map(|it| it.0).or_else(alike)
+    }
+
+    /// Compares the header of a file with the inferred columns, which a later file may not have.
+    fn check_inferred_names(
+        &self,
+        header: &[String],
+        file: &str,
+        options: &ReadOptions,
+    ) -> Result<(), String> {
+        let new: Vec<_> =
+            header.iter().filter(|it| !it.is_empty() && self.columns.find(it).is_none()).collect();
+        if new.len() == header.len() {
+            return Err("the header has none of the columns of the table".to_owned());
+        }
+        let warning =
+            |it| format!("{file}: `{it}` is not a column of the table: create the table again");
+        options.warn(new.into_iter().map(warning));
+        Ok(())
     }
 
     /// Matches a header with the declared columns: by name if one has all names of the other, and otherwise by position.
@@ -205,6 +250,10 @@ impl Layout {
         if shared == header.len() || shared == self.columns.len() {
             let exact: BTreeSet<_> =
                 header.iter().filter(|it| self.columns.find(it).is_some()).cloned().collect();
+            let missing = (0..).zip(&self.columns).filter(|it| !positions.contains(&Some(it.0)));
+            options.warn(missing.map(|it| {
+                format!("{file}: `{}` is null, because the header lacks it", it.1.name())
+            }));
             let name = |(own, at): (String, Option<usize>)| {
                 at.map(|at| self.columns[at].name())
                     .filter(|it| !exact.contains(*it))

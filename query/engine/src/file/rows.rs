@@ -28,6 +28,8 @@ const TOTALS: [&str; 10] = [
     "合計",
 ];
 
+const TWO_BACKSLASHES: &str = "\\\\";
+
 /// The state of converting one file.
 pub(super) struct RowParser {
     dialect: Dialect,
@@ -41,6 +43,8 @@ pub(super) struct RowParser {
     empty_rows: usize,
     has_records: bool,
     has_repeated_header: bool,
+    /// Whether a row has had `\\`, which would be one backslash in a file with escapes.
+    has_two_backslashes: bool,
 }
 
 struct Column {
@@ -73,6 +77,7 @@ impl RowParser {
             empty_rows: 0,
             has_records: false,
             has_repeated_header: false,
+            has_two_backslashes: false,
         };
         for name in &header {
             parser.add_column(name);
@@ -121,6 +126,9 @@ impl RowParser {
             if row.has_stray_quote && row.cells.len() != self.dialect.header.len() {
                 return Err(quote_error(at));
             }
+            if row.needs_escape {
+                self.start_escapes(&window.text[..at])?;
+            }
             if !self.is_empty(&row, &window.text[at..row.end]) {
                 while self.empty_rows > 0 && records.text.len() < READ_BYTES {
                     self.empty_rows -= 1;
@@ -146,7 +154,19 @@ impl RowParser {
             }
             at = row.end;
         }
+        self.has_two_backslashes |= window.text[..at].contains(TWO_BACKSLASHES);
         Ok(at)
+    }
+
+    /// Makes `\` the escape character after this text of the window. Fails if earlier cells may have been misread without it.
+    fn start_escapes(&mut self, before: &str) -> Result<(), SyntaxError> {
+        if self.has_two_backslashes || before.contains(TWO_BACKSLASHES) {
+            let message = "the row has `\\\"` for a quote, but the rows before it were read without escapes\n\
+                           use an external table with OPTIONS ('format.escape' '\\')";
+            return Err(SyntaxError { at: before.len(), message: message.to_owned() });
+        }
+        self.dialect.syntax.escape = Some(b'\\');
+        Ok(())
     }
 
     /// Returns whether a row with this text has no value. In a table, only a blank line has none.

@@ -157,7 +157,8 @@ impl ObservedFields {
         fits
     }
 
-    fn size(&self) -> usize {
+    /// Returns the number of fields at any depth.
+    pub(crate) fn size(&self) -> usize {
         self.0.iter().map(|(_, observed)| 1 + observed.size()).sum()
     }
 }
@@ -301,4 +302,12 @@ impl Observed {
 /// Returns whether the reader accepts an object or a list, which may use extensions of JSON such as `NaN`.
 pub(crate) fn is_readable(value: &[u8]) -> bool {
     Observed::default().nested(&mut Cursor::new(value), 0).is_ok()
+}
+
+/// Returns whether a value starts with a field of an object, but is not exactly one object.
+pub(crate) fn is_malformed_object(value: &[u8]) -> bool {
+    let (mut start, mut whole) = (Cursor::new(value), Cursor::new(value));
+    start.take(b'{')
+        && start.peek() == b'"'
+        && !(Observed::default().nested(&mut whole, 0).is_ok() && whole.is_at_end())
 }

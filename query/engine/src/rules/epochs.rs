@@ -3,6 +3,8 @@
 //! The planner reads a `BIGINT` as seconds since 1970, and Arrow reads any other number as the units of the type. A field that widens to
 //! a double would then move to 1970.
 
+use std::ops::Range;
+
 use datafusion::arrow::array::{ArrayRef, AsArray as _, BooleanArray};
 use datafusion::arrow::compute::kernels::zip::zip;
 use datafusion::arrow::compute::{CastOptions, cast, cast_with_options, nullif};
@@ -21,7 +23,10 @@ use crate::function::conversion;
 const SECONDS_MAX: f64 = 9.2e9;
 
 /// The seconds from 1970 to the year 10000.
-const SECONDS_END: f64 = 2.534e11;
+const SECONDS_END: f64 = 253_402_300_800.0;
+
+/// The seconds from 1970 to the years 2001 to 2096.
+const RECENT_SECONDS: Range<f64> = 1e9..4e9;
 
 const DAY_SECONDS: f64 = 86_400.0;
 
@@ -38,7 +43,8 @@ pub(crate) fn convert_epochs(plan: LogicalPlan) -> Result<LogicalPlan> {
     Ok(rewritten?.data)
 }
 
-fn convert(expr: &mut Expr, schema: &DFSchema) {
+/// Rewrites one expression like [`convert_epochs`].
+pub(super) fn convert(expr: &mut Expr, schema: &DFSchema) {
     let is_try = matches!(expr, Expr::TryCast(_));
     if let Expr::Cast(Cast { expr: value, field }) | Expr::TryCast(TryCast { expr: value, field }) =
         expr
@@ -82,32 +88,44 @@ fn times(numbers: &ArrayRef, to: &DataType, is_try: bool) -> Result<ArrayRef> {
     Ok(zip(&are_seconds, &nanoseconds.with_data_type(to.clone()), &times)?)
 }
 
-/// Fails if a number cannot be meant as a count of the units of a date or a timestamp.
+/// Fails if a number cannot be meant as a count of the units of a date or a time.
 pub(crate) fn check_epoch(numbers: &ArrayRef, to: &DataType) -> Result<()> {
     let doubles = cast(numbers, &DataType::Float64)?;
     let mut doubles = doubles.as_primitive::<Float64Type>().iter();
     let Some(row) = doubles.position(|it| it.is_some_and(|it| has_other_unit(it, to))) else {
         return Ok(());
     };
-    let unit = match to {
-        DataType::Timestamp(unit, _) => format!("{unit:?}").to_lowercase(),
-        _ => "day".to_owned(),
+    let (unit, advice) = match to {
+        DataType::Date32 => {
+            ("day".to_owned(), "read digits such as 20260131 as text, and seconds as a timestamp")
+        }
+        DataType::Timestamp(unit, _) => (
+            format!("{unit:?}"),
+            "use the type TIMESTAMP(0) for seconds, TIMESTAMP(3) for milliseconds, or TIMESTAMP(6) for microseconds",
+        ),
+        _ => ("nanosecond".to_owned(), "read it as an integer, and add it as an interval"),
     };
-    exec_err!(
-        "{} is unlikely to be a number of {unit}s since 1970\nconvert the number with to_timestamp, to_timestamp_millis or to_timestamp_micros",
-        array_value_to_string(numbers, row)?
-    )
+    let number = array_value_to_string(numbers, row)?;
+    exec_err!("{number} is unlikely to be a number of {}s\n{advice}", unit.to_lowercase())
 }
 
-/// Returns whether a number is a time after the year 9999, or one in 1970 although it would be a recent time in a longer unit.
+/// Returns whether a number is a time after the year 9999, or one in 1970 although it would be a recent time in a longer unit. A whole
+/// second of 1970 may be a date of birth. A stated precision shows the user's intent, so it needs more evidence.
 fn has_other_unit(number: f64, to: &DataType) -> bool {
-    let seconds = match to {
-        DataType::Date32 => DAY_SECONDS,
+    let number = number.abs();
+    let per_second = match to {
+        DataType::Date32 => return number * DAY_SECONDS >= SECONDS_END,
+        DataType::Time64(TimeUnit::Nanosecond) => return (1.0..DAY_SECONDS).contains(&number),
+        DataType::Timestamp(TimeUnit::Nanosecond, _) => {
+            return (1e8..365.0 * DAY_SECONDS * 1e9).contains(&number) && number % 1e9 > 0.0;
+        }
         DataType::Timestamp(TimeUnit::Second, _) => 1.0,
-        DataType::Timestamp(TimeUnit::Millisecond, _) => 1e-3,
-        DataType::Timestamp(TimeUnit::Microsecond, _) => 1e-6,
-        DataType::Timestamp(TimeUnit::Nanosecond, _) => 1e-9,
+        DataType::Timestamp(TimeUnit::Millisecond, _) => 1e3,
+        DataType::Timestamp(TimeUnit::Microsecond, _) => 1e6,
         _ => return false,
-    } * number.abs();
-    seconds > SECONDS_END || number.abs() >= 1e8 && seconds < 365.0 * DAY_SECONDS
+    };
+    let is_recent = |unit: f64| unit < per_second && RECENT_SECONDS.contains(&(number / unit));
+    // The last microsecond of 9999 is rounded to the end.
+    number / per_second > SECONDS_END
+        || (is_recent(1.0) || is_recent(1e3)) && number % per_second > 0.0
 }

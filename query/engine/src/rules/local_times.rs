@@ -136,7 +136,7 @@ impl AnalyzerRule for ReadInSessionZone {
 }
 
 /// Returns the name of the session's time zone, unless that is UTC.
-pub(super) fn session_zone(options: &ConfigOptions) -> Option<&str> {
+pub(crate) fn session_zone(options: &ConfigOptions) -> Option<&str> {
     options.execution.time_zone.as_deref().filter(|it| !is_utc(it))
 }
 

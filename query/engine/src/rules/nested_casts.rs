@@ -26,7 +26,7 @@ use datafusion::physical_expr::create_physical_expr;
 
 use super::arithmetic::exact_cast;
 use super::casts::{counterpart, parts};
-use super::{as_text, input_schema, project, rewrite_expressions};
+use super::{as_text, epochs, input_schema, project, rewrite_expressions};
 use crate::function::conversion;
 use crate::list_text;
 
@@ -133,7 +133,10 @@ impl Caster<'_> {
             as_text::convert(&mut part, &schema);
         }
         let value = convert(part, to.clone());
-        let value = if self.is_explicit { exact_cast(value, &schema) } else { value };
+        let mut value = if self.is_explicit { exact_cast(value, &schema) } else { value };
+        if self.is_explicit {
+            epochs::convert(&mut value, &schema);
+        }
         let rows = EmptyRelation { produce_one_row: false, schema: Arc::clone(&schema) };
         let plan = project(LogicalPlan::EmptyRelation(rows), vec![value])?;
         let plan =

@@ -23,7 +23,8 @@ fn csv_is_read_as_it_was_saved() {
         ("sep=;\nid;s\n1;a,b\n", "", "", "1,\"a,b\""),
         ("ID\tS\n 1 \ta\n \tb\n", declared, "", "1,a\n,b"),
         ("s,other,id\n007,x,2.0\n", declared, "", "2,007"),
-        ("id\n1\n", declared, "", "1,"),
+        ("id, s\n1, a\n", "", "", "1,a"),
+        ("1,\"a\\\nb\"\n", declared, "'has_header' 'false', 'escape' '\\'", "1,\"a\nb\""),
         ("key,name\n1,a,\n", declared, "", "1,a"),
         ("1,a\n2\n", declared, "'has_header' 'false', 'truncated_rows' 'true'", "1,a\n2,"),
         ("#,\nid,s\n#x\n1,'a,''b'\n", "", "'comment' '#', 'quote' ''''", "1,\"a,'b\""),
@@ -37,6 +38,10 @@ fn csv_is_read_as_it_was_saved() {
         "\u{feff}s\né\n\n \nb\n".encode_utf16().flat_map(u16::to_le_bytes).collect();
     assert_eq!(read("csv", utf16, "", "").0, "s\né\n\n\" \"\nb\n");
     let late = format!("s\n{}\"x \\\"y\\\"\"\n", "a\n".repeat(600_000));
+    assert!(
+        read("csv", late.replacen("a\n", "\"\\\\\"\n", 1), "", "").0.contains("without escapes")
+    );
+    assert_eq!(read("csv", "s\n\"\\\\\"\n\"\\\"a\"\n", "", "").0, "s\n\\\n\"\"\"a\"\n");
     assert!(read("csv", late, "", "").0.ends_with("a\n\"x \"\"y\"\"\"\n"));
 }
 
@@ -50,7 +55,11 @@ fn a_first_row_is_never_dropped_silently() {
         ("ann\nbob\n", "(s TEXT)", 1, "may be data"),
         ("land,2024\nx,5\n", "(s TEXT, n INT)", 1, "may be data"),
         ("1,a\n2,b\n", "", 1, "may be data"),
-        ("Order ID,7\nx,5\n", "(order_id TEXT, n INT)", 1, ""),
+        ("Order ID,7\nx,5\n", "(order_id TEXT, n INT)", 1, "may be data"),
+        ("7,status\n8,login\n", "(id INT, status TEXT)", 2, "read as data"),
+        ("1,s\n2,a\n", "(\"1\" INT, s TEXT)", 1, ""),
+        ("Report,,\nid,s,n\n1,a,2\n", "", 1, "title"),
+        ("id\n1\n", "(id INT, typo INT)", 1, "`typo` is null"),
         ("x,y\na,5\n", "(s TEXT, n INT)", 1, ""),
     ] {
         let (found, warnings) = read("csv", text, columns, "");
@@ -60,6 +69,7 @@ fn a_first_row_is_never_dropped_silently() {
             "{text}: {warnings}"
         );
     }
+    assert_eq!(read("csv", "NA,x\n", "(n INT, s TEXT)", "'null_value' 'NA'").0, "n,s\n,x\n");
     assert_eq!(
         read("csv", "1;2\n", "", "'has_header' 'false'"),
         ("column_1\n1;2\n".into(), String::new())
@@ -74,7 +84,7 @@ fn a_file_that_does_not_fit_its_table_is_an_error() {
         ("csv", "id,s\n1,a\n2\n", declared, "line 3: the row has only 1 of 2 cells"),
         ("csv", "id,s\n1,a,b\n", "", "line 2: the row has 3 cells instead of 2"),
         ("csv", "x,id\na,1\n", declared, "same order"),
-        ("csv", "id,s\nx,a\n", declared, "t.csv: column `id`"),
+        ("csv", "id,s\n1,a\nx,a\n", declared, "t.csv: row 2: column `id`"),
         ("csv", "id,s\n1.5,a\n", declared, "not an integer"),
         ("csv", "", "", "no files with columns"),
         ("json", "{\"id\":1}\n{\"id\":2,\n", declared, "invalid JSON"),
@@ -95,6 +105,9 @@ fn json_is_converted_to_the_declared_types() {
         ("[1.005, null]", "DECIMAL(5, 2)[]", "\"[1.01,null]\""),
         (r#"{"a": [1]}"#, "TEXT", r#""{""a"": [1]}""#),
         ("1774740600250", "TIMESTAMP(3)", "2026-03-28T23:30:00.250"),
+        ("1209600000", "TIMESTAMP(3)", "1970-01-15T00:00:00"),
+        ("253402300799", "TIMESTAMP(0)", "9999-12-31T23:59:59"),
+        ("2932896", "DATE", "9999-12-31"),
         ("20454", "DATE", "2026-01-01"),
         (r#""2026\/01\/02""#, "DATE", "2026-01-02"),
         (r#""4142""#, "BYTEA", "4142"),
@@ -110,12 +123,17 @@ fn json_is_converted_to_the_declared_types() {
 fn inferred_columns_have_the_order_and_the_times_of_earlier_releases() {
     let json = "{\"z\":9,\"a\":{\"y\":1,\"b\":2}}\n{\"z\":\"n/a\"}\n";
     assert_eq!(read("json", json, "", "").0, "a,z\n\"{\"\"b\"\":2,\"\"y\"\":1}\",9\n,n/a\n");
+    assert_eq!(
+        read("json", "{\"z\":1,\"y\":2}{\"b\":3,\"a\":4}", "", "").0,
+        "y,z,a,b\n2,1,,\n,,4,3\n"
+    );
     for (cells, expected) in [
         ("2026-01-01", "Date32"),
         ("2026-01-01\n2026-01-01 10:00:00", "Timestamp(µs)"),
         ("2026-01-01T10:00:00.123456789", "Timestamp(ns)"),
         ("2026-01-01 10:00:00+02:00", "Timestamp(µs, \"\"+00:00\"\")"),
         ("2026-01-01\n2026-02-30", "Utf8View"),
+        ("9999-12-31 23:59:59.9999999", "Utf8View"),
         ("True\nFALSE", "Boolean"),
     ] {
         let mut local = Local::new();
@@ -130,6 +148,7 @@ fn later_files_are_matched_by_name_and_are_not_rounded() {
     for (later, expected) in [
         ("d,x,n\n2026-01-02,7,2\n", "2,2026-01-02\n"),
         ("n\n2.5\n", "does not fit"),
+        ("n\n007\n", "does not fit"),
         ("d\n2026-01-02 10:00:00\n", "does not fit"),
         ("3,2026-01-02\n", "none of the columns"),
     ] {
@@ -140,4 +159,16 @@ fn later_files_are_matched_by_name_and_are_not_rounded() {
         let found = local.csv("FROM t ORDER BY n");
         assert!(found.contains(expected), "{later}: {found}");
     }
+}
+
+#[test]
+fn a_time_in_a_cell_is_read_like_a_cast_in_the_query() {
+    let mut local = Local::new();
+    local.write("t.csv", "a,b\n2026-07-01 10:00:00,1767225600000\n");
+    let found = local.csv(
+        "CREATE EXTERNAL TABLE t (a TIMESTAMPTZ, b TIMESTAMP(3)) STORED AS CSV LOCATION '@/t.csv';
+         SET TIME ZONE 'Europe/Berlin'; FROM t",
+    );
+    assert_eq!(found, "a,b\n2026-07-01T10:00:00+02:00,2026-01-01T00:00:00\n");
+    assert!(local.csv("EXPLAIN SELECT b FROM t").contains("TextFiles: columns=[b]"));
 }

@@ -425,3 +425,33 @@ fn common_mistakes_with_fields_cause_warnings() {
         assert!(is_right, "{condition}: {found} {warnings}");
     }
 }
+
+#[test]
+fn a_placeholder_among_timestamps_sorts_as_its_text_does() {
+    let mut local = Local::new();
+    let times = ["2026-03-01 23:30:00 -0800 PST", "", "-", "2026-03-02T07:00:00Z"];
+    local.write("t.jsonl", times.map(|it| format!("{{\"t\":\"{it}\"}}\n")).concat());
+    let found = local.csv("SELECT max(t)::TIMESTAMPTZ AS a, min(t) = '' AS b FROM '@/t.jsonl'");
+    assert_eq!(found, "a,b\n2026-03-02T07:30:00,true\n");
+}
+
+#[test]
+fn malformed_records_cause_a_warning() {
+    for (record, warns) in [
+        (r#"{"n":1,234}"#, true),
+        (r#"{"n":1}{"n":2}"#, true),
+        (r#"{"n":1,"s":"cut"#, true),
+        ("{started}", false),
+    ] {
+        let served = Served::start();
+        served.fill("e", 1, [r#"{"n":5}"#, record]);
+        let (mut session, _) = served.session();
+        let sql = "SELECT count(*) AS n FROM e WHERE n = 5 OR NOT json_exists(value, '$')";
+        assert_eq!(served.ask_in(&mut session, sql, Format::Csv).unwrap(), "n\n2\n", "{record}");
+        assert_eq!(
+            session.take_warnings().iter().any(|it| it.contains("malformed")),
+            warns,
+            "{record}"
+        );
+    }
+}

@@ -107,6 +107,8 @@ fn a_number_that_is_cast_to_a_time_does_not_move_to_1970() {
         ("1774740600::INT::TIMESTAMP", "2026-03-28T23:30:00"),
         ("1774740600250::TIMESTAMP(3)", "2026-03-28T23:30:00.250"),
         ("1774740600000000001::BIGINT UNSIGNED::TIMESTAMP", "2026-03-28T23:30:00.000000001"),
+        ("([1774740600.5]::TIMESTAMP[])[1]", "2026-03-28T23:30:00.500"),
+        ("[20260101]::DATE[]", "unlikely to be a number of days"),
         ("20454::DATE", "2026-01-01"),
         ("TRY_CAST(1774740600 AS TIMESTAMP(6)) IS NULL", "true"),
         ("1774740600::TIMESTAMP(6)", "unlikely to be a number of microseconds"),

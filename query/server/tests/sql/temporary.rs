@@ -95,7 +95,7 @@ fn a_stored_value_is_not_silently_changed() {
         ),
         ("CREATE TABLE t AS FROM t", "would hide"),
         ("COPY (SELECT 1) TO '~/x.csv'", "home directory"),
-        ("CREATE TABLE t (d DATE); INSERT INTO t VALUES (20260101)", "since 1970"),
+        ("CREATE TABLE t (d DATE); INSERT INTO t VALUES (20260101)", "unlikely"),
     ] {
         let mut local = Local::new();
         let found = local.csv(script) + &local.warnings();

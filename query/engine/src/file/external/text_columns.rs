@@ -1,36 +1,25 @@
 //! Infers the columns of a table of CSV or JSON files. As in earlier releases, CSV has dates and timestamps, and the fields of each JSON
-//! file are sorted by name.
+//! record count in the order of their names.
 
 use std::sync::Arc;
 
-use chrono::Utc;
 use datafusion::arrow::array::AsArray as _;
-use datafusion::arrow::compute::kernels::cast_utils::string_to_datetime;
-use datafusion::arrow::datatypes::{DataType, Field, FieldRef, TimeUnit};
+use datafusion::arrow::datatypes::{Field, FieldRef};
 use datafusion::catalog::Session;
+use datafusion::common::runtime::SpawnedTask;
 use datafusion::common::{Result, plan_err};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 
 use super::text_scan::{FieldReader, read_options};
-use super::text_values::DATE_BYTES;
-use crate::file::Files;
+use super::time_forms::TimeForms;
+use crate::error::external;
 use crate::file::layout::Layout;
 use crate::file::location::FileLocation;
-use crate::json::Kind;
+use crate::file::{FileScanTask, Files};
+use crate::json::{Kind, Layouts};
 use crate::limits::COLUMNS_MAX;
+use crate::records::ScanTask as _;
 use crate::schema::RecordSchema;
-use crate::time_text::starts_with_date;
-
-/// The forms of the cells of a column.
-#[derive(Clone, Default)]
-#[expect(clippy::struct_excessive_bools, reason = "a column can have any of the forms")]
-struct TimeForms {
-    has_dates: bool,
-    has_local_times: bool,
-    has_offsets: bool,
-    has_nanoseconds: bool,
-    has_other_text: bool,
-}
 
 /// Returns the columns of the files, and adds the doubts about them to `warnings`.
 pub(super) async fn infer(
@@ -42,15 +31,19 @@ pub(super) async fn infer(
     let options = read_options(layout, state);
     let of_file = |file: FileLocation| {
         let file = Files { name: String::new(), locations: vec![file], options: options.clone() };
-        async move { file.infer_schema(1, u64::MAX).await }
+        let is_json = layout.csv.is_none();
+        async move {
+            if is_json {
+                SpawnedTask::spawn(sorted_schema(file)).await.map_err(external)?
+            } else {
+                file.infer_schema(1, u64::MAX).await
+            }
+        }
     };
     let mut schemas =
         stream::iter(files.to_vec()).map(of_file).buffered(state.config().target_partitions());
     let mut all = RecordSchema::default();
-    while let Some(mut schema) = schemas.try_next().await? {
-        if layout.csv.is_none() {
-            schema.fields.sort();
-        }
+    while let Some(schema) = schemas.try_next().await? {
         all.widen(schema);
     }
     if all.has_other_values && !layout.is_declared {
@@ -74,6 +67,27 @@ pub(super) async fn infer(
     let times = columns.iter_mut().zip(&kinds).filter(|it| it.1.1 == Kind::Time);
     find_times(times.map(|it| it.0).collect(), files, &layout, state).await?;
     Ok(columns)
+}
+
+/// Infers the schema of JSON files, as if each record had its fields sorted by name.
+async fn sorted_schema(files: Files) -> Result<RecordSchema> {
+    let (mut all, mut sorted) = <(RecordSchema, RecordSchema)>::default();
+    let (mut layouts, mut size) = (Layouts::default(), 0);
+    let mut batches = FileScanTask(files.locations, files.options).start();
+    while let Some(batch) = batches.try_next().await? {
+        batch.each(|record| {
+            all.observe(record, &mut layouts);
+            if std::mem::replace(&mut size, all.fields.size()) != size {
+                let mut one = RecordSchema::default();
+                one.observe(record, &mut Layouts::default());
+                one.fields.sort();
+                sorted.widen(one);
+            }
+            true
+        });
+    }
+    sorted.widen(all);
+    Ok(sorted)
 }
 
 /// Changes the type of each column whose cells are all dates or timestamps.
@@ -100,33 +114,4 @@ async fn find_times(
         }
     }
     Ok(())
-}
-
-impl TimeForms {
-    fn add(&mut self, cell: &str) {
-        let is_valid = starts_with_date(cell.as_bytes()) && string_to_datetime(&Utc, cell).is_ok();
-        match cell.as_bytes().get(DATE_BYTES..).filter(|_| is_valid) {
-            Some([]) => self.has_dates = true,
-            Some([_, _, _, b':', _, _, b':', _, _, rest @ ..]) => {
-                let fraction =
-                    rest.iter().take_while(|it| **it == b'.' || it.is_ascii_digit()).count();
-                self.has_nanoseconds |= fraction > ".000000".len();
-                self.has_offsets |= fraction < rest.len();
-                self.has_local_times |= fraction == rest.len();
-            }
-            _ => self.has_other_text = true,
-        }
-    }
-
-    fn data_type(&self) -> Option<DataType> {
-        let unit = if self.has_nanoseconds { TimeUnit::Nanosecond } else { TimeUnit::Microsecond };
-        match self {
-            Self { has_other_text: true, .. } => None,
-            Self { has_offsets: true, .. } => {
-                Some(DataType::Timestamp(unit, Some("+00:00".into())))
-            }
-            Self { has_local_times: true, .. } => Some(DataType::Timestamp(unit, None)),
-            Self { has_dates, .. } => has_dates.then_some(DataType::Date32),
-        }
-    }
 }

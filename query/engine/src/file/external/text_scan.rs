@@ -4,17 +4,21 @@ use std::fmt;
 use std::sync::Arc;
 
 use datafusion::arrow::array::{ArrayRef, RecordBatch, RecordBatchOptions};
-use datafusion::arrow::datatypes::{Schema, SchemaRef};
+use datafusion::arrow::datatypes::Schema;
 use datafusion::catalog::{Session, TableProvider as _};
-use datafusion::common::{DataFusionError, Result, ScalarValue, exec_datafusion_err};
+use datafusion::common::tree_node::TreeNodeRecursion;
+use datafusion::common::{Result, ScalarValue, exec_err, internal_err};
 use datafusion::datasource::listing::PartitionedFile;
+use datafusion::datasource::physical_plan::FileGroup;
 use datafusion::execution::{SendableRecordBatchStream, TaskContext};
 use datafusion::logical_expr::{Expr, TableProviderFilterPushDown};
-use datafusion::physical_plan::ExecutionPlan;
+use datafusion::physical_expr::PhysicalExpr;
 use datafusion::physical_plan::empty::EmptyExec;
+use datafusion::physical_plan::execution_plan::ReplaceChildrenOptions;
+use datafusion::physical_plan::metrics::{BaselineMetrics, ExecutionPlanMetricsSet, MetricsSet};
 use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
-use datafusion::physical_plan::streaming::{PartitionStream, StreamingTableExec};
-use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties};
+use futures_util::{Stream, StreamExt as _, TryStreamExt as _, stream};
 use object_store::ObjectStore;
 
 use super::ExternalTable;
@@ -27,7 +31,7 @@ use crate::file::options::{Needs, ReadOptions};
 use crate::file::{FileScanTask, Warnings, text_field};
 use crate::json::Kind;
 use crate::rules::Convert;
-use crate::scan::{Output, Scan};
+use crate::scan::{Output, Scan, leaf_plan_methods, properties};
 use crate::schema::{Source, TableColumn};
 
 /// Reads some fields of text files, without converting them.
@@ -45,16 +49,16 @@ enum Origin {
     Partition(usize),
 }
 
-/// The state that the streams of a scan share.
+/// The plan node. Each stream reads the files of one group in order.
+#[derive(Clone)]
 struct TextScan {
     store: Arc<dyn ObjectStore>,
-    reader: FieldReader,
-    schema: SchemaRef,
-    origins: Vec<Origin>,
+    groups: Arc<[FileGroup]>,
+    reader: Arc<FieldReader>,
+    origins: Arc<[Origin]>,
+    properties: Arc<PlanProperties>,
+    metrics: ExecutionPlanMetricsSet,
 }
-
-/// A stream of a scan, which reads its files in order.
-struct FileStream(Arc<TextScan>, Vec<PartitionedFile>);
 
 /// Returns the options with which a table reads its files.
 pub(super) fn read_options(layout: &Layout, state: &dyn Session) -> ReadOptions {
@@ -96,7 +100,8 @@ impl ExternalTable {
         &self,
         layout: &Layout,
         state: &dyn Session,
-        (projection, filters, limit): (Option<&Vec<usize>>, &[Expr], Option<usize>),
+        projection: Option<&Vec<usize>>,
+        filters: &[Expr],
     ) -> Result<Arc<dyn ExecutionPlan>> {
         let uses = self.files.supports_filters_pushdown(&Vec::from_iter(filters))?;
         let exact =
@@ -120,72 +125,95 @@ impl ExternalTable {
             origins.push(Origin::Field(fields.len(), convert));
             fields.push((column.name().as_str(), kind));
         }
-        let store = state.runtime_env().object_store(&self.files.table_paths()[0])?;
-        let reader = FieldReader::new(layout, fields, state);
-        let scan = Arc::new(TextScan { store, reader, schema: Arc::clone(&schema), origins });
-        let streams = groups
-            .into_iter()
-            .map(|it| Arc::new(FileStream(Arc::clone(&scan), it.into_inner())) as _);
-        Ok(Arc::new(StreamingTableExec::try_new(
-            schema,
-            streams.collect(),
-            None,
-            [],
-            false,
-            limit,
-        )?))
+        Ok(Arc::new(TextScan {
+            store: state.runtime_env().object_store(&self.files.table_paths()[0])?,
+            properties: properties(&schema, groups.len()),
+            groups: groups.into(),
+            reader: Arc::new(FieldReader::new(layout, fields, state)),
+            origins: origins.into(),
+            metrics: ExecutionPlanMetricsSet::new(),
+        }))
     }
 }
 
 impl TextScan {
+    fn read(
+        self,
+        listed: PartitionedFile,
+        context: Arc<TaskContext>,
+    ) -> Result<impl Stream<Item = Result<RecordBatch>>> {
+        let (file, mut rows) = (FileLocation::listed(&self.store, &listed.object_meta), 0);
+        let batches = self.reader.read(vec![file.clone()], context)?;
+        Ok(batches.map(move |batch| match batch {
+            Err(error) if cause::<TypeMismatch>(&error).is_some() => exec_err!(
+                "{file}: a value is not an object, although the table has a struct in its place\ndeclare it as TEXT"
+            ),
+            batch => {
+                let batch = self.convert(&batch?, (&file, rows), &listed.partition_values)?;
+                rows += batch.num_rows();
+                Ok(batch)
+            }
+        }))
+    }
+
+    /// Converts the fields that follow `before` rows of a file.
     fn convert(
         &self,
         fields: &RecordBatch,
-        file: &FileLocation,
+        (file, before): (&FileLocation, usize),
         partitions: &[ScalarValue],
     ) -> Result<RecordBatch> {
+        let (schema, rows) = (self.schema(), fields.num_rows());
         let column = |(origin, name): (&Origin, &String)| match origin {
-            Origin::Partition(at) => partitions[*at].to_array_of_size(fields.num_rows()),
-            Origin::Field(at, convert) => convert(fields.column(*at)).map_err(|error| {
-                exec_datafusion_err!("{file}: column `{name}`: {}", reason(&error))
+            Origin::Partition(at) => partitions[*at].to_array_of_size(rows),
+            Origin::Field(at, convert) => convert(fields.column(*at)).or_else(|error| {
+                let failure = |row| Some((row, convert(&fields.column(*at).slice(row, 1)).err()?));
+                let (row, error) = (0..rows).find_map(failure).unwrap_or((0, error));
+                let reason = error.find_root().message();
+                exec_err!("{file}: row {}: column `{name}`: {reason}", before + row + 1)
             }),
         };
-        let columns = self.origins.iter().zip(self.schema.fields().iter().map(|it| it.name()));
+        let columns = self.origins.iter().zip(schema.fields().iter().map(|it| it.name()));
         let columns = columns.map(column).collect::<Result<Vec<ArrayRef>>>()?;
-        let options = RecordBatchOptions::new().with_row_count(Some(fields.num_rows()));
-        Ok(RecordBatch::try_new_with_options(Arc::clone(&self.schema), columns, &options)?)
+        let options = RecordBatchOptions::new().with_row_count(Some(rows));
+        Ok(RecordBatch::try_new_with_options(schema, columns, &options)?)
     }
 }
 
-fn reason(error: &DataFusionError) -> String {
-    error.find_root().message().into_owned()
-}
-
-impl fmt::Debug for FileStream {
+impl fmt::Debug for TextScan {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        out.debug_list().entries(self.1.iter().map(PartitionedFile::path)).finish()
+        self.fmt_as(DisplayFormatType::Default, out)
     }
 }
 
-impl PartitionStream for FileStream {
-    fn schema(&self) -> &SchemaRef {
-        &self.0.schema
+impl DisplayAs for TextScan {
+    fn fmt_as(&self, _: DisplayFormatType, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let names: Vec<_> = self.schema().fields().iter().map(|it| it.name().clone()).collect();
+        let paths = |files: &FileGroup| {
+            files.iter().map(|it| format!("/{}", it.path())).collect::<Vec<_>>().join(", ")
+        };
+        let groups: Vec<_> = self.groups.iter().map(paths).collect();
+        write!(out, "TextFiles: columns=[{}], read=[{}]", names.join(", "), groups.join(" | "))
+    }
+}
+
+impl ExecutionPlan for TextScan {
+    fn name(&self) -> &'static str {
+        "TextFiles"
     }
 
-    fn execute(&self, context: Arc<TaskContext>) -> SendableRecordBatchStream {
-        let scan = Arc::clone(&self.0);
-        let read = move |listed: PartitionedFile| {
-            let (file, scan) =
-                (FileLocation::listed(&scan.store, &listed.object_meta), Arc::clone(&scan));
-            let batches = scan.reader.read(vec![file.clone()], Arc::clone(&context))?;
-            Ok::<_, DataFusionError>(batches.map(move |batch| match batch {
-                Err(error) if cause::<TypeMismatch>(&error).is_some() => Err(exec_datafusion_err!(
-                    "{file}: a value is not an object, although the table has a struct in its place\ndeclare it as TEXT"
-                )),
-                batch => scan.convert(&batch?, &file, &listed.partition_values),
-            }))
-        };
-        let batches = stream::iter(self.1.clone()).map(read).try_flatten();
-        Box::pin(RecordBatchStreamAdapter::new(Arc::clone(&self.0.schema), batches))
+    leaf_plan_methods!("a scan has no children");
+
+    fn execute(
+        &self,
+        stream: usize,
+        context: Arc<TaskContext>,
+    ) -> Result<SendableRecordBatchStream> {
+        let (scan, metrics) = (self.clone(), BaselineMetrics::new(&self.metrics, stream));
+        let files = stream::iter(self.groups[stream].files().to_vec());
+        let batches =
+            files.map(move |it| scan.clone().read(it, Arc::clone(&context))).try_flatten();
+        let batches = batches.inspect_ok(move |it| metrics.record_output(it.num_rows()));
+        Ok(Box::pin(RecordBatchStreamAdapter::new(self.schema(), batches)))
     }
 }

@@ -13,13 +13,12 @@ use datafusion::common::config::ConfigOptions;
 use datafusion::common::format::DEFAULT_CAST_OPTIONS;
 use datafusion::common::{Result, exec_datafusion_err, exec_err};
 
+use super::time_forms::TimeForms;
+use crate::file::is_json_number;
 use crate::file::layout::Layout;
 use crate::json::{Fields, Kind};
 use crate::mixed::fraction_digits;
-use crate::rules::{Convert, check_epoch, explicit_cast, parse_bytea};
-
-/// The length of a date without a time.
-pub(super) const DATE_BYTES: usize = 10;
+use crate::rules::{Convert, check_epoch, explicit_cast, in_zone, parse_bytea, session_zone};
 
 /// The type as which the reader returns a value, and the conversion from that type.
 type Converter = (Kind, Arc<Convert>);
@@ -41,12 +40,15 @@ impl<'a> Converters<'a> {
             return Ok(known.clone());
         }
         let converter = match to {
+            DataType::Timestamp(..) if self.layout.csv.is_some() => {
+                (Kind::Text, self.of_time(to.clone(), time_cell)?)
+            }
             _ if self.layout.csv.is_some() => (Kind::Text, self.of_text(to)?),
             DataType::Struct(fields) => self.of_struct(fields.to_vec())?,
             DataType::List(item) | DataType::FixedSizeList(item, _) => {
                 self.of_list(Arc::clone(item), to.clone())?
             }
-            _ if to.is_temporal() => (Kind::Json, self.of_time(to.clone())?),
+            _ if to.is_temporal() => (Kind::Json, self.of_time(to.clone(), time_string)?),
             _ => (Kind::Mixed, self.of_text(to)?),
         };
         self.known.insert(to.clone(), converter.clone());
@@ -82,17 +84,17 @@ impl<'a> Converters<'a> {
         Ok((Kind::List(Box::new(kind)), Arc::new(convert)))
     }
 
-    /// Converts JSON text to times. A number counts the units of the type.
-    fn of_time(&self, to: DataType) -> Result<Arc<Convert>> {
+    /// Converts times. `as_text` returns the text of one, or `None` for a number, which counts the units of the type.
+    fn of_time(&self, to: DataType, as_text: fn(&str) -> Option<&str>) -> Result<Arc<Convert>> {
         let of_string = self.of_text(&to)?;
         let of_number = explicit_cast(&DataType::Utf8View, &DataType::Int64, self.options)?;
         Ok(Arc::new(move |values| {
             let texts = values.as_string_view();
-            let select = |pick: fn(&str) -> Option<&str>| -> ArrayRef {
+            let select = |pick: &dyn Fn(&str) -> Option<&str>| -> ArrayRef {
                 Arc::new(texts.iter().map(|it| pick(it?)).collect::<StringViewArray>())
             };
-            let times = of_string(&select(|it| it.strip_prefix('"')?.strip_suffix('"')))?;
-            let numbers = select(|it| Some(it).filter(|it| !it.starts_with('"')));
+            let times = of_string(&select(&as_text))?;
+            let numbers = select(&|it| as_text(it).is_none().then_some(it));
             if numbers.null_count() == numbers.len() {
                 return Ok(times);
             }
@@ -107,33 +109,56 @@ impl<'a> Converters<'a> {
         if to.is_binary() {
             return Ok(Arc::new(move |texts| strict_cast(&from_hex(texts)?, &to)));
         }
-        let cast = explicit_cast(&DataType::Utf8View, &to, self.options)?;
+        // A local time is in the zone of the query.
+        let zoned = session_zone(self.options).map_or_else(|| to.clone(), |it| in_zone(&to, it));
+        let cast = explicit_cast(&DataType::Utf8View, &zoned, self.options)?;
         let is_declared = self.layout.is_declared;
-        let would_lose: Box<dyn Fn(&str) -> bool + Send + Sync> = match to {
-            _ if to.is_integer() => Box::new(|it| fraction_digits(it) > Some(0)),
-            DataType::Decimal128(_, places) if !is_declared => {
-                Box::new(move |it| fraction_digits(it) > Some(places.into()))
-            }
-            DataType::Date32 if !is_declared => Box::new(|it| it.trim().len() > DATE_BYTES),
-            _ => return Ok(cast),
-        };
         Ok(Arc::new(move |texts| {
-            if to.is_integer()
-                && let Ok(integers) = strict_cast(texts, &to)
-            {
-                return Ok(integers);
+            let mut all = texts.as_string_view().iter().flatten();
+            if !is_declared && let Some(text) = all.find(|it| !fits(it.trim(), &to)) {
+                return exec_err!(
+                    "{text:.100} does not fit the inferred type\ncreate the table again"
+                );
             }
-            match texts.as_string_view().iter().flatten().find(|it| would_lose(it)) {
-                None => cast(texts),
-                Some(text) if is_declared => exec_err!(
-                    "it has the number {text}, which is not an integer\ndeclare it as DOUBLE or DECIMAL"
-                ),
-                Some(text) => {
-                    exec_err!("{text} does not fit the inferred type\ncreate the table again")
+            if to.is_integer() {
+                if let Ok(integers) = strict_cast(texts, &to) {
+                    return Ok(integers);
+                } else if let Some(text) =
+                    texts.as_string_view().iter().flatten().find(|it| fraction_digits(it) > Some(0))
+                {
+                    return exec_err!(
+                        "it has the number {text}, which is not an integer\ndeclare it as DOUBLE or DECIMAL"
+                    );
                 }
             }
+            strict_cast(&cast(texts)?, &to)
         }))
     }
+}
+
+/// Returns whether an inferred type holds a value without a change. A file that was added later may have any value.
+fn fits(text: &str, to: &DataType) -> bool {
+    let is_code = matches!(text.as_bytes(), [b'+', ..] | [b'0', b'0'..=b'9', ..]);
+    match *to {
+        DataType::Int64 => {
+            !is_code && (!text.contains(['.', 'e', 'E']) || fraction_digits(text) <= Some(0))
+        }
+        DataType::Float64 => {
+            !is_code && !matches!(Kind::of_token(text.as_bytes()), Kind::Int | Kind::Whole)
+        }
+        DataType::Decimal128(_, places) => !is_code && fraction_digits(text) <= Some(places.into()),
+        DataType::Date32 | DataType::Timestamp(..) => TimeForms::of(text).fit(to),
+        _ => true,
+    }
+}
+
+fn time_string(json: &str) -> Option<&str> {
+    json.strip_prefix('"')?.strip_suffix('"')
+}
+
+/// Eight digits may be a date.
+fn time_cell(cell: &str) -> Option<&str> {
+    Some(cell).filter(|it| it.len() <= 8 || !is_json_number(it))
 }
 
 fn strict_cast(values: &ArrayRef, to: &DataType) -> Result<ArrayRef> {

@@ -1,0 +1,55 @@
+//! The advice for the errors of `DataFusion` and Arrow, which can be recognized only by their text.
+
+pub(super) const CAST_TEXT: &str = "cast the text, as in n::DOUBLE, t::TIMESTAMP or b::BOOLEAN; TRY_CAST gives null for the values that it cannot convert";
+
+const DECLARE_TEXT: &str =
+    "declare the column as TEXT, or name the text that stands for null in format.null_value";
+const LARGER_INTEGERS: &str = "use CAST(… AS DECIMAL(38, 0)) to compute with larger integers";
+
+/// The parts of a message, in lower case, and its hint. The first entry whose parts all occur applies.
+const HINTS: [(&[&str], &str); 15] = [
+    (&[": column `", "cannot cast"], DECLARE_TEXT),
+    (&[": column `", "error parsing"], DECLARE_TEXT),
+    (&["overflow happened"], LARGER_INTEGERS),
+    (&["out of range int64"], LARGER_INTEGERS),
+    (
+        &["using format", "input contains invalid characters"],
+        "the format is a strftime pattern, such as '%Y-%m-%d %H:%M:%S'",
+    ),
+    (&["arithmetic expression", "utf8"], CAST_TEXT),
+    (&["utf8view", "boolean"], CAST_TEXT),
+    (&["unsupported cast from struct", ") to utf8"], "write to_json(x)::TEXT"),
+    (
+        &["cannot access field", "type list("],
+        "the field is a list in some or all records: select an item first, as in x[1]['name'], or write x ->> 'name'",
+    ),
+    (
+        &["comparison operation list("],
+        "a list can be compared only with a list: cast it to TEXT, or compare its items with ANY",
+    ),
+    (
+        &["cannot cast string"],
+        "use TRY_CAST, which gives null for the values that it cannot convert",
+    ),
+    (
+        &["cannot cast timestamp(s) value"],
+        "the number is read as seconds: for another unit, use to_timestamp_millis, to_timestamp_micros or to_timestamp_nanos",
+    ),
+    (
+        &["error parsing timestamp from '1", "error parsing date"],
+        "if the text is a number of seconds, as in a mixed column, cast it to BIGINT first",
+    ),
+    (
+        &["overflow converting", "nanosecond"],
+        "cast the text to TIMESTAMP(6), which holds all years",
+    ),
+    (
+        &["unnest() can only be applied"],
+        "a field that has only been null is text: cast it to a list, as in tags::TEXT[]",
+    ),
+];
+
+pub(super) fn find(message: &str) -> Option<&'static str> {
+    let message = message.to_lowercase();
+    HINTS.iter().find(|it| it.0.iter().all(|part| message.contains(part))).map(|it| it.1)
+}
