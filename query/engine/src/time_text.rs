@@ -150,12 +150,36 @@ pub(crate) fn to_rfc_3339(text: &str) -> Option<String> {
     let is_fraction = |it: &&str| it.starts_with(|it: char| it.is_ascii_digit());
     rest = rest.strip_prefix('.').filter(|it| !is_fraction(it)).unwrap_or(rest);
     rest = rest.strip_suffix(":00").filter(|it| it.contains(':')).unwrap_or(rest);
-    // Go writes the abbreviation of the zone after the offset.
-    rest = rest.rsplit_once(' ').filter(|it| it.0.contains(['+', '-'])).map_or(rest, |it| it.0);
+    rest = without_zone_name(rest);
     // Python's logging and Log4j put a comma before the fraction, which ISO 8601 allows.
     let (point, rest) =
         rest.strip_prefix(',').filter(is_fraction).map_or(("", rest), |it| (".", it));
     Some(format!("{}{point}{rest}", time.format("%Y-%m-%dT%H:%M:%S")))
+}
+
+/// Removes what Go and Java write after an offset, as in `-0800 PST m=+0.001` and `+01:00[Europe/Paris]`. Other text stays, because it may be a message.
+fn without_zone_name(text: &str) -> &str {
+    let is_name = |it: &str| it.contains('/') && !it.contains(' ') || it == "UTC";
+    if let Some((time, name)) = text.strip_suffix(']').and_then(|it| it.rsplit_once('[')) {
+        return if is_name(name) && time.contains(['+', '-', 'Z']) { time } else { text };
+    }
+    let rest =
+        text.rsplit_once(" m=").filter(|it| it.1.parse::<f64>().is_ok()).map_or(text, |it| it.0);
+    let is_offset = |it: &str| it.starts_with(['+', '-']) && it.parse::<i16>().is_ok();
+    let is_abbreviation = |it: &str| {
+        matches!(
+            it.as_bytes(),
+            b"UTC" | b"MSK" | [b'A'..=b'Z', _, b'T'] | [b'A'..=b'Z', _, b'S' | b'D', b'T']
+        ) || is_offset(it)
+    };
+    match rest.rsplit_once(' ') {
+        Some((time, name))
+            if is_abbreviation(name) && time.rsplit_once(' ').is_some_and(|it| is_offset(it.1)) =>
+        {
+            time
+        }
+        _ => text,
+    }
 }
 
 /// Removes the zeros at the end of a time's fraction, and the minutes and seconds of its UTC offset if they are zero.

@@ -3,11 +3,15 @@
 pub(super) const CAST_TEXT: &str = "cast the text, as in n::DOUBLE, t::TIMESTAMP or b::BOOLEAN; TRY_CAST gives null for the values that it cannot convert";
 
 const DECLARE_TEXT: &str =
-    "declare the column as TEXT, or name the text that stands for null in format.null_value";
+    "declare the column as TEXT; in CSV, format.null_value can name the text that stands for null";
 const LARGER_INTEGERS: &str = "use CAST(… AS DECIMAL(38, 0)) to compute with larger integers";
 
 /// The parts of a message, in lower case, and its hint. The first entry whose parts all occur applies.
-const HINTS: [(&[&str], &str); 15] = [
+const HINTS: [(&[&str], &str); 16] = [
+    (
+        &["found mixed partition values"],
+        "move the files that are not in the directory of a partition, or query the path with a pattern",
+    ),
     (&[": column `", "cannot cast"], DECLARE_TEXT),
     (&[": column `", "error parsing"], DECLARE_TEXT),
     (&["overflow happened"], LARGER_INTEGERS),

@@ -270,6 +270,7 @@ fn text_layout(
         csv,
         states_delimiter: command.options.contains_key("format.delimiter"),
         columns: Fields::empty(),
+        partitions: table.options().table_partition_cols.iter().map(|it| it.0.clone()).collect(),
         is_declared: !command.schema.fields().is_empty(),
     };
     layout.check()?;

@@ -34,6 +34,8 @@ pub(super) struct Layout {
     /// The columns in the files. There are none while they are inferred.
     pub(super) columns: Fields,
     pub(super) is_declared: bool,
+    /// The columns whose values come from the names of directories, even if the files have them too.
+    pub(super) partitions: Vec<String>,
 }
 
 type CellTest = dyn Fn(&str) -> bool + Send;
@@ -92,7 +94,8 @@ impl Layout {
             Some(stated) => (stated, None),
             None => self.guess_header(&header, is_null.as_deref()),
         };
-        if let Some([_, later @ ..]) = first.as_ref().map(|it| &it.cells[..]).filter(|_| has_header)
+        if let Some([_, later @ ..]) =
+            first.as_ref().map(|it| &it.cells[..]).filter(|_| has_header && !self.states_delimiter)
         {
             syntax.is_padded = !later.is_empty() && later.iter().all(|it| it.starts_with(' '));
         }
@@ -171,9 +174,14 @@ impl Layout {
     /// Returns the offset of the header, if a title precedes it.
     fn after_title(&self, csv: &CsvOptions, sample: &Sample<'_>) -> Option<usize> {
         let [.., last, header] = sample.rows.get(..=sample.title_rows())? else { return None };
+        // A header may lack one name, as that of an index.
+        let first = &sample.rows[0];
+        let is_title =
+            first.cells.len() != header.cells.len() || first.filled() + 1 < first.cells.len();
         let is_header =
             !self.is_declared || header.cells.iter().any(|it| self.position(it).is_some());
-        (is_header && csv.has_header != Some(false) && self.columns.len() != 1).then_some(last.end)
+        let may_have_title = csv.has_header != Some(false) && self.columns.len() != 1;
+        (may_have_title && is_title && is_header).then_some(last.end)
     }
 
     /// Returns whether the first row is a header, and the warning if that is uncertain. The default is that it is one.
@@ -234,7 +242,7 @@ impl Layout {
         }
         let warning =
             |it| format!("{file}: `{it}` is not a column of the table: create the table again");
-        options.warn(new.into_iter().map(warning));
+        options.warn(new.into_iter().filter(|it| !self.partitions.contains(it)).map(warning));
         Ok(())
     }
 

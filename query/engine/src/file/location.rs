@@ -18,7 +18,7 @@ use futures_util::stream::BoxStream;
 use futures_util::{StreamExt as _, TryStreamExt as _};
 use glob::{MatchOptions, Pattern};
 use object_store::path::Path as ObjectPath;
-use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt as _};
+use object_store::{GetResultPayload, ObjectMeta, ObjectStore, ObjectStoreExt as _};
 use pyralog_text::Stream;
 use url::Url;
 
@@ -187,10 +187,13 @@ impl FileLocation {
     pub(super) fn open(&self) -> io::Result<Stream> {
         Ok(match self {
             Self::Local(path) => Box::new(OpenOptions::new().read(true).open(path)?),
-            Self::Remote { store, path, .. } => {
-                let chunks = block_on(store.get(path))?.into_stream().fuse().boxed();
-                Box::new(Download { chunks, chunk: Bytes::new() })
-            }
+            Self::Remote { store, path, .. } => match block_on(store.get(path))?.payload {
+                // As a stream, a local file would switch threads for every 8 KiB.
+                GetResultPayload::File(file, _) => Box::new(file),
+                GetResultPayload::Stream(chunks) => {
+                    Box::new(Download { chunks: chunks.fuse().boxed(), chunk: Bytes::new() })
+                }
+            },
         })
     }
 }

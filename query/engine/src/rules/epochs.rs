@@ -28,6 +28,12 @@ const SECONDS_END: f64 = 253_402_300_800.0;
 /// The seconds from 1970 to the years 2001 to 2096.
 const RECENT_SECONDS: Range<f64> = 1e9..4e9;
 
+/// The numbers that spell a time, such as 20260131120000.
+const COMPACT_TIMES: Range<f64> = 1.97e13..2.1e13;
+
+/// Midnight in any zone is a multiple of this.
+const ZONE_STEP_SECONDS: f64 = 900.0;
+
 const DAY_SECONDS: f64 = 86_400.0;
 
 /// Rewrites the casts from numbers to dates and timestamps. In the analyzer, rules add such casts of their own.
@@ -109,15 +115,16 @@ pub(crate) fn check_epoch(numbers: &ArrayRef, to: &DataType) -> Result<()> {
     exec_err!("{number} is unlikely to be a number of {}s\n{advice}", unit.to_lowercase())
 }
 
-/// Returns whether a number is a time after the year 9999, or one in 1970 although it would be a recent time in a longer unit. A whole
-/// second of 1970 may be a date of birth. A stated precision shows the user's intent, so it needs more evidence.
+/// Returns whether a number is a time after the year 9999, or one in 1970 although it would be a recent time in a longer unit. A
+/// midnight of 1970 may be a date of birth. A stated precision shows the user's intent, so it needs more evidence.
 fn has_other_unit(number: f64, to: &DataType) -> bool {
     let number = number.abs();
     let per_second = match to {
         DataType::Date32 => return number * DAY_SECONDS >= SECONDS_END,
         DataType::Time64(TimeUnit::Nanosecond) => return (1.0..DAY_SECONDS).contains(&number),
         DataType::Timestamp(TimeUnit::Nanosecond, _) => {
-            return (1e8..365.0 * DAY_SECONDS * 1e9).contains(&number) && number % 1e9 > 0.0;
+            return (1e8..365.0 * DAY_SECONDS * 1e9).contains(&number)
+                && number % (ZONE_STEP_SECONDS * 1e9) > 0.0;
         }
         DataType::Timestamp(TimeUnit::Second, _) => 1.0,
         DataType::Timestamp(TimeUnit::Millisecond, _) => 1e3,
@@ -125,7 +132,8 @@ fn has_other_unit(number: f64, to: &DataType) -> bool {
         _ => return false,
     };
     let is_recent = |unit: f64| unit < per_second && RECENT_SECONDS.contains(&(number / unit));
+    let is_doubtful = is_recent(1.0) || is_recent(1e3) || COMPACT_TIMES.contains(&number);
     // The last microsecond of 9999 is rounded to the end.
     number / per_second > SECONDS_END
-        || (is_recent(1.0) || is_recent(1e3)) && number % per_second > 0.0
+        || is_doubtful && number % (ZONE_STEP_SECONDS * per_second) > 0.0
 }

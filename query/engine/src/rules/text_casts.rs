@@ -148,7 +148,9 @@ fn time(text: &str) -> Option<String> {
     let is_complete = starts_with_date(text.as_bytes())
         && (text.len() == 10 || has_seconds(&text.as_bytes()[10..]))
         && text.as_bytes().get(19) != Some(&b',')
-        && !text.ends_with(|it: char| it.is_ascii_uppercase() && it != 'Z');
+        // The name of a zone may follow an offset.
+&& !text.ends_with(']')
+&& (text.len() < 29 || text.matches(' ').count() < 3);
     if is_complete { None } else { to_rfc_3339(text) }
 }
 

@@ -133,7 +133,6 @@ fn a_text_file_has_the_values_that_a_query_on_its_path_has() {
 fn a_doubtful_column_causes_a_warning() {
     for (file, text, columns, warning) in [
         ("a.csv", "ver\n1.9\n1.10\n", "", "declare the column as TEXT"),
-        ("a.json", "{\"userId\":5}\n{\"userid\":6}", "(userid INT)", "both `userId` and `userid`"),
         ("m=1/a.json", "{\"id\":1}", "(id INT, m INT)", "add PARTITIONED BY (m)"),
     ] {
         let (mut local, format) = (Local::new(), file.rsplit('.').next().unwrap());
@@ -320,6 +319,7 @@ fn a_large_file_is_not_split_within_a_quoted_cell() {
 fn a_table_fails_instead_of_losing_values() {
     for (script, message) in [
         ("CSV LOCATION '@/d/*/*.gz'; FROM t", "spans directories"),
+        ("CSV LOCATION '@/j/' OPTIONS ('terminator' '~'); INSERT INTO t VALUES (1)", "terminator"),
         ("JSON LOCATION '@/j/'; INSERT INTO t VALUES ('NaN'::DOUBLE)", "NaN or infinity"),
     ] {
         let found = Local::new().csv(&format!(
@@ -438,5 +438,17 @@ fn other_layouts_are_reported() {
         local.write("b.csv", "cy\ndan\n");
         let found = local.csv(script) + &local.warnings();
         assert!(found.contains(message), "{script}: {found}");
+    }
+}
+
+#[test]
+fn a_partition_column_may_also_be_in_the_files() {
+    for format in ["parquet", "csv", "json"] {
+        let mut local = Local::new();
+        let found = local.csv(&format!(
+            "COPY (SELECT 1 AS n, 9 AS y) TO '@/d/y=9/a.{format}';
+             CREATE EXTERNAL TABLE t STORED AS {format} LOCATION '@/d/'; SELECT * FROM t WHERE y < 10 AND n + y::INT > 0"
+        ));
+        assert_eq!((found, local.warnings()), ("n,y\n1,9\n".into(), String::new()), "{format}");
     }
 }

@@ -24,6 +24,7 @@ fn csv_is_read_as_it_was_saved() {
         ("ID\tS\n 1 \ta\n \tb\n", declared, "", "1,a\n,b"),
         ("s,other,id\n007,x,2.0\n", declared, "", "2,007"),
         ("id, s\n1, a\n", "", "", "1,a"),
+        ("id, s\n1, a\n", "", "'delimiter' ','", "1,\" a\""),
         ("1,\"a\\\nb\"\n", declared, "'has_header' 'false', 'escape' '\\'", "1,\"a\nb\""),
         ("key,name\n1,a,\n", declared, "", "1,a"),
         ("1,a\n2\n", declared, "'has_header' 'false', 'truncated_rows' 'true'", "1,a\n2,"),
@@ -58,6 +59,7 @@ fn a_first_row_is_never_dropped_silently() {
         ("Order ID,7\nx,5\n", "(order_id TEXT, n INT)", 1, "may be data"),
         ("7,status\n8,login\n", "(id INT, status TEXT)", 2, "read as data"),
         ("1,s\n2,a\n", "(\"1\" INT, s TEXT)", 1, ""),
+        ("name,\nx,p\ny,r\n", "", 2, ""),
         ("Report,,\nid,s,n\n1,a,2\n", "", 1, "title"),
         ("id\n1\n", "(id INT, typo INT)", 1, "`typo` is null"),
         ("x,y\na,5\n", "(s TEXT, n INT)", 1, ""),
@@ -86,6 +88,9 @@ fn a_file_that_does_not_fit_its_table_is_an_error() {
         ("csv", "x,id\na,1\n", declared, "same order"),
         ("csv", "id,s\n1,a\nx,a\n", declared, "t.csv: row 2: column `id`"),
         ("csv", "id,s\n1.5,a\n", declared, "not an integer"),
+        ("csv", "t\n20240131120000\n", "(t TIMESTAMP(3))", "unlikely"),
+        ("csv", "t\n1700000000\n", "(t TIMESTAMP(3))", "unlikely"),
+        ("json", "{\"userId\":5}\n{\"userid\":6}", "(userid INT)", "both `userId` and `userid`"),
         ("csv", "", "", "no files with columns"),
         ("json", "{\"id\":1}\n{\"id\":2,\n", declared, "invalid JSON"),
         ("json", "{\"id\":1}\n5\n", "", "line 2: the value is not a JSON object"),
@@ -170,5 +175,6 @@ fn a_time_in_a_cell_is_read_like_a_cast_in_the_query() {
          SET TIME ZONE 'Europe/Berlin'; FROM t",
     );
     assert_eq!(found, "a,b\n2026-07-01T10:00:00+02:00,2026-01-01T00:00:00\n");
+    assert_eq!(read("csv", "t\n0\n", "(t TIMESTAMP(0))", "").0, "t\n1970-01-01T00:00:00\n");
     assert!(local.csv("EXPLAIN SELECT b FROM t").contains("TextFiles: columns=[b]"));
 }

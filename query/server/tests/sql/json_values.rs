@@ -455,3 +455,20 @@ fn malformed_records_cause_a_warning() {
         );
     }
 }
+
+#[test]
+fn only_the_name_of_a_zone_may_follow_an_offset() {
+    for (text, expected) in [
+        ("2026-03-01 10:00:00 +0000 UTC m=+0.001", "true"),
+        ("2026-03-01 07:00:00 -0300 -03", "true"),
+        ("2026-03-01T11:00+01:00[Europe/Paris]", "true"),
+        ("2026-03-01T11:00:00+01:00[Europe/Paris]", "true"),
+        ("2026-03-01 10:00:00 +0000 INFO", "false"),
+        ("2026-03-01T10:00:00Z[main]", "false"),
+    ] {
+        let sql = format!(
+            "SELECT (TRY_CAST('{text}' AS TIMESTAMPTZ) = '2026-03-01T10:00:00Z') IS TRUE AS x"
+        );
+        assert_eq!(Local::new().csv(&sql), format!("x\n{expected}\n"), "{text}");
+    }
+}

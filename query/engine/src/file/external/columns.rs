@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use datafusion::arrow::datatypes::{DataType, Field, FieldRef, Fields};
+use datafusion::arrow::datatypes::{DataType, Field, FieldRef};
 use datafusion::catalog::Session;
 use datafusion::common::{Result, plan_err};
 use datafusion::datasource::listing::ListingTable;
@@ -41,7 +41,6 @@ impl Columns {
             all.number_partitions(&files);
             if let Some(layout) = layout {
                 all.stored = infer(&files, layout, state, &mut all.warnings).await?;
-                all.stored.retain(|it| named(&all.partitions, it.name()).is_none());
                 if all.stored.is_empty() {
                     return plan_err!(
                         "there are no files with columns at {}\ndeclare the columns, or select the files with a pattern such as 'events/*.jsonl'",
@@ -49,6 +48,8 @@ impl Columns {
                     );
                 }
             }
+            // Polars also writes the partition columns into the files.
+            all.stored.retain(|it| named(&all.partitions, it.name()).is_none());
             // A column that one file requires may be missing from another.
             all.stored.iter_mut().for_each(|it| Arc::make_mut(it).set_nullable(true));
         } else if !files.is_empty() {
@@ -60,7 +61,7 @@ impl Columns {
                 _ => None,
             };
             let found = found.unwrap_or_default();
-            all.stored = respelled(&all.stored, &found, &mut all.warnings);
+            all.stored = respelled(&all.stored, &found)?;
             let unknown = all
                 .stored
                 .iter()
@@ -113,11 +114,7 @@ fn with_type(field: &Field, data_type: DataType) -> FieldRef {
 }
 
 /// Gives declared fields the letter case that they have in the files, in which they would otherwise be missing.
-fn respelled(
-    declared: &[FieldRef],
-    found: &[FieldRef],
-    warnings: &mut Vec<String>,
-) -> Vec<FieldRef> {
+fn respelled(declared: &[FieldRef], found: &[FieldRef]) -> Result<Vec<FieldRef>> {
     let respell = |field: &FieldRef| {
         let is_alike = |it: &&FieldRef| {
             it.name() == field.name()
@@ -125,34 +122,30 @@ fn respelled(
                     && named(declared, it.name()).is_none()
         };
         match found.iter().filter(is_alike).collect::<Vec<_>>()[..] {
-            [] => Arc::clone(field),
+            [] => Ok(Arc::clone(field)),
             [own] => {
-                let data_type = respelled_type(field.data_type(), own.data_type(), warnings);
-                with_type(&Field::clone(field).with_name(own.name()), data_type)
+                let data_type = respelled_type(field.data_type(), own.data_type())?;
+                Ok(with_type(&Field::clone(field).with_name(own.name()), data_type))
             }
             [a, b, ..] => {
                 let [a, b] = [a.name(), b.name()];
-                warnings.push(format!(
-                    "the files have both `{a}` and `{b}`: declare both, in double quotes"
-                ));
-                Arc::clone(field)
+                plan_err!("the files have both `{a}` and `{b}`\ndeclare both, in double quotes")
             }
         }
     };
     declared.iter().map(respell).collect()
 }
 
-fn respelled_type(declared: &DataType, found: &DataType, warnings: &mut Vec<String>) -> DataType {
-    match (declared, found) {
+fn respelled_type(declared: &DataType, found: &DataType) -> Result<DataType> {
+    Ok(match (declared, found) {
         (DataType::Struct(fields), DataType::Struct(own)) => {
-            DataType::Struct(Fields::from(respelled(fields, own, warnings)))
+            DataType::Struct(respelled(fields, own)?.into())
         }
-        (DataType::List(item), DataType::List(own)) => DataType::List(with_type(
-            item,
-            respelled_type(item.data_type(), own.data_type(), warnings),
-        )),
+        (DataType::List(item), DataType::List(own)) => {
+            DataType::List(with_type(item, respelled_type(item.data_type(), own.data_type())?))
+        }
         _ => declared.clone(),
-    }
+    })
 }
 
 /// Returns the value in a directory such as `month=01` above a file.

@@ -40,8 +40,14 @@ impl<'a> InsertTarget<'a> {
     pub(crate) fn redirected(&self, directory: ListingTableUrl) -> Result<Arc<dyn TableProvider>> {
         let ExternalTable { files, schema, .. } = self.0;
         let mut options = files.options().clone();
+        let csv = options.format.downcast_ref::<CsvFormat>().map(CsvFormat::options);
+        if csv.and_then(|it| it.terminator).is_some_and(|it| !b"\r\n".contains(&it)) {
+            return plan_err!(
+                "INSERT ends each row with a line break, so its table cannot have another terminator"
+            );
+        }
         // A row that starts with the comment character would be skipped, and only quoted cells have escapes.
-        if let Some(csv) = options.format.downcast_ref::<CsvFormat>().map(CsvFormat::options)
+        if let Some(csv) = csv
             && csv.comment.or(csv.escape).is_some()
             && csv.quote_style == CsvQuoteStyle::Necessary
         {

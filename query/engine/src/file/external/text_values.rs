@@ -156,9 +156,10 @@ fn time_string(json: &str) -> Option<&str> {
     json.strip_prefix('"')?.strip_suffix('"')
 }
 
-/// Eight digits may be a date.
+/// Digits such as `20260131` may be a date.
 fn time_cell(cell: &str) -> Option<&str> {
-    Some(cell).filter(|it| it.len() <= 8 || !is_json_number(it))
+    Some(cell)
+        .filter(|it| matches!(it.parse(), Ok(19_000_101..21_000_101_u32)) || !is_json_number(it))
 }
 
 fn strict_cast(values: &ArrayRef, to: &DataType) -> Result<ArrayRef> {
