@@ -216,8 +216,14 @@ impl From<ArrowError> for Failure {
         if let Some(failure) = cause::<Self>(&error) {
             return failure.clone();
         }
-        Self::new(Status::Failure, format!("the result cannot be written in this format: {error}"))
-            .hint("--format json and --format csv support every type")
+        let failure = Self::new(
+            Status::Failure,
+            format!("the result cannot be written in this format: {error}"),
+        );
+        match error {
+            ArrowError::CastError(_) => failure,
+            _ => failure.hint("--format json and --format csv support every type"),
+        }
     }
 }
 

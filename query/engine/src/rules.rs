@@ -139,7 +139,7 @@ pub(crate) use classes::{
     result_classes,
 };
 pub(crate) use clauses::order_by_aggregates;
-pub(crate) use converted_tables::{ConvertedTables, in_zone, without_jsonb};
+pub(crate) use converted_tables::{ConvertedTables, in_zone, replace_scalars, without_jsonb};
 pub(crate) use counted::count_copies;
 pub(crate) use differences::output_durations;
 pub(crate) use distances::DISTANCE_PREFIX;
@@ -207,6 +207,7 @@ pub use with::{free_names, is_volatile};
 /// # Errors
 /// Fails if the statement has a clause that the planner would ignore.
 pub(crate) fn before_planning(statement: &mut Statement, state: &SessionState) -> Result<()> {
+    visit(statement, &mut unnest::RemoveLateral);
     try_visit(statement, &mut clauses::CheckClauses::new(state))?;
     whole_row::count_matched_rows(statement);
     visit(statement, &mut nvl::RewriteNvl2);

@@ -7,7 +7,12 @@ const DECLARE_TEXT: &str =
 const LARGER_INTEGERS: &str = "use CAST(… AS DECIMAL(38, 0)) to compute with larger integers";
 
 /// The parts of a message, in lower case, and its hint. The first entry whose parts all occur applies.
-const HINTS: [(&[&str], &str); 16] = [
+const HINTS: [(&[&str], &str); 18] = [
+    (
+        &["unable to cast to date32"],
+        "a value is not a date: use TRY_CAST(… AS DATE), which reads more forms",
+    ),
+    (&["invalid timezone \","], "cast the text to TIMESTAMP first, which reads more forms"),
     (
         &["found mixed partition values"],
         "move the files that are not in the directory of a partition, or query the path with a pattern",
@@ -41,7 +46,7 @@ const HINTS: [(&[&str], &str); 16] = [
     ),
     (
         &["error parsing timestamp from '1", "error parsing date"],
-        "if the text is a number of seconds, as in a mixed column, cast it to BIGINT first",
+        "if the text is a number, as in a mixed column, cast it to BIGINT first",
     ),
     (
         &["overflow converting", "nanosecond"],

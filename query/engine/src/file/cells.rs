@@ -15,7 +15,7 @@ pub(super) const NO_DELIMITER: u8 = b'\n';
 pub(super) struct RowSyntax {
     pub(super) delimiter: u8,
     pub(super) quote: u8,
-    /// The character that can precede a quote, the delimiter, a line break or itself in a quoted cell. A doubled quote is always an escape.
+    /// The character that can precede a quote, an apostrophe, the delimiter, a line break or itself in a quoted cell. A doubled quote is always an escape.
     pub(super) escape: Option<u8>,
     /// The character that ends a row instead of a line break.
     pub(super) terminator: Option<u8>,
@@ -126,7 +126,8 @@ impl RowSyntax {
             match (bytes[at] == quote, bytes.get(at + 1)) {
                 (is_quote, Some(&next))
                     if next == quote
-                        || !is_quote && [escape, self.delimiter, b'\n', b'\r'].contains(&next) =>
+                        || !is_quote
+                            && [escape, self.delimiter, b'\'', b'\n', b'\r'].contains(&next) =>
                 {
                     content += &text[copied..at];
                     (copied, at) = (at + 1, at + 2);

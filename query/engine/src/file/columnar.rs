@@ -5,6 +5,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
 use datafusion::arrow::datatypes::{DataType, FieldRef, Fields, Schema};
+use datafusion::catalog::Session;
 use datafusion::common::{Result, exec_err};
 use datafusion::datasource::file_format::FileFormat;
 use datafusion::datasource::listing::{
@@ -98,15 +99,24 @@ impl Listing {
         {
             return Ok(Arc::unwrap_or_clone(schema));
         }
-        // The programs that wrote the files may have chosen different encodings of a type.
-        let mut schemas = Vec::new();
-        for file in self.objects.chunks(1) {
-            let schema = reader.infer_schema(state, &self.store, file).await?;
-            let fields: Fields = schema.fields().iter().map(with_plain_encoding).collect();
-            schemas.push(Schema::new_with_metadata(fields, schema.metadata().clone()));
-        }
-        merge(&schemas)
+        common_schema(reader, &self.store, &self.objects, state).await
     }
+}
+
+/// Returns the columns of files whose writers may have chosen different encodings of a type.
+pub(super) async fn common_schema(
+    reader: &dyn FileFormat,
+    store: &Arc<dyn ObjectStore>,
+    files: &[ObjectMeta],
+    state: &dyn Session,
+) -> Result<Schema> {
+    let mut schemas = Vec::new();
+    for file in files.chunks(1) {
+        let schema = reader.infer_schema(state, store, file).await?;
+        let fields: Fields = schema.fields().iter().map(with_plain_encoding).collect();
+        schemas.push(Schema::new_with_metadata(fields, schema.metadata().clone()));
+    }
+    merge(&schemas)
 }
 
 /// Returns whether a merged column would have other classes if a file had plain text in it.

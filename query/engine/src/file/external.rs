@@ -180,7 +180,7 @@ fn with_inferred_columns(command: &CreateExternalTable) -> CreateExternalTable {
     command
 }
 
-/// Creates `DataFusion`'s table. If it has text files and no declared columns, its own columns are a placeholder.
+/// Creates `DataFusion`'s table. If that does not infer the columns, as for text or for Parquet files with different encodings, it has a [`placeholder`].
 async fn create_uncorrected(
     state: &dyn Session,
     command: &CreateExternalTable,
@@ -194,23 +194,31 @@ async fn create_uncorrected(
     if let Some(tab) = command.options.get_mut("format.delimiter").filter(|it| *it == "\\t") {
         *tab = "\t".into();
     }
-    if !matches!(&*command.file_type, "CSV" | "JSON") || command.unbounded {
-        return factory.create(state, &command).await;
-    }
-    if let Some(codec) = command.locations.first().and_then(|it| compression_of(it)) {
+    let is_text = matches!(&*command.file_type, "CSV" | "JSON") && !command.unbounded;
+    if let Some(codec) =
+        command.locations.first().and_then(|it| compression_of(it)).filter(|_| is_text)
+    {
         command.options.entry("format.compression".into()).or_insert(codec.into());
     }
-    if !command.schema.fields().is_empty() {
-        return factory.create(state, &command).await;
+    if !is_text || !command.schema.fields().is_empty() {
+        match factory.create(state, &command).await {
+            Err(error)
+                if command.file_type == "PARQUET"
+                    && error.to_string().contains("Fail to merge schema") => {}
+            created => return created,
+        }
     }
-    let placeholder = Schema::new(vec![Field::new("", DataType::Null, true)]);
-    command.schema = Arc::new(placeholder.try_into()?);
+    command.schema = Arc::new(placeholder().try_into()?);
     let partitions = std::mem::take(&mut command.table_partition_cols);
     let created = factory.create(state, &command).await?;
     match created.downcast_ref() {
         Some(table) => Ok(Arc::new(with_found_partitions(table, partitions, state).await?)),
         None => Ok(created),
     }
+}
+
+fn placeholder() -> Schema {
+    Schema::new(vec![Field::new("", DataType::Null, true)])
 }
 
 /// Gives a table without declared columns the partitions and the patterns that `DataFusion` would have inferred.

@@ -160,6 +160,8 @@ impl Layout {
                 || !syntax.row(window, start).is_ok_and(|it| it.is_some_and(is_split)))
             && let Some(detected) = Dialect::detect(window, "csv")
             && detected.syntax.delimiter != NO_DELIMITER
+            && let sample = Sample::new(detected.syntax, window, start)
+            && (stated.is_some() || sample.matches > 1 || sample.rows.len() == 1)
         {
             syntax.delimiter = detected.syntax.delimiter;
         }
@@ -253,20 +255,23 @@ impl Layout {
         file: &str,
         options: &ReadOptions,
     ) -> Result<Vec<String>, String> {
-        let positions: Vec<_> = header.iter().map(|it| self.position(it)).collect();
+        // An exact name takes precedence over a similar one.
+        let position = |name: &String| {
+            self.position(name).filter(|at| {
+                self.columns[*at].name() == name || !header.contains(self.columns[*at].name())
+            })
+        };
+        let positions: Vec<_> = header.iter().map(position).collect();
         let shared = positions.iter().flatten().collect::<BTreeSet<_>>().len();
-        if shared == header.len() || shared == self.columns.len() {
-            let exact: BTreeSet<_> =
-                header.iter().filter(|it| self.columns.find(it).is_some()).cloned().collect();
+        let is_truncated = self.csv.as_ref().is_some_and(|it| it.truncated_rows == Some(true))
+            && (0..).zip(&positions).all(|(at, it)| *it == Some(at));
+        if !is_truncated && (shared == header.len() || shared == self.columns.len()) {
             let missing = (0..).zip(&self.columns).filter(|it| !positions.contains(&Some(it.0)));
             options.warn(missing.map(|it| {
                 format!("{file}: `{}` is null, because the header lacks it", it.1.name())
             }));
             let name = |(own, at): (String, Option<usize>)| {
-                at.map(|at| self.columns[at].name())
-                    .filter(|it| !exact.contains(*it))
-                    .cloned()
-                    .unwrap_or(own)
+                at.map_or(own, |at| self.columns[at].name().clone())
             };
             return Ok(header.into_iter().zip(positions).map(name).collect());
         }

@@ -8,7 +8,7 @@ use datafusion::arrow::array::{
     Array, ArrayRef, AsArray as _, MapArray, StringArray, StringBuilder, StructArray,
 };
 use datafusion::arrow::compute::cast;
-use datafusion::arrow::datatypes::{DataType, Field, FieldRef, Float64Type};
+use datafusion::arrow::datatypes::{DataType, Field, FieldRef, Float64Type, Int64Type};
 use datafusion::arrow::error::ArrowError;
 use datafusion::arrow::json::writer::{
     Encoder, EncoderFactory, EncoderOptions, NullableEncoder, make_encoder,
@@ -18,7 +18,7 @@ use datafusion::arrow::util::display::FormatOptions;
 use super::literal::{as_json, standard_json};
 use crate::file::is_json_number;
 use crate::mixed::{Classes, TextClass};
-use crate::time_text::format_late_times;
+use crate::time_text::{format_late_times, ticks_per_second};
 use crate::{padded, tensors};
 
 /// The Arrow type of `jsonb`.
@@ -136,6 +136,7 @@ impl EncoderFactory for JsonEncoders {
         array: &'a dyn Array,
         _: &'a EncoderOptions,
     ) -> Result<Option<NullableEncoder<'a>>, ArrowError> {
+        check_years(array)?;
         let value_type = padded::value_type(array.data_type());
         let with_text_keys = with_text_keys(array.data_type());
         let texts = match padded::texts(field, array) {
@@ -152,6 +153,25 @@ impl EncoderFactory for JsonEncoders {
             NullableEncoder::new(Box::new(TextEncoder { texts, is_number, is_json }), nulls)
         }))
     }
+}
+
+/// Fails if a date or a timestamp is too distant to be written. Arrow would write its error message as the value.
+fn check_years(values: &dyn Array) -> Result<(), ArrowError> {
+    const SECONDS_MAX: i64 = 8_200_000_000_000;
+    let limit = match *values.data_type() {
+        DataType::Date32 => SECONDS_MAX / 86_400,
+        DataType::Timestamp(unit, _)
+            if let Some(limit) = SECONDS_MAX.checked_mul(ticks_per_second(unit)) =>
+        {
+            limit
+        }
+        _ => return Ok(()),
+    };
+    let ticks = cast(values, &DataType::Int64)?;
+    if ticks.as_primitive::<Int64Type>().iter().flatten().all(|it| (-limit..limit).contains(&it)) {
+        return Ok(());
+    }
+    Err(ArrowError::CastError("a date or a timestamp is out of range".to_owned()))
 }
 
 /// Returns the type that a map must be cast to, if its keys cannot be the names of a JSON object.

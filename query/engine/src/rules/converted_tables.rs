@@ -96,7 +96,7 @@ pub(crate) fn without_jsonb(data_type: &DataType) -> DataType {
 }
 
 /// Replaces scalar types at any depth. A dictionary whose values change is unpacked.
-fn replace_scalars(
+pub(crate) fn replace_scalars(
     data_type: &DataType,
     replace: &dyn Fn(&DataType) -> Option<DataType>,
 ) -> DataType {

@@ -163,6 +163,11 @@ pub(crate) fn storage_warnings(plan: &LogicalPlan, is_materialized: bool) -> Res
         LogicalPlan::Copy(it) if it.file_type.get_ext() == "json" => {
             return json_warnings(&it.input);
         }
+        LogicalPlan::Copy(it) if it.file_type.get_ext() == "csv" => {
+            let mut nested = columns(&it.input)?;
+            nested.retain(|it| it.data_type.is_nested());
+            return Ok(warnings(&nested));
+        }
         LogicalPlan::Copy(it) => &it.input,
         LogicalPlan::Dml(it) => &it.input,
         LogicalPlan::Ddl(DdlStatement::CreateMemoryTable(it)) => &it.input,

@@ -5,19 +5,22 @@
 
 use std::ops::Range;
 
-use datafusion::arrow::array::{ArrayRef, AsArray as _, BooleanArray};
+use datafusion::arrow::array::{ArrayRef, AsArray as _, BooleanArray, StringViewArray};
 use datafusion::arrow::compute::kernels::zip::zip;
-use datafusion::arrow::compute::{CastOptions, cast, cast_with_options, nullif};
+use datafusion::arrow::compute::{CastOptions, cast, cast_with_options, is_not_null, nullif};
 use datafusion::arrow::datatypes::{
     DataType, Decimal128Type, Float64Type, TimeUnit, TimestampNanosecondType,
 };
 use datafusion::arrow::util::display::array_value_to_string;
 use datafusion::common::tree_node::Transformed;
 use datafusion::common::{DFSchema, Result, exec_err};
-use datafusion::logical_expr::{Cast, Expr, ExprSchemable as _, LogicalPlan, TryCast};
+use datafusion::logical_expr::{Expr, ExprSchemable as _, LogicalPlan};
 
-use super::{input_schema, rewrite_expressions};
+use super::classes::Scope;
+use super::rewrite_expressions;
+use crate::file::is_json_number;
 use crate::function::conversion;
+use crate::mixed::{TextClass, without_exponent};
 
 /// The seconds from 1970 to 2262, where timestamps with nanoseconds end.
 const SECONDS_MAX: f64 = 9.2e9;
@@ -39,9 +42,11 @@ const DAY_SECONDS: f64 = 86_400.0;
 /// Rewrites the casts from numbers to dates and timestamps. In the analyzer, rules add such casts of their own.
 pub(crate) fn convert_epochs(plan: LogicalPlan) -> Result<LogicalPlan> {
     let rewritten = plan.transform_up_with_subqueries(|node| {
-        let schema = input_schema(&node);
+        let inputs: Vec<LogicalPlan> = node.inputs().into_iter().cloned().collect();
+        let scope = Scope::new(inputs.iter().collect());
         let rewrite = |mut expr| {
-            convert(&mut expr, &schema);
+            convert(&mut expr, &scope.schema);
+            convert_mixed(&mut expr, &scope);
             Ok(expr)
         };
         rewrite_expressions(node, rewrite).map(Transformed::yes)
@@ -49,22 +54,52 @@ pub(crate) fn convert_epochs(plan: LogicalPlan) -> Result<LogicalPlan> {
     Ok(rewritten?.data)
 }
 
-/// Rewrites one expression like [`convert_epochs`].
+/// Returns the operand and the type of a conversion to a date or a timestamp, and whether a failure gives null.
+fn time_cast(expr: &mut Expr) -> Option<(&mut Expr, DataType, bool)> {
+    let found = match expr {
+        Expr::Cast(it) => (&mut *it.expr, it.field.data_type().clone(), false),
+        Expr::TryCast(it) => (&mut *it.expr, it.field.data_type().clone(), true),
+        Expr::ScalarFunction(it) if it.name() == "to_date" && it.args.len() == 1 => {
+            (&mut it.args[0], DataType::Date32, false)
+        }
+        _ => return None,
+    };
+    matches!(found.1, DataType::Timestamp(..) | DataType::Date32).then_some(found)
+}
+
+/// Rewrites one expression, if it casts a number to a time.
 pub(super) fn convert(expr: &mut Expr, schema: &DFSchema) {
-    let is_try = matches!(expr, Expr::TryCast(_));
-    if let Expr::Cast(Cast { expr: value, field }) | Expr::TryCast(TryCast { expr: value, field }) =
-        expr
-        && let to @ (DataType::Timestamp(..) | DataType::Date32) = field.data_type()
+    if let Some((value, to, is_try)) = time_cast(expr)
         && let Ok(from) = value.get_type(schema)
-        && (from.is_integer() || from.is_numeric() && *to != DataType::Date32)
+        && (from.is_integer() || from.is_numeric() && to != DataType::Date32)
         // The planner puts this cast before that of a `BIGINT` to a timestamp, and functions such as `from_unixtime` use it.
         && !matches!(to, DataType::Timestamp(TimeUnit::Second, _))
     {
         let name = format!("{}number_as_{to}", if is_try { "try_" } else { "" });
-        let own = to.clone();
         let function =
-            conversion(&name, [from, to.clone()], move |numbers| times(numbers, &own, is_try));
-        **value = function.call(vec![std::mem::take(value)]);
+            conversion(&name, [from, to.clone()], move |numbers| times(numbers, &to, is_try));
+        *value = function.call(vec![std::mem::take(value)]);
+    }
+}
+
+/// Makes the cast of a mixed value to a timestamp read the numbers as it did before the field was mixed. Short ones may be dates.
+fn convert_mixed(expr: &mut Expr, scope: &Scope<'_>) {
+    if let Some((value, to @ DataType::Timestamp(..), is_try)) = time_cast(expr)
+        && scope.classes(value).own() == TextClass::Mixed
+        && value.get_type(&scope.schema).is_ok_and(|it| it.is_string())
+    {
+        let name = format!("{}numbers_as_text_of_{to}", if is_try { "try_" } else { "" });
+        let function = conversion(&name, [DataType::Utf8View, DataType::Utf8View], move |texts| {
+            let is_long =
+                |it: &&str| is_json_number(it) && it.parse().is_ok_and(|it: f64| it.abs() >= 1e8);
+            let numbers =
+                texts.as_string_view().iter().map(|it| without_exponent(it.filter(is_long)?));
+            let numbers =
+                cast(&numbers.collect::<StringViewArray>(), &DataType::Decimal128(38, 6))?;
+            let converted = cast(&times(&numbers, &to, is_try)?, &DataType::Utf8View)?;
+            Ok(zip(&is_not_null(&numbers)?, &converted, texts)?)
+        });
+        *value = function.call(vec![std::mem::take(value)]);
     }
 }
 

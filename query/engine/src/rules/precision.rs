@@ -8,6 +8,7 @@ use datafusion::arrow::compute;
 use datafusion::arrow::compute::kernels::cast_utils::IntervalUnit as Unit;
 use datafusion::arrow::datatypes::{
     DataType, Float64Type, Int64Type, IntervalMonthDayNano, IntervalMonthDayNanoType, TimeUnit,
+    TimestampNanosecondType,
 };
 use datafusion::common::{
     DFSchema, Result, ScalarValue, exec_datafusion_err, exec_err, internal_err, plan_err,
@@ -34,14 +35,8 @@ pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
     let schema = input_schema(&node);
     let node = rewrite_expressions(node, |expr| {
         check_default(&expr, &schema)?;
-        let replacements = [
-            duration_part,
-            duration_days,
-            interval_epoch,
-            with_fixed_type,
-            round_double,
-            window_percentile,
-        ];
+        let replacements =
+            [duration_part, duration_days, epoch, with_fixed_type, round_double, window_percentile];
         Ok(replacements.iter().find_map(|it| it(&expr, &schema)).unwrap_or(expr))
     })?;
     convert_aggregates(node, |call, result, companions| {
@@ -102,24 +97,39 @@ fn check_default(expr: &Expr, schema: &DFSchema) -> Result<()> {
     Ok(())
 }
 
-/// Replaces `extract(epoch …)` from an interval, which would count a year as 360 days instead of 365.25.
-fn interval_epoch(expr: &Expr, schema: &DFSchema) -> Option<Expr> {
+/// Replaces `extract(epoch …)`, which would count a year as 360 days instead of 365.25, and round nanoseconds before it divides them.
+#[expect(clippy::cast_precision_loss, reason = "the result is a double")]
+fn epoch(expr: &Expr, schema: &DFSchema) -> Option<Expr> {
     let Expr::ScalarFunction(call) = expr else { return None };
     let ("date_part", [part, value]) = (call.name(), &call.args[..]) else { return None };
-    if value.get_type(schema).ok()? != INTERVAL
-        || !part.as_literal()?.try_as_str()??.eq_ignore_ascii_case("epoch")
-    {
+    if !part.as_literal()?.try_as_str()??.eq_ignore_ascii_case("epoch") {
         return None;
     }
-    #[expect(clippy::cast_precision_loss, reason = "the result is a double")]
-    let epoch = conversion("interval_epoch", [INTERVAL, DataType::Float64], |intervals| {
-        let intervals = intervals.as_primitive::<IntervalMonthDayNanoType>();
-        Ok(Arc::new(intervals.unary::<_, Float64Type>(|it| {
-            let days = f64::from(it.months / 12) * 365.25 + f64::from(it.months % 12 * 30);
-            (days + f64::from(it.days)) * 86_400.0 + it.nanoseconds as f64 / 1e9
-        })))
-    });
-    Some(epoch.call(vec![value.clone()]))
+    let types = [value.get_type(schema).ok()?, DataType::Float64];
+    let function = match types[0] {
+        INTERVAL => conversion("interval_epoch", types, |intervals| {
+            let intervals = intervals.as_primitive::<IntervalMonthDayNanoType>();
+            Ok(Arc::new(intervals.unary::<_, Float64Type>(|it| {
+                let days = f64::from(it.months / 12) * 365.25 + f64::from(it.months % 12 * 30);
+                (days + f64::from(it.days)) * 86_400.0 + it.nanoseconds as f64 / 1e9
+            })))
+        }),
+        DataType::Timestamp(TimeUnit::Nanosecond, _) => {
+            conversion("timestamp_epoch", types, |times| {
+                let seconds = |it: i64| match it % 1000 {
+                    0 => (it / 1000) as f64 / 1e6,
+                    _ => (it / 1_000_000_000) as f64 + (it % 1_000_000_000) as f64 / 1e9,
+                };
+                Ok(Arc::new(
+                    times
+                        .as_primitive::<TimestampNanosecondType>()
+                        .unary::<_, Float64Type>(seconds),
+                ))
+            })
+        }
+        _ => return None,
+    };
+    Some(function.call(vec![value.clone()]))
 }
 
 /// Replaces a cast from a difference of timestamps to an interval, which would have its days as hours.

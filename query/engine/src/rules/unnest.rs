@@ -1,11 +1,46 @@
 //! Plans `FROM t, unnest(t.list)`. `DataFusion` makes it a correlated subquery, which it cannot execute.
 
+use std::ops::ControlFlow;
+
 use datafusion::common::tree_node::{Transformed, TreeNode as _};
 use datafusion::common::{Column, Result, UnnestOptions, plan_err};
 use datafusion::logical_expr::{Expr, Join, JoinType, LogicalPlan, LogicalPlanBuilder, lit, when};
+use datafusion::sql::sqlparser::ast::{FunctionArg, FunctionArgExpr, TableFactor, VisitorMut};
 
 /// The name of the column that holds the list, and then its elements.
 const ELEMENT: &str = "__unnested";
+
+/// The visitor that applies [`lateral_unnest`].
+pub(super) struct RemoveLateral;
+
+impl VisitorMut for RemoveLateral {
+    type Break = ();
+
+    fn pre_visit_table_factor(&mut self, table: &mut TableFactor) -> ControlFlow<()> {
+        if let Some(unnest) = lateral_unnest(table) {
+            *table = unnest;
+        }
+        ControlFlow::Continue(())
+    }
+}
+
+/// Removes the keyword from `LATERAL unnest(…)`, in which the parser takes `unnest` for a table function.
+fn lateral_unnest(table: &TableFactor) -> Option<TableFactor> {
+    let TableFactor::Function { name, args, alias, with_ordinality, .. } = table else {
+        return None;
+    };
+    let lists = args.iter().map(|it| match it {
+        FunctionArg::Unnamed(FunctionArgExpr::Expr(list)) => Some(list.clone()),
+        _ => None,
+    });
+    name.to_string().eq_ignore_ascii_case("unnest").then_some(TableFactor::UNNEST {
+        alias: alias.clone(),
+        array_exprs: lists.collect::<Option<_>>()?,
+        with_offset: false,
+        with_offset_alias: None,
+        with_ordinality: *with_ordinality,
+    })
+}
 
 pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
     let LogicalPlan::Join(join) = &node else { return Ok(node) };

@@ -133,6 +133,7 @@ fn a_text_file_has_the_values_that_a_query_on_its_path_has() {
 fn a_doubtful_column_causes_a_warning() {
     for (file, text, columns, warning) in [
         ("a.csv", "ver\n1.9\n1.10\n", "", "declare the column as TEXT"),
+        ("a.json", "{\"userId\":5}\n{\"userid\":6}", "(userid INT)", "also have `userId`"),
         ("m=1/a.json", "{\"id\":1}", "(id INT, m INT)", "add PARTITIONED BY (m)"),
     ] {
         let (mut local, format) = (Local::new(), file.rsplit('.').next().unwrap());
@@ -172,9 +173,10 @@ fn the_files_of_a_directory_may_have_different_types_of_text() {
     let found = Local::new().csv(
         "COPY (SELECT arrow_cast('a', 'Utf8') AS s) TO '@/d/1.parquet';
          CREATE EXTERNAL TABLE t STORED AS PARQUET LOCATION '@/d/'; INSERT INTO t (s) VALUES ('b');
-         SELECT s FROM '@/d/' ORDER BY s",
+         CREATE EXTERNAL TABLE u STORED AS PARQUET LOCATION '@/d/';
+         SELECT s FROM '@/d/' UNION ALL SELECT s FROM u ORDER BY s",
     );
-    assert_eq!(found, "s\na\nb\n");
+    assert_eq!(found, "s\na\na\nb\nb\n");
 }
 
 #[test]

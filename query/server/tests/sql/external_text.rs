@@ -26,6 +26,9 @@ fn csv_is_read_as_it_was_saved() {
         ("id, s\n1, a\n", "", "", "1,a"),
         ("id, s\n1, a\n", "", "'delimiter' ','", "1,\" a\""),
         ("1,\"a\\\nb\"\n", declared, "'has_header' 'false', 'escape' '\\'", "1,\"a\nb\""),
+        ("_s,s\n1,a\n", declared, "", "1,a"),
+        ("id\n1\n2,b\n", declared, "'truncated_rows' 'true'", "1,\n2,b"),
+        ("id,s\n1,\"it\\'s\"\n", "", "'escape' '\\'", "1,it's"),
         ("key,name\n1,a,\n", declared, "", "1,a"),
         ("1,a\n2\n", declared, "'has_header' 'false', 'truncated_rows' 'true'", "1,a\n2,"),
         ("#,\nid,s\n#x\n1,'a,''b'\n", "", "'comment' '#', 'quote' ''''", "1,\"a,'b\""),
@@ -59,6 +62,7 @@ fn a_first_row_is_never_dropped_silently() {
         ("Order ID,7\nx,5\n", "(order_id TEXT, n INT)", 1, "may be data"),
         ("7,status\n8,login\n", "(id INT, status TEXT)", 2, "read as data"),
         ("1,s\n2,a\n", "(\"1\" INT, s TEXT)", 1, ""),
+        ("Comments (good; bad)\nnice\nslow\n", "", 2, ""),
         ("name,\nx,p\ny,r\n", "", 2, ""),
         ("Report,,\nid,s,n\n1,a,2\n", "", 1, "title"),
         ("id\n1\n", "(id INT, typo INT)", 1, "`typo` is null"),
@@ -90,7 +94,7 @@ fn a_file_that_does_not_fit_its_table_is_an_error() {
         ("csv", "id,s\n1.5,a\n", declared, "not an integer"),
         ("csv", "t\n20240131120000\n", "(t TIMESTAMP(3))", "unlikely"),
         ("csv", "t\n1700000000\n", "(t TIMESTAMP(3))", "unlikely"),
-        ("json", "{\"userId\":5}\n{\"userid\":6}", "(userid INT)", "both `userId` and `userid`"),
+        ("json", "{\"userId\":5}\n{\"UserId\":6}", "(userid INT)", "the files have both"),
         ("csv", "", "", "no files with columns"),
         ("json", "{\"id\":1}\n{\"id\":2,\n", declared, "invalid JSON"),
         ("json", "{\"id\":1}\n5\n", "", "line 2: the value is not a JSON object"),
@@ -137,13 +141,13 @@ fn inferred_columns_have_the_order_and_the_times_of_earlier_releases() {
         ("2026-01-01\n2026-01-01 10:00:00", "Timestamp(µs)"),
         ("2026-01-01T10:00:00.123456789", "Timestamp(ns)"),
         ("2026-01-01 10:00:00+02:00", "Timestamp(µs, \"\"+00:00\"\")"),
-        ("2026-01-01\n2026-02-30", "Utf8View"),
-        ("9999-12-31 23:59:59.9999999", "Utf8View"),
+        ("2026-01-01\n2026-02-30", "Utf8"),
+        ("9999-12-31 23:59:59.9999999", "Utf8"),
         ("True\nFALSE", "Boolean"),
     ] {
         let mut local = Local::new();
         local.write("t.csv", format!("v\n{cells}\n"));
-        let found = local.csv("CREATE EXTERNAL TABLE t STORED AS CSV LOCATION '@/t.csv'; SELECT arrow_typeof(max(v)) FROM t");
+        let found = local.csv("CREATE EXTERNAL TABLE t STORED AS CSV LOCATION '@/t.csv'; SELECT arrow_typeof(v) FROM t LIMIT 1");
         assert_eq!(found.lines().nth(1).unwrap().trim_matches('"'), expected, "{cells}");
     }
 }

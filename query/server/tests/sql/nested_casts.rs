@@ -109,6 +109,10 @@ fn a_number_that_is_cast_to_a_time_does_not_move_to_1970() {
         ("1774740600000000001::BIGINT UNSIGNED::TIMESTAMP", "2026-03-28T23:30:00.000000001"),
         ("([1774740600.5]::TIMESTAMP[])[1]", "2026-03-28T23:30:00.500"),
         ("[20260101]::DATE[]", "unlikely to be a number of days"),
+        ("to_date(20454)", "2026-01-01"),
+        ("to_date(1772359200)", "unlikely to be a number of days"),
+        ("extract(epoch FROM TIMESTAMP '2026-03-01 10:00:01.002')", "1772359201.002"),
+        ("extract(epoch FROM '2026-03-01T11:00:01.002+01:00')", "1772359201.002"),
         ("20454::DATE", "2026-01-01"),
         ("TRY_CAST(1774740600 AS TIMESTAMP(6)) IS NULL", "true"),
         ("1774740600::TIMESTAMP(6)", "unlikely to be a number of microseconds"),
@@ -121,4 +125,31 @@ fn a_number_that_is_cast_to_a_time_does_not_move_to_1970() {
             && found.contains(expected);
         assert!(is_error || found == format!("x\n{expected}\n"), "{value}: {found}");
     }
+}
+
+#[test]
+fn a_placeholder_does_not_change_the_times_of_numbers() {
+    let mut local = Local::new();
+    local
+        .write("t.jsonl", r#"{"t":1772359200123} {"t":""} {"t":"2026-03-02T00:00:00"} {"t":2026}"#);
+    let found = local.csv("SELECT TRY_CAST(t AS TIMESTAMP(3)) AS x FROM '@/t.jsonl'");
+    assert_eq!(found, "x\n2026-03-01T10:00:00.123\n\n2026-03-02T00:00:00\n\n");
+}
+
+#[test]
+fn nested_values_are_exported_unchanged_or_not_at_all() {
+    let mut local = Local::new();
+    local.write("t.jsonl", r#"{"o":{"z":1}} {"o":{"z":"2"}}"#);
+    let found = local.csv(
+        "COPY (FROM '@/t.jsonl') TO '@/t.csv'; SELECT json_type(o, '$.z') AS x FROM '@/t.csv'",
+    );
+    assert_eq!(found, "x\nnumber\nstring\n");
+    let error = local.csv("COPY (SELECT [arrow_cast(1772359200, 'Date32')] AS d) TO '@/d.json'");
+    assert!(error.contains("out of range"), "{error}");
+}
+
+#[test]
+fn unnest_may_follow_lateral() {
+    let sql = "SELECT count(*) AS n FROM (VALUES ([1, 2]), ([])) o(l) LEFT JOIN LATERAL unnest(o.l) AS u(x) ON true";
+    assert_eq!(Local::new().csv(sql), "n\n3\n");
 }

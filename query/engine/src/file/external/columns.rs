@@ -7,9 +7,11 @@ use datafusion::catalog::Session;
 use datafusion::common::{Result, plan_err};
 use datafusion::datasource::listing::ListingTable;
 use datafusion::logical_expr::CreateExternalTable;
+use object_store::{ObjectMeta, ObjectStore};
 
 use super::text_columns::infer;
-use super::{file_schema, list};
+use super::{file_schema, list, placeholder};
+use crate::file::columnar::common_schema;
 use crate::file::is_json_number;
 use crate::file::layout::Layout;
 use crate::file::location::FileLocation;
@@ -31,7 +33,8 @@ impl Columns {
         layout: Option<&Layout>,
         state: &dyn Session,
     ) -> Result<Self> {
-        let (options, files) = (table.options(), all_files(table, state).await?);
+        let (options, (store, objects)) = (table.options(), all_objects(table, state).await?);
+        let files: Vec<_> = objects.iter().map(|it| FileLocation::listed(&store, it)).collect();
         let partitions = options.table_partition_cols.iter();
         let partitions = partitions.map(|(name, it)| Arc::new(Field::new(name, it.clone(), true)));
         let stored = file_schema(table).fields.to_vec();
@@ -47,6 +50,9 @@ impl Columns {
                         table.table_paths()[0].prefix()
                     );
                 }
+            } else if file_schema(table) == placeholder() {
+                all.stored =
+                    common_schema(&*options.format, &store, &objects, state).await?.fields.to_vec();
             }
             // Polars also writes the partition columns into the files.
             all.stored.retain(|it| named(&all.partitions, it.name()).is_none());
@@ -62,6 +68,13 @@ impl Columns {
             };
             let found = found.unwrap_or_default();
             all.stored = respelled(&all.stored, &found)?;
+            let is_other_spelling = |it: &&FieldRef| {
+                named(&all.stored, it.name()).is_none()
+                    && all.stored.iter().any(|own| own.name().eq_ignore_ascii_case(it.name()))
+            };
+            all.warnings.extend(found.iter().filter(is_other_spelling).map(|it| {
+                format!("the files also have `{}`, which is another column: declare it in double quotes", it.name())
+            }));
             let unknown = all
                 .stored
                 .iter()
@@ -116,10 +129,11 @@ fn with_type(field: &Field, data_type: DataType) -> FieldRef {
 /// Gives declared fields the letter case that they have in the files, in which they would otherwise be missing.
 fn respelled(declared: &[FieldRef], found: &[FieldRef]) -> Result<Vec<FieldRef>> {
     let respell = |field: &FieldRef| {
-        let is_alike = |it: &&FieldRef| {
-            it.name() == field.name()
-                || it.name().eq_ignore_ascii_case(field.name())
-                    && named(declared, it.name()).is_none()
+        let is_alike = |it: &&FieldRef| match named(found, field.name()) {
+            Some(exact) => it.name() == exact.name(),
+            None => {
+                it.name().eq_ignore_ascii_case(field.name()) && named(declared, it.name()).is_none()
+            }
         };
         match found.iter().filter(is_alike).collect::<Vec<_>>()[..] {
             [] => Ok(Arc::clone(field)),
@@ -156,24 +170,24 @@ fn partition_value(file: &FileLocation, column: &str) -> Option<String> {
 
 /// Returns the columns of a table's Parquet files. Of those with one name, it has the first.
 async fn parquet_columns(table: &ListingTable, state: &dyn Session) -> Result<Vec<FieldRef>> {
-    let (options, mut columns) = (table.options(), Vec::<FieldRef>::new());
-    for url in table.table_paths() {
-        let store = state.runtime_env().object_store(url)?;
-        for file in list(url, &options.file_extension, state).await? {
-            for field in options.format.infer_schema(state, &store, &[file]).await?.fields() {
-                columns.extend(named(&columns, field.name()).is_none().then(|| Arc::clone(field)));
-            }
+    let ((store, objects), mut columns) =
+        (all_objects(table, state).await?, Vec::<FieldRef>::new());
+    for file in objects.chunks(1) {
+        for field in table.options().format.infer_schema(state, &store, file).await?.fields() {
+            columns.extend(named(&columns, field.name()).is_none().then(|| Arc::clone(field)));
         }
     }
     Ok(columns)
 }
 
-async fn all_files(table: &ListingTable, state: &dyn Session) -> Result<Vec<FileLocation>> {
-    let mut locations = Vec::new();
+/// Returns the files of a table, which are all in one store.
+async fn all_objects(
+    table: &ListingTable,
+    state: &dyn Session,
+) -> Result<(Arc<dyn ObjectStore>, Vec<ObjectMeta>)> {
+    let mut objects = Vec::new();
     for url in table.table_paths() {
-        let store = state.runtime_env().object_store(url)?;
-        let files = list(url, &table.options().file_extension, state).await?;
-        locations.extend(files.iter().map(|it| FileLocation::listed(&store, it)));
+        objects.extend(list(url, &table.options().file_extension, state).await?);
     }
-    Ok(locations)
+    Ok((state.runtime_env().object_store(&table.table_paths()[0])?, objects))
 }

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use datafusion::arrow::array::AsArray as _;
-use datafusion::arrow::datatypes::{Field, FieldRef};
+use datafusion::arrow::datatypes::{DataType, Field, FieldRef};
 use datafusion::catalog::Session;
 use datafusion::common::runtime::SpawnedTask;
 use datafusion::common::{Result, plan_err};
@@ -19,6 +19,7 @@ use crate::file::{FileScanTask, Files};
 use crate::json::{Kind, Layouts};
 use crate::limits::COLUMNS_MAX;
 use crate::records::ScanTask as _;
+use crate::rules::replace_scalars;
 use crate::schema::RecordSchema;
 
 /// Returns the columns of the files, and adds the doubts about them to `warnings`.
@@ -52,7 +53,8 @@ pub(super) async fn infer(
         );
     }
     let kinds = all.fields.types(&|_| false).named;
-    let mut columns: Vec<_> = kinds.iter().map(|(name, kind)| kind.field(name)).collect();
+    let mut columns: Vec<_> =
+        kinds.iter().map(|(name, kind)| with_released_text(&kind.field(name))).collect();
     if layout.csv.is_none() {
         return Ok(columns);
     }
@@ -67,6 +69,13 @@ pub(super) async fn infer(
     let times = columns.iter_mut().zip(&kinds).filter(|it| it.1.1 == Kind::Time);
     find_times(times.map(|it| it.0).collect(), files, &layout, state).await?;
     Ok(columns)
+}
+
+/// Gives text the type that earlier releases inferred. It is written to the files of `COPY`, which must fit the earlier ones.
+fn with_released_text(field: &FieldRef) -> FieldRef {
+    let released =
+        replace_scalars(field.data_type(), &|it| it.is_string().then_some(DataType::Utf8));
+    Arc::new(Field::clone(field).with_data_type(released))
 }
 
 /// Infers the schema of JSON files, as if each record had its fields sorted by name.

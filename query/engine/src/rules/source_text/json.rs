@@ -37,9 +37,12 @@ pub(crate) fn use_json_types(mut plan: LogicalPlan) -> Result<LogicalPlan> {
         plan = plan.transform_up_with_subqueries(rewrite)?.data;
     }
     if let LogicalPlan::Copy(copy) = &mut plan
-        && copy.file_type.get_ext() == "json"
+        && let format @ ("json" | "csv") = &*copy.file_type.get_ext()
     {
-        let is_field = |_, name: &str| !copy.partition_by.iter().any(|it| it == name);
+        let is_field = |at: usize, name: &str| {
+            (format == "json" || copy.input.schema().field(at).data_type().is_nested())
+                && !copy.partition_by.iter().any(|it| it == name)
+        };
         copy.input = Arc::new(with_json_types((*copy.input).clone(), is_field)?);
     }
     Ok(plan)
