@@ -282,6 +282,9 @@ fn explain_text(status: Status, text: &str) -> Failure {
     const TYPES: &str = "No function matches the given name and argument types '";
     if let Some((call, _)) = text.split_once(TYPES).and_then(|(_, rest)| rest.split_once("'. ")) {
         let failure = Failure::usage(format!("there is no function {}", without_metadata(call)));
+        if call.starts_with("date_") && (call.contains("Int64") || call.contains("Float64")) {
+            return failure.hint(hints::CAST_NUMBER);
+        }
         // A literal is a `Utf8`.
         let has_text = call.replace("List(Utf8View", "").contains("Utf8View");
         return if has_text { failure.hint(hints::CAST_TEXT) } else { failure };

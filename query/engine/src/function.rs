@@ -85,6 +85,22 @@ pub(crate) fn with_metadata(value: Expr, column: &Field) -> Expr {
     ScalarUDF::from(function).call(vec![value])
 }
 
+/// Returns a function that always gets arguments with these fields, whatever replaces them in the physical plan.
+pub(crate) fn with_fields(
+    function: Arc<ScalarUDF>,
+    fields: Vec<FieldRef>,
+    result: Field,
+) -> ScalarUDF {
+    let (name, signature) =
+        (function.name().to_owned(), Signature::any(fields.len(), function.signature().volatility));
+    let body = Box::new(move |call: &ScalarFunctionArgs| {
+        let call = ScalarFunctionArgs { arg_fields: fields.clone(), ..call.clone() };
+        let rows = call.number_rows;
+        function.invoke_with_args(call)?.into_array(rows)
+    });
+    Function::with_signature(name, signature, Some(result), body).into()
+}
+
 impl Function {
     /// Creates an immutable function whose arguments are not converted. `body` returns a value for each row, or one value if
     /// all arguments are constants.

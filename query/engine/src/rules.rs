@@ -145,7 +145,7 @@ pub(crate) use differences::output_durations;
 pub(crate) use distances::DISTANCE_PREFIX;
 pub use documents::builds_json;
 pub(crate) use documents::{function_warnings, json_warnings, storage_warnings};
-pub(crate) use epochs::{check_epoch, convert_epochs};
+pub(crate) use epochs::{check_epoch, convert_epochs, mixed_time_warning};
 pub(crate) use equal_quotients::{looks_up_quotients, searches_quotients};
 pub(crate) use facts::{OpaqueExec, join_type};
 pub(crate) use field_names::{field_name, needs_field_names};
@@ -243,11 +243,11 @@ pub(crate) fn all() -> Vec<Arc<dyn AnalyzerRule + Send + Sync>> {
         // The collection of a call is planned separately, so it must not have passed the other rules.
         Arc::new(Rule("bind_collections", crate::search::text::bind_collections)),
         Arc::new(nested_casts::CastParts::Explicit),
+        Arc::new(Rule("lateral_unnest", unnest::rewrite)),
         Arc::new(Rule("order_like_input", sorted_input::rewrite)),
         Arc::new(zones::CheckTruncatedStrings),
         Arc::new(Rule("values_as_union", values::rewrite)),
         Arc::new(Rule("drop_remainders", unsigned::rewrite)),
-        Arc::new(Rule("lateral_unnest", unnest::rewrite)),
         Arc::new(ResolveGroupingFunction::new()),
         Arc::new(classes::MarkOuterReferences),
         Arc::new(Rule("equate_quotients", equal_quotients::rewrite)),
@@ -289,6 +289,7 @@ pub(crate) fn all() -> Vec<Arc<dyn AnalyzerRule + Send + Sync>> {
         Arc::new(Rule("encode_distinct_rows", distinct_rows::rewrite)),
         Arc::new(Rule("count_values", counted::rewrite)),
         Arc::new(Rule("separate_windows", frames::separate_windows)),
+        Arc::new(Rule("bind_classes", documents::bind_classes)),
         Arc::new(keys::ForgetKeys),
     ]
 }

@@ -14,12 +14,19 @@ pub(crate) fn is_in_order(plan: &LogicalPlan) -> bool {
             LogicalPlan::Limit(_) => true,
             _ => false,
         };
-        // The elements of a list can span two batches, which parallel streams would swap.
-        let unnests_in_order = matches!(node, LogicalPlan::Unnest(it) if is_sorted(&it.input));
-        let is_found = unnests_in_order || counts_rows && has_table_order(node);
+        let is_found = unnests_sorted_rows(node) || counts_rows && has_table_order(node);
         Ok(if is_found { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
     };
     has_table_order(plan) || matches!(plan.apply_with_subqueries(find), Ok(TreeNodeRecursion::Stop))
+}
+
+/// The elements of a list can span two batches, which parallel streams would swap.
+fn unnests_sorted_rows(node: &LogicalPlan) -> bool {
+    match node {
+        LogicalPlan::Unnest(it) => is_sorted(&it.input),
+        LogicalPlan::Join(it) => only_unnests(it) && is_sorted(&it.left),
+        _ => false,
+    }
 }
 
 /// Returns whether a plan returns the rows of one table in their order.
@@ -53,7 +60,7 @@ fn is_unordered(plan: &LogicalPlan) -> bool {
     match plan {
         LogicalPlan::Sort(_) | LogicalPlan::RecursiveQuery(_) => false,
         LogicalPlan::Distinct(Distinct::On(it)) => it.sort_expr.is_none(),
-        LogicalPlan::Join(it) if only_unnests(it) && has_table_order(&it.left) => false,
+        LogicalPlan::Join(it) if only_unnests(it) => is_unordered(&it.left),
         LogicalPlan::Aggregate(_)
         | LogicalPlan::Distinct(_)
         | LogicalPlan::Join(_)

@@ -1,13 +1,16 @@
 //! The advice for the errors of `DataFusion` and Arrow, which can be recognized only by their text.
 
+pub(super) const CAST_NUMBER: &str =
+    "convert a number to a time first, with to_timestamp or to_timestamp_millis";
 pub(super) const CAST_TEXT: &str = "cast the text, as in n::DOUBLE, t::TIMESTAMP or b::BOOLEAN; TRY_CAST gives null for the values that it cannot convert";
 
 const DECLARE_TEXT: &str =
     "declare the column as TEXT; in CSV, format.null_value can name the text that stands for null";
+const OTHER_UNIT: &str = "use TIMESTAMP(6) for a time after 2261; for a number that does not count seconds, use to_timestamp_millis, to_timestamp_micros or to_timestamp_nanos";
 const LARGER_INTEGERS: &str = "use CAST(… AS DECIMAL(38, 0)) to compute with larger integers";
 
 /// The parts of a message, in lower case, and its hint. The first entry whose parts all occur applies.
-const HINTS: [(&[&str], &str); 18] = [
+const HINTS: [(&[&str], &str); 23] = [
     (
         &["unable to cast to date32"],
         "a value is not a date: use TRY_CAST(… AS DATE), which reads more forms",
@@ -19,6 +22,16 @@ const HINTS: [(&[&str], &str); 18] = [
     ),
     (&[": column `", "cannot cast"], DECLARE_TEXT),
     (&[": column `", "error parsing"], DECLARE_TEXT),
+    (
+        &["fail to merge schema"],
+        "the files differ in the type of a column: declare it in an external table",
+    ),
+    (
+        &["nested identifiers", "outerreferencecolumn"],
+        "write the field as a subscript, as in s['name']",
+    ),
+    (&["cannot infer common", "int64", "timestamp"], CAST_NUMBER),
+    (&["non-boolean predicate", "utf8"], CAST_TEXT),
     (&["overflow happened"], LARGER_INTEGERS),
     (&["out of range int64"], LARGER_INTEGERS),
     (
@@ -40,13 +53,11 @@ const HINTS: [(&[&str], &str); 18] = [
         &["cannot cast string"],
         "use TRY_CAST, which gives null for the values that it cannot convert",
     ),
-    (
-        &["cannot cast timestamp(s) value"],
-        "the number is read as seconds: for another unit, use to_timestamp_millis, to_timestamp_micros or to_timestamp_nanos",
-    ),
+    (&["cannot cast timestamp(s) value"], OTHER_UNIT),
+    (&["cannot cast timestamp(µs) value"], OTHER_UNIT),
     (
         &["error parsing timestamp from '1", "error parsing date"],
-        "if the text is a number, as in a mixed column, cast it to BIGINT first",
+        "if the text is a number, cast it to BIGINT first; a mixed column can be cast to TIMESTAMP",
     ),
     (
         &["overflow converting", "nanosecond"],
@@ -54,7 +65,7 @@ const HINTS: [(&[&str], &str); 18] = [
     ),
     (
         &["unnest() can only be applied"],
-        "a field that has only been null is text: cast it to a list, as in tags::TEXT[]",
+        "a CSV cell, or a field that has only been null, is text: cast it to a list, as in tags::TEXT[]",
     ),
 ];
 

@@ -8,6 +8,7 @@ use datafusion::arrow::datatypes::{DataType, FieldRef, Fields, Schema};
 use datafusion::catalog::Session;
 use datafusion::common::{Result, exec_err};
 use datafusion::datasource::file_format::FileFormat;
+use datafusion::datasource::file_format::parquet::ParquetFormat;
 use datafusion::datasource::listing::{
     ListingOptions, ListingTable, ListingTableConfig, ListingTableUrl,
 };
@@ -39,16 +40,13 @@ pub(super) async fn table(
     let factory = state.get_file_format_factory(format).expect("both formats are built in");
     let reader = factory.create(state, &HashMap::new())?;
     let schema = if format == "parquet" {
-        // The metadata identifies mixed columns. It is skipped by default, because that of two files can conflict.
-        let options = HashMap::from([("format.skip_metadata".to_owned(), "false".to_owned())]);
-        let inferred = listing.schema(&*factory.create(state, &options)?, state).await;
-        inferred.ok().map(|it| only_classes(&it))
+        schema_with_classes(&listing.store, &listing.objects, state).await
     } else {
         merged_footers(&files).await?
     };
     let mut schema = match schema {
         Some(schema) => schema,
-        None => listing.schema(&*reader, state).await?,
+        None => schema_of(&*reader, &listing.store, &listing.objects, state).await?,
     };
     if files.len() > 1 {
         // A column that is required in one file may be missing from another.
@@ -91,16 +89,33 @@ impl Listing {
         objects.retain(|it| it.size > 0);
         Ok(Self { urls, suffix, store, objects })
     }
+}
 
-    /// Returns the columns of all files.
-    async fn schema(&self, reader: &dyn FileFormat, state: &SessionState) -> Result<Schema> {
-        if let Ok(schema) = reader.infer_schema(state, &self.store, &self.objects).await
-            && (self.objects.len() == 1 || !schema.fields().iter().any(depends_on_each_file))
-        {
-            return Ok(Arc::unwrap_or_clone(schema));
-        }
-        common_schema(reader, &self.store, &self.objects, state).await
+/// Returns the columns of Parquet files with their classes of text, unless the metadata of two files conflicts.
+pub(super) async fn schema_with_classes(
+    store: &Arc<dyn ObjectStore>,
+    files: &[ObjectMeta],
+    state: &dyn Session,
+) -> Option<Schema> {
+    let reader = ParquetFormat::new()
+        .with_options(state.default_table_options().parquet)
+        .with_skip_metadata(false);
+    Some(only_classes(&schema_of(&reader, store, files, state).await.ok()?))
+}
+
+/// Returns the columns of all files.
+async fn schema_of(
+    reader: &dyn FileFormat,
+    store: &Arc<dyn ObjectStore>,
+    files: &[ObjectMeta],
+    state: &dyn Session,
+) -> Result<Schema> {
+    if let Ok(schema) = reader.infer_schema(state, store, files).await
+        && (files.len() == 1 || !schema.fields().iter().any(depends_on_each_file))
+    {
+        return Ok(Arc::unwrap_or_clone(schema));
     }
+    common_schema(reader, store, files, state).await
 }
 
 /// Returns the columns of files whose writers may have chosen different encodings of a type.

@@ -37,7 +37,7 @@ use super::layout::Layout;
 use super::location::delta_warning;
 use crate::stores::is_url;
 use columns::Columns;
-use conversions::{WithoutLoss, escape_texts, reject_unwritable};
+use conversions::{WithoutLoss, as_json_lines, escape_texts, reject_null_partitions};
 use hidden::without_hidden_files;
 pub(crate) use inserts::InsertTarget;
 pub(crate) use listings::check_files;
@@ -166,7 +166,10 @@ impl TableProvider for ExternalTable {
         rows: Arc<dyn ExecutionPlan>,
         operation: InsertOp,
     ) -> Result<Arc<dyn ExecutionPlan>> {
-        let rows = escape_texts(&self.files, reject_unwritable(&self.files, rows)?)?;
+        let mut rows = escape_texts(&self.files, reject_null_partitions(&self.files, rows)?)?;
+        if let Some(Layout { csv: None, columns, .. }) = &self.layout {
+            rows = as_json_lines(columns, rows)?;
+        }
         self.files.insert_into(state, rows, operation).await
     }
 }

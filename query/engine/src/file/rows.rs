@@ -5,7 +5,7 @@ use std::collections::HashSet;
 
 use super::cells::{NO_DELIMITER, Row, is_code, is_plain_number, lenient_number, quote_error};
 use super::dialect::{Dialect, has_number};
-use super::notation::{ColumnFormat, Notation};
+use super::notation::{ColumnFormat, Notation, is_number};
 use super::options::{Needs, ReadOptions};
 use super::spelling::Spelling;
 use super::text::{SyntaxError, Window, write_string};
@@ -55,6 +55,7 @@ struct Column {
     /// The key of the field for the cells as they are written, if a scan needs it.
     text_key: Option<Vec<u8>>,
     is_needed: bool,
+    is_in_table: bool,
     /// The types of the cells so far, during inference.
     kinds: Vec<Kind>,
     /// The digits of the cells so far, during inference.
@@ -232,6 +233,7 @@ impl RowParser {
         let spelling = Spelling {
             is_doubtful: format.warning.is_some()
                 || format.notation == Some(Notation::DecimalComma),
+            warning: format.warning.clone(),
             lacks_notation: format.notation.is_none(),
             ..Spelling::default()
         };
@@ -242,6 +244,7 @@ impl RowParser {
             format,
             text_key,
             is_needed,
+            is_in_table: self.dialect.rules.is_some(),
             kinds: Vec::new(),
             digits: Digits::default(),
             spelling,
@@ -362,9 +365,17 @@ impl Column {
         example.is_none() && example.replace(token.to_owned()).is_none()
     }
 
-    /// Records the notation of a formatted number that follows plain ones. Returns whether that is a new finding.
+    /// Records the notation of a formatted number that follows plain ones, or only its presence in a table. Returns whether that is a new finding.
     fn observe_notation(&mut self, cell: &str, delimiter: u8) -> bool {
-        if !self.format.is_numeric || self.format.notation.is_some() || !cell.contains(',') {
+        if self.is_in_table {
+            let is_new = !self.spelling.has_unconverted
+                && !self.kinds.contains(&Kind::Time)
+                && !cell.contains(char::is_alphabetic)
+                && lenient_number(cell).is_none()
+                && is_number(cell);
+            self.spelling.has_unconverted |= is_new;
+            return is_new;
+        } else if !self.format.is_numeric || self.format.notation.is_some() || !cell.contains(',') {
             return false;
         }
         let notation =

@@ -16,6 +16,10 @@ pub(crate) struct Spelling {
     pub(crate) is_converted: bool,
     /// Whether the cells may be meant as text, like versions, or as something other than their type.
     pub(crate) is_doubtful: bool,
+    /// Whether a cell of a table is a formatted number, which a table does not convert.
+    pub(super) has_unconverted: bool,
+    /// The warning for the column in one of the files.
+    pub(super) warning: Option<String>,
     /// A number such as `3.10`.
     pub(crate) trailing_zero: Option<String>,
     /// Whether the table also has files that are not delimited text.
@@ -50,6 +54,8 @@ impl Spelling {
     pub(super) fn add(&mut self, other: &Self) {
         self.is_converted |= other.is_converted;
         self.is_doubtful |= other.is_doubtful;
+        self.has_unconverted |= other.has_unconverted;
+        self.warning = self.warning.take().max(other.warning.clone());
         self.trailing_zero = self.trailing_zero.take().max(other.trailing_zero.clone());
         self.conversions.extend(&other.conversions);
         self.lacks_notation |= other.lacks_notation;

@@ -21,7 +21,7 @@ use datafusion::optimizer::analyzer::type_coercion::TypeCoercion;
 
 use super::local_times::session_zone;
 use super::text_casts::{normalize_default, normalize_text};
-use super::{input_schema, rewrite_expressions};
+use super::{epochs, input_schema, rewrite_expressions};
 use crate::function::conversion;
 use crate::json::shortest_text;
 use crate::mixed::fraction_digits;
@@ -43,6 +43,9 @@ impl AnalyzerRule for CheckedCoercion {
             Ok(())
         })?;
         change_lossy_casts(TypeCoercion::new().analyze(plan, options)?, |cast, from| {
+            if *cast.field.data_type() == DataType::Date32 {
+                return epochs::convert_compared(&mut cast.expr, from);
+            }
             check_fields(&from, cast.field.data_type())?;
             forbid_rounding(cast, from);
             Ok(())
@@ -64,7 +67,7 @@ pub(super) fn forbid_rounding(cast: &mut Cast, from: DataType) {
 }
 
 /// Calls `change` with each cast that is not [`EXPLICIT`] and may lose something, and with the type of its operand. Such a cast drops
-/// a field, goes from a type with floats or text to one with decimals, or from long integers to the floats of a struct.
+/// a field, goes from a type with floats or text to one with decimals, from long integers to the floats of a struct, or from an integer to a date.
 fn change_lossy_casts(
     plan: LogicalPlan,
     change: fn(&mut Cast, DataType) -> Result<()>,
@@ -76,10 +79,11 @@ fn change_lossy_casts(
                 && cast.field.name() != EXPLICIT
                 && let to = cast.field.data_type()
                 && let has_decimal = contains(to, DataType::is_decimal)
-                && (has_decimal || to.is_nested())
+                && (has_decimal || to.is_nested() || *to == DataType::Date32)
                 && let Ok(from) = cast.expr.get_type(&schema)
                 && (has_decimal && contains(&from, has_free_places)
                     || has_floats_in_struct(to) && contains(&from, is_long_integer)
+                    || *to == DataType::Date32 && from.is_integer()
                     || dropped_field(&from, to).is_some())
             {
                 change(cast, from)?;

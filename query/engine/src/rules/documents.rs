@@ -3,6 +3,7 @@
 //! For a JSON function, the statement is planned again with these parts as [mixed text](super::TextParts). A statement that stores them causes a warning.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use datafusion::arrow::datatypes::DataType;
 use datafusion::common::Result;
@@ -12,6 +13,7 @@ use datafusion::logical_expr::{DdlStatement, Expr, ExprSchemable as _, LogicalPl
 use super::classes::{Scope, output_classes};
 use super::lineage::{Origin, column_origins, origins};
 use super::use_json_types;
+use crate::function::with_fields;
 use crate::json::functions::selected_names;
 use crate::json::{IrregularPart, OTHER, Selector};
 use crate::mixed::Classes;
@@ -145,6 +147,25 @@ pub(super) fn json_parts(plan: &LogicalPlan) -> Result<Vec<Origin>> {
         }
     }
     Ok(parts)
+}
+
+/// Binds the JSON functions of a node to the classes of their mixed arguments. A scan of Parquet replaces a partition column with
+/// a literal, which has no metadata.
+pub(super) fn bind_classes(node: LogicalPlan) -> Result<LogicalPlan> {
+    let schema = super::input_schema(&node);
+    super::rewrite_expressions(node, |expr| {
+        let Expr::ScalarFunction(call) = &expr else { return Ok(expr) };
+        if !takes_json(call.name()) {
+            return Ok(expr);
+        }
+        let fields = call.args.iter().map(|it| Ok(it.to_field(&schema)?.1));
+        let fields = fields.collect::<Result<Vec<_>>>()?;
+        if !fields.iter().any(|it| Classes::of(it).has_keys()) {
+            return Ok(expr);
+        }
+        let result = Arc::unwrap_or_clone(expr.to_field(&schema)?.1);
+        Ok(with_fields(Arc::clone(&call.func), fields, result).call(call.args.clone()))
+    })
 }
 
 /// Returns the warnings for the JSON functions of a plan.

@@ -12,15 +12,15 @@ use datafusion::arrow::datatypes::{
     DataType, Decimal128Type, Float64Type, TimeUnit, TimestampNanosecondType,
 };
 use datafusion::arrow::util::display::array_value_to_string;
-use datafusion::common::tree_node::Transformed;
-use datafusion::common::{DFSchema, Result, exec_err};
-use datafusion::logical_expr::{Expr, ExprSchemable as _, LogicalPlan};
+use datafusion::common::tree_node::{Transformed, TreeNode as _, TreeNodeRecursion};
+use datafusion::common::{DFSchema, Result, exec_err, plan_err};
+use datafusion::logical_expr::{BinaryExpr, Expr, ExprSchemable as _, LogicalPlan, Operator};
 
 use super::classes::Scope;
 use super::rewrite_expressions;
 use crate::file::is_json_number;
 use crate::function::conversion;
-use crate::mixed::{TextClass, without_exponent};
+use crate::mixed::{TextClass, is_timestamp, without_exponent};
 
 /// The seconds from 1970 to 2262, where timestamps with nanoseconds end.
 const SECONDS_MAX: f64 = 9.2e9;
@@ -71,15 +71,31 @@ fn time_cast(expr: &mut Expr) -> Option<(&mut Expr, DataType, bool)> {
 pub(super) fn convert(expr: &mut Expr, schema: &DFSchema) {
     if let Some((value, to, is_try)) = time_cast(expr)
         && let Ok(from) = value.get_type(schema)
-        && (from.is_integer() || from.is_numeric() && to != DataType::Date32)
-        // The planner puts this cast before that of a `BIGINT` to a timestamp, and functions such as `from_unixtime` use it.
-        && !matches!(to, DataType::Timestamp(TimeUnit::Second, _))
+        && from.is_numeric()
     {
-        let name = format!("{}number_as_{to}", if is_try { "try_" } else { "" });
-        let function =
-            conversion(&name, [from, to.clone()], move |numbers| times(numbers, &to, is_try));
-        *value = function.call(vec![std::mem::take(value)]);
+        read_as_time(value, [from, to], is_try);
     }
+}
+
+/// Checks an integer that coercion reads as days, because it is compared with a date.
+pub(super) fn convert_compared(value: &mut Expr, from: DataType) -> Result<()> {
+    if let Expr::BinaryExpr(BinaryExpr { left, op: Operator::Minus, right: day }) = value
+        && let Expr::BinaryExpr(BinaryExpr { left: year, op: Operator::Minus, right: month }) =
+            &**left
+        && [year, month, day].iter().all(|it| it.as_literal().is_some())
+    {
+        return plan_err!(
+            "a date is compared with a difference of numbers\nwrite a date in quotes, as in '2026-01-31'"
+        );
+    }
+    read_as_time(value, [from, DataType::Date32], false);
+    Ok(())
+}
+
+fn read_as_time(number: &mut Expr, [from, to]: [DataType; 2], is_try: bool) {
+    let name = format!("{}number_as_{to}", if is_try { "try_" } else { "" });
+    let function = conversion(&name, [from, to.clone()], move |all| times(all, &to, is_try));
+    *number = function.call(vec![std::mem::take(number)]);
 }
 
 /// Makes the cast of a mixed value to a timestamp read the numbers as it did before the field was mixed. Short ones may be dates.
@@ -103,6 +119,44 @@ fn convert_mixed(expr: &mut Expr, scope: &Scope<'_>) {
     }
 }
 
+/// Returns a warning if a plan compares a mixed column with a time, which none of its numbers matches.
+pub(crate) fn mixed_time_warning(plan: &LogicalPlan) -> Result<Option<String>> {
+    let mut name = None;
+    plan.apply_with_subqueries(|node| {
+        let scope = Scope::new(node.inputs());
+        node.apply_expressions(|expr| {
+            expr.apply(|it| {
+                name = name
+                    .take()
+                    .or_else(|| Some(compared_with_time(it, &scope)?.qualified_name().1));
+                Ok(TreeNodeRecursion::Continue)
+            })
+        })
+    })?;
+    Ok(name.map(|it| {
+        format!("`{it}` is mixed, and its numbers match no time; if they count from 1970, cast it to TIMESTAMP, or to TIMESTAMP(3) for milliseconds")
+    }))
+}
+
+/// Returns the mixed operand of a comparison with a time.
+fn compared_with_time<'e>(expr: &'e Expr, scope: &Scope<'_>) -> Option<&'e Expr> {
+    let operands = match expr {
+        Expr::BinaryExpr(it) if it.op.supports_propagation() => [&*it.left, &*it.right],
+        Expr::Between(it) => [&*it.expr, &*it.low],
+        _ => return None,
+    };
+    let at = operands.iter().position(|it| scope.classes(it).own() == TextClass::Mixed)?;
+    let other = operands[1 - at];
+    let is_time = match other.as_literal().and_then(|it| it.try_as_str()?) {
+        Some(text) => is_timestamp(text.as_bytes()),
+        None => {
+            scope.classes(other).own() == TextClass::Times
+                || other.get_type(&scope.schema).is_ok_and(|it| it.is_temporal())
+        }
+    };
+    is_time.then_some(operands[at])
+}
+
 /// Reads numbers as units of the type. For nanoseconds, which is the default, those that can be seconds are.
 fn times(numbers: &ArrayRef, to: &DataType, is_try: bool) -> Result<ArrayRef> {
     let doubles = cast(numbers, &DataType::Float64)?;
@@ -117,6 +171,10 @@ fn times(numbers: &ArrayRef, to: &DataType, is_try: bool) -> Result<ArrayRef> {
     }
     check_epoch(&units, to)?;
     let options = CastOptions { safe: is_try, ..CastOptions::default() };
+    if !units.data_type().is_integer() && *to != DataType::Date32 {
+        // Unlike the cast to an integer, this one rounds.
+        units = cast_with_options(&units, &DataType::Decimal128(38, 0), &options)?;
+    }
     let times = cast(&cast_with_options(&units, &DataType::Int64, &options)?, to)?;
     if are_seconds.true_count() == 0 {
         return Ok(times);
@@ -147,6 +205,7 @@ pub(crate) fn check_epoch(numbers: &ArrayRef, to: &DataType) -> Result<()> {
         _ => ("nanosecond".to_owned(), "read it as an integer, and add it as an interval"),
     };
     let number = array_value_to_string(numbers, row)?;
+    let number = number.trim_end_matches(".000000");
     exec_err!("{number} is unlikely to be a number of {}s\n{advice}", unit.to_lowercase())
 }
 
@@ -158,7 +217,7 @@ fn has_other_unit(number: f64, to: &DataType) -> bool {
         DataType::Date32 => return number * DAY_SECONDS >= SECONDS_END,
         DataType::Time64(TimeUnit::Nanosecond) => return (1.0..DAY_SECONDS).contains(&number),
         DataType::Timestamp(TimeUnit::Nanosecond, _) => {
-            return (1e8..365.0 * DAY_SECONDS * 1e9).contains(&number)
+            return (1e7..365.0 * DAY_SECONDS * 1e9).contains(&number)
                 && number % (ZONE_STEP_SECONDS * 1e9) > 0.0;
         }
         DataType::Timestamp(TimeUnit::Second, _) => 1.0,

@@ -4,11 +4,15 @@
 
 use std::sync::Arc;
 
+use datafusion::arrow::datatypes::DataType;
 use datafusion::common::tree_node::TreeNode as _;
 use datafusion::common::{Column, Result};
+use datafusion::functions::expr_fn::greatest;
+use datafusion::functions_nested::expr_fn::{array_length, range};
 use datafusion::functions_window::expr_fn::row_number;
 use datafusion::logical_expr::{
-    Distinct, DistinctOn, Expr, LogicalPlan, LogicalPlanBuilder, Sort, SortExpr, WindowFrameUnits,
+    Distinct, DistinctOn, Expr, LogicalPlan, LogicalPlanBuilder, Sort, SortExpr, Unnest,
+    WindowFrameUnits, cast, lit,
 };
 
 use super::subquery::{has_subquery, with_outer_columns};
@@ -34,22 +38,39 @@ pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
     };
     let Some((input, mut keys)) = with_keys(node.inputs()[0])? else { return Ok(node) };
     let visible = columns(&node);
-    let node = match node {
-        LogicalPlan::Unnest(_) => node,
-        _ => rewrite_expressions(node, |it| Ok(ordered(it, &keys)))?,
+    let mut rows = match &node {
+        LogicalPlan::Unnest(it) => {
+            let (rows, position) = with_positions(it, input)?;
+            keys.push(position);
+            rows
+        }
+        _ => with_inputs(rewrite_expressions(node, |it| Ok(ordered(it, &keys)))?, vec![input])?,
     };
-    let mut rows = LogicalPlanBuilder::from(with_inputs(node, vec![input])?);
-    if let LogicalPlan::Unnest(_) = rows.plan() {
-        // The elements of one list arrive in order, and the sort is not stable.
-        let name = hidden_name(rows.schema().fields().len());
-        rows = rows.window([row_number().alias(&name)])?;
-        keys.push(Expr::Column(Column::from_name(name)).sort(true, false));
-    }
-    let mut rows = rows.build()?;
     if keeps_order {
         rows = LogicalPlan::Sort(Sort { expr: keys, input: Arc::new(rows), fetch: None });
     }
     project(rows, visible)
+}
+
+/// Unnests the lists of another input. Also returns the key for the order of the elements of a row, because sorts are not stable.
+fn with_positions(node: &Unnest, input: LogicalPlan) -> Result<(LogicalPlan, SortExpr)> {
+    let name = hidden_name(input.schema().fields().len() + node.schema.fields().len());
+    let (mut unnested, options) = (node.exec_columns.clone(), node.options.clone());
+    let lists = &node.list_type_columns;
+    let rows = if !lists.is_empty() && lists.iter().all(|it| it.1.depth == 1) {
+        let own = columns(&node.input);
+        let lengths = lists.iter().map(|it| cast(array_length(own[it.0].clone()), DataType::Int64));
+        let positions = range(lit(0_i64), greatest(lengths.collect()), lit(1_i64)).alias(&name);
+        let input = project(input.clone(), [columns(&input), vec![positions]].concat())?;
+        unnested.push(Column::from_name(&name));
+        LogicalPlanBuilder::from(input).unnest_columns_with_options(unnested, options)?
+    } else {
+        // The elements of one row arrive in order.
+        let rows =
+            LogicalPlanBuilder::from(input).unnest_columns_with_options(unnested, options)?;
+        rows.window([row_number().alias(&name)])?
+    };
+    Ok((rows.build()?, Expr::Column(Column::from_name(name)).sort(true, false)))
 }
 
 /// Returns whether a node is not itself a sort, and its subqueries or outer references become joins, which have no order.
@@ -146,9 +167,18 @@ fn with_keys(node: &LogicalPlan) -> Result<Option<(LogicalPlan, Vec<SortExpr>)>>
             let first = DistinctOn { sort_expr: Some(order.clone()), ..first };
             return Ok(Some(by_last_columns(LogicalPlan::Distinct(Distinct::On(first)), keys)));
         }
+        // A correlated subquery becomes a join, which would not keep the order of an outer list.
+        LogicalPlan::Unnest(it)
+            if it.input.contains_outer_reference()
+                && matches!(it.input.inputs()[..], [LogicalPlan::EmptyRelation(_)]) =>
+        {
+            let (rows, position) = with_positions(it, (*it.input).clone())?;
+            return Ok(Some((rows, vec![position])));
+        }
         LogicalPlan::Filter(_)
         | LogicalPlan::Limit(_)
         | LogicalPlan::Projection(_)
+        | LogicalPlan::Subquery(_)
         | LogicalPlan::SubqueryAlias(_)
         | LogicalPlan::Window(_) => node.inputs()[0],
         _ => return Ok(None),

@@ -5,6 +5,7 @@ use pyralog_client::Permission;
 
 use super::Session;
 use crate::failure::{Failure, explain, listed, nearest};
+use crate::file::extension;
 use crate::found::{ResolvedTable, Tables};
 use crate::moment;
 use datafusion::sql::parser::Statement;
@@ -70,6 +71,9 @@ impl Session {
         let names: Vec<&str> = tables.iter().map(String::as_str).collect();
         let hint = match nearest(missing, &names) {
             Some(name) => format!("did you mean `{name}`?"),
+            None if matches!(&*extension(missing), "xlsx" | "xls" | "ods") => {
+                "a spreadsheet cannot be queried; save its sheet as CSV".to_owned()
+            }
             None if names.is_empty() => {
                 format!("no logs exist yet; create one with `pyralog log create {missing}`")
             }

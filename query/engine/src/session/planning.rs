@@ -41,8 +41,9 @@ impl Session {
         check_time_limit()?;
         let plan = rules::ConvertedTables(self.explicit_time_zone()).convert_copied(plan?)?;
         let mut plan = rules::convert_epochs(rules::use_json_types(plan)?)?;
+        let comparisons = [rules::equality_warning(&plan)?, rules::mixed_time_warning(&plan)?];
         for warning in
-            rules::function_warnings(&plan)?.into_iter().chain(rules::equality_warning(&plan)?)
+            rules::function_warnings(&plan)?.into_iter().chain(comparisons.into_iter().flatten())
         {
             self.warn(warning);
         }

@@ -133,6 +133,8 @@ fn a_text_file_has_the_values_that_a_query_on_its_path_has() {
 fn a_doubtful_column_causes_a_warning() {
     for (file, text, columns, warning) in [
         ("a.csv", "ver\n1.9\n1.10\n", "", "declare the column as TEXT"),
+        ("a.csv", "id;amt\n1;900,25\n2;25\n", "", "has formatted numbers"),
+        ("a.csv", "id,day\n1,31/01/2026\n", "", "parse it with to_date"),
         ("a.json", "{\"userId\":5}\n{\"userid\":6}", "(userid INT)", "also have `userId`"),
         ("m=1/a.json", "{\"id\":1}", "(id INT, m INT)", "add PARTITIONED BY (m)"),
     ] {
@@ -144,6 +146,55 @@ fn a_doubtful_column_causes_a_warning() {
         ));
         let found = local.warnings();
         assert!(found.contains(warning), "{file}: {found}");
+    }
+}
+
+#[test]
+fn a_parquet_table_keeps_the_order_of_times_and_mixed_values() {
+    let mut local = Local::new();
+    local.write(
+        "t.jsonl",
+        r#"{"k":"a","t":"2026-03-29T05:00:00+05:00","s":99,"o":{"s":99}} {"k":"b","t":"2026-03-29T01:00:00Z","s":"timeout"}
+           {"k":"a","t":"2026-03-29T00:30:00Z","s":500,"o":{"s":500}} {"k":"a","o":{"s":"timeout"}}"#,
+    );
+    let found = local.csv(
+        "COPY (SELECT k, t, s, o FROM '@/t.jsonl') TO '@/d/' STORED AS PARQUET PARTITIONED BY (k);
+         CREATE EXTERNAL TABLE t STORED AS PARQUET LOCATION '@/d/'; INSERT INTO t (s, k) VALUES ('100', 'c');
+         CREATE EXTERNAL TABLE u STORED AS PARQUET LOCATION '@/d/';
+         SELECT max(t) AS t, min(s) AS s, min(o['s']) AS o, count(*) FILTER (WHERE s >= 100) AS n FROM u",
+    );
+    assert_eq!(found, "t,s,o,n\n2026-03-29T01:00:00Z,99,99,2\n");
+}
+
+#[test]
+fn an_insert_into_json_keeps_numbers() {
+    for options in ["", "OPTIONS ('format.compression' 'gzip')"] {
+        let mut local = Local::new();
+        local.write("t.jsonl", r#"{"s":200,"x":0.5,"k":1} {"s":"a,\"b\"","x":NaN,"k":2}"#);
+        let found = local.csv(&format!(
+            "COPY (SELECT s, x, k FROM '@/t.jsonl' WHERE k = 2 UNION ALL SELECT 7, 1, 3) TO '@/d/' STORED AS JSON PARTITIONED BY (k) {options};
+             CREATE EXTERNAL TABLE t STORED AS JSON LOCATION '@/d/' {options}; INSERT INTO t SELECT s, x, k FROM '@/t.jsonl';
+             CREATE EXTERNAL TABLE u STORED AS JSON LOCATION '@/d/' {options};
+             SELECT json_type(s) AS t, s, x::DOUBLE AS x FROM u ORDER BY k"
+        ));
+        let text = "string,\"a,\"\"b\"\"\",NaN\n";
+        assert_eq!(
+            found,
+            format!("t,s,x\nnumber,200,0.5\n{text}{text}number,7,1.0\n"),
+            "{options}"
+        );
+    }
+}
+
+#[test]
+fn partitions_have_the_meaning_of_their_numbers_and_days() {
+    for format in ["PARQUET", "ARROW", "CSV"] {
+        let found = Local::new().csv(&format!(
+            "COPY (FROM (VALUES (1, 200, '2026-03-28'), (2, 99, '2026-03-29')) v(i, s, day)) TO '@/d/' STORED AS {format} PARTITIONED BY (s, day);
+             CREATE EXTERNAL TABLE t STORED AS {format} LOCATION '@/d/';
+             SELECT json_type(s) AS s, day FROM t WHERE day >= '2026-03-29 00:00:00' AND json_type(s) = 'number'"
+        ));
+        assert_eq!(found, "s,day\nnumber,2026-03-29\n", "{format}");
     }
 }
 
@@ -322,7 +373,6 @@ fn a_table_fails_instead_of_losing_values() {
     for (script, message) in [
         ("CSV LOCATION '@/d/*/*.gz'; FROM t", "spans directories"),
         ("CSV LOCATION '@/j/' OPTIONS ('terminator' '~'); INSERT INTO t VALUES (1)", "terminator"),
-        ("JSON LOCATION '@/j/'; INSERT INTO t VALUES ('NaN'::DOUBLE)", "NaN or infinity"),
     ] {
         let found = Local::new().csv(&format!(
             "COPY (SELECT 1 AS n) TO '@/d/x/1.csv.gz'; CREATE EXTERNAL TABLE t (n DOUBLE) STORED AS {script}"

@@ -33,7 +33,7 @@ fn csv_is_read_as_it_was_saved() {
         ("1,a\n2\n", declared, "'has_header' 'false', 'truncated_rows' 'true'", "1,a\n2,"),
         ("#,\nid,s\n#x\n1,'a,''b'\n", "", "'comment' '#', 'quote' ''''", "1,\"a,'b\""),
         ("id|s~1|a\nb~", "", "'delimiter' '|', 'terminator' '~'", "1,\"a\nb\""),
-        ("id,s\n1,\"1,234.5\"\n2,1.50\n", "", "", "1,\"1,234.5\"\n2,1.50"),
+        ("id,s\n1,\"1,234.5\"\n2,\"2,001.50\"\n", "", "", "1,\"1,234.5\"\n2,\"2,001.50\""),
     ] {
         let expected = (format!("id,s\n{expected}\n"), String::new());
         assert_eq!(read("csv", text, columns, options), expected, "{text}");
@@ -93,6 +93,7 @@ fn a_file_that_does_not_fit_its_table_is_an_error() {
         ("csv", "id,s\n1,a\nx,a\n", declared, "t.csv: row 2: column `id`"),
         ("csv", "id,s\n1.5,a\n", declared, "not an integer"),
         ("csv", "t\n20240131120000\n", "(t TIMESTAMP(3))", "unlikely"),
+        ("json", "{\"t\":20240115}", "(t TIMESTAMP)", "unlikely"),
         ("csv", "t\n1700000000\n", "(t TIMESTAMP(3))", "unlikely"),
         ("json", "{\"userId\":5}\n{\"UserId\":6}", "(userid INT)", "the files have both"),
         ("csv", "", "", "no files with columns"),
@@ -149,6 +150,21 @@ fn inferred_columns_have_the_order_and_the_times_of_earlier_releases() {
         local.write("t.csv", format!("v\n{cells}\n"));
         let found = local.csv("CREATE EXTERNAL TABLE t STORED AS CSV LOCATION '@/t.csv'; SELECT arrow_typeof(v) FROM t LIMIT 1");
         assert_eq!(found.lines().nth(1).unwrap().trim_matches('"'), expected, "{cells}");
+    }
+}
+
+#[test]
+fn a_comparison_does_not_skip_formatted_numbers() {
+    let plain = "1;25\n".repeat(2000);
+    for (rows, expected) in [
+        ("1;900,25\n2;250\n".to_owned(), "Cannot cast string '900,25'"),
+        (format!("{plain}2;1 250\n"), "Cannot cast string '1 250'"),
+        ("1;900.25\n2;250\n3;timeout\n".to_owned(), "n\n2\n"),
+    ] {
+        let mut local = Local::new();
+        local.write("t.csv", format!("id;amt\n{rows}"));
+        let found = local.csv("CREATE EXTERNAL TABLE t STORED AS CSV LOCATION '@/t.csv'; SELECT count(*) AS n FROM t WHERE amt > 100");
+        assert!(found.contains(expected), "{found}");
     }
 }
 

@@ -109,6 +109,14 @@ fn a_number_that_is_cast_to_a_time_does_not_move_to_1970() {
         ("1774740600000000001::BIGINT UNSIGNED::TIMESTAMP", "2026-03-28T23:30:00.000000001"),
         ("([1774740600.5]::TIMESTAMP[])[1]", "2026-03-28T23:30:00.500"),
         ("[20260101]::DATE[]", "unlikely to be a number of days"),
+        ("1705314600123::TIMESTAMP(0)", "unlikely to be a number of seconds"),
+        ("TRY_CAST(1705314600123 AS TIMESTAMP(0)) IS NULL", "true"),
+        ("1708473599.999::TIMESTAMP(0)", "2024-02-21T00:00:00"),
+        ("to_date(20240115::DOUBLE)", "unlikely to be a number of days"),
+        ("20454.75::DOUBLE::DATE", "2026-01-01"),
+        ("20454 = DATE '2026-01-01'", "true"),
+        ("20240115 > DATE '2024-02-01'", "unlikely to be a number of days"),
+        ("DATE '2024-02-01' IN (1705314600, 5)", "unlikely to be a number of days"),
         ("to_date(20454)", "2026-01-01"),
         ("to_date(1772359200)", "unlikely to be a number of days"),
         ("extract(epoch FROM TIMESTAMP '2026-03-01 10:00:01.002')", "1772359201.002"),
@@ -125,6 +133,8 @@ fn a_number_that_is_cast_to_a_time_does_not_move_to_1970() {
             && found.contains(expected);
         assert!(is_error || found == format!("x\n{expected}\n"), "{value}: {found}");
     }
+    let unquoted = Local::new().csv("SELECT DATE '2024-02-01' > 2024-06-01");
+    assert!(unquoted.contains("a difference of numbers"), "{unquoted}");
 }
 
 #[test]
@@ -134,6 +144,21 @@ fn a_placeholder_does_not_change_the_times_of_numbers() {
         .write("t.jsonl", r#"{"t":1772359200123} {"t":""} {"t":"2026-03-02T00:00:00"} {"t":2026}"#);
     let found = local.csv("SELECT TRY_CAST(t AS TIMESTAMP(3)) AS x FROM '@/t.jsonl'");
     assert_eq!(found, "x\n2026-03-01T10:00:00.123\n\n2026-03-02T00:00:00\n\n");
+}
+
+#[test]
+fn comparing_a_mixed_column_with_a_time_causes_a_warning() {
+    for (condition, warns) in [
+        ("t >= '2026-03-01'", true),
+        ("now() > t", true),
+        ("t::TIMESTAMP >= '2026-03-01'", false),
+        ("t > 5", false),
+    ] {
+        let mut local = Local::new();
+        local.write("t.jsonl", r#"{"t":1772359200} {"t":"2026-03-02T00:00:00"}"#);
+        local.csv(&format!("SELECT * FROM '@/t.jsonl' WHERE {condition}"));
+        assert_eq!(local.warnings().contains("match no time"), warns, "{condition}");
+    }
 }
 
 #[test]

@@ -233,3 +233,34 @@ fn an_aggregate_warns_that_a_join_has_no_order() {
         assert_eq!(local.warnings().contains("does not order an aggregate"), is_ignored, "{call}");
     }
 }
+
+#[test]
+fn a_correlated_subquery_uses_the_order_of_its_list() {
+    check(
+        "CREATE VIEW t AS SELECT i, ['a', 'b', (i * 7919 % 1000)::TEXT] AS l FROM range(300) r(i);
+         CREATE VIEW n AS SELECT [[i, -1], [], [-2]] AS l FROM range(300) r(i)",
+        &[
+            ("SELECT DISTINCT (SELECT x FROM unnest(l) u(x) LIMIT 1) FROM t", "a"),
+            (
+                "SELECT DISTINCT x FROM t, LATERAL (SELECT x FROM unnest(l) u(x) WHERE x <> 'a' LIMIT 1) s",
+                "b",
+            ),
+            (
+                "SELECT DISTINCT x, p FROM t, LATERAL (SELECT x, row_number() OVER () AS p FROM unnest(l) u(x)) s WHERE p < 3 ORDER BY p",
+                "a,1 b,2",
+            ),
+            (
+                "SELECT DISTINCT (SELECT unnest(x) FROM unnest(l) u(x) LIMIT 1 OFFSET 1) FROM n",
+                "-1",
+            ),
+            (
+                "SELECT DISTINCT (SELECT y FROM unnest(l) u(x), unnest(x) w(y) LIMIT 1 OFFSET 2) FROM n",
+                "-2",
+            ),
+            (
+                "SELECT i, x FROM (SELECT * FROM t ORDER BY i DESC) s, unnest(l) u(x) LIMIT 2",
+                "299,a 299,b",
+            ),
+        ],
+    );
+}

@@ -11,11 +11,11 @@ use object_store::{ObjectMeta, ObjectStore};
 
 use super::text_columns::infer;
 use super::{file_schema, list, placeholder};
-use crate::file::columnar::common_schema;
+use crate::file::columnar::{common_schema, schema_with_classes};
 use crate::file::is_json_number;
 use crate::file::layout::Layout;
 use crate::file::location::FileLocation;
-use crate::mixed::TextClass;
+use crate::mixed::{Classes, TextClass, is_timestamp};
 
 /// The columns of a table.
 pub(super) struct Columns {
@@ -41,7 +41,7 @@ impl Columns {
         let mut all = Self { stored, partitions: partitions.collect(), warnings: Vec::new() };
         all.warnings.extend(moved_partition(command));
         if command.schema.fields().is_empty() {
-            all.number_partitions(&files);
+            all.classify_partitions(&files);
             if let Some(layout) = layout {
                 all.stored = infer(&files, layout, state, &mut all.warnings).await?;
                 if all.stored.is_empty() {
@@ -53,6 +53,15 @@ impl Columns {
             } else if file_schema(table) == placeholder() {
                 all.stored =
                     common_schema(&*options.format, &store, &objects, state).await?.fields.to_vec();
+            }
+            if command.file_type == "PARQUET"
+                && let Some(marked) = schema_with_classes(&store, &objects, state).await
+            {
+                for column in &mut all.stored {
+                    if let Some(own) = named(&marked.fields, column.name()) {
+                        *column = Classes::of(own).mark(column);
+                    }
+                }
             }
             // Polars also writes the partition columns into the files.
             all.stored.retain(|it| named(&all.partitions, it.name()).is_none());
@@ -86,13 +95,19 @@ impl Columns {
         Ok(all)
     }
 
-    /// Makes the partition columns that have numbers mixed, so that 10 follows 9.
-    fn number_partitions(&mut self, files: &[FileLocation]) {
-        let is_number = |it: String| is_json_number(&it) || it.parse::<u64>().is_ok();
+    /// Gives classes to the partition columns that have numbers or times, so that 10 follows 9, and a day equals its midnight.
+    fn classify_partitions(&mut self, files: &[FileLocation]) {
+        let class = |it: String| {
+            if is_json_number(&it) || it.parse::<u64>().is_ok() {
+                return Some(TextClass::Mixed);
+            }
+            is_timestamp(it.as_bytes()).then_some(TextClass::Times)
+        };
         for column in &mut self.partitions {
-            if files.iter().filter_map(|it| partition_value(it, column.name())).any(is_number) {
+            let values = files.iter().filter_map(|it| partition_value(it, column.name()));
+            if let Some(class) = values.filter_map(class).max() {
                 let text = Field::new(column.name(), DataType::Utf8View, true);
-                *column = Arc::new(TextClass::Mixed.mark(text));
+                *column = Arc::new(class.mark(text));
             }
         }
     }

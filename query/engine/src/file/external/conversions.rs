@@ -2,18 +2,17 @@
 
 use std::sync::Arc;
 
-use datafusion::arrow::array::{ArrayRef, AsArray as _, StringArray, make_array};
+use datafusion::arrow::array::{ArrayRef, AsArray as _, StringArray, StructArray};
 use datafusion::arrow::compute::cast;
 use datafusion::arrow::compute::kernels::numeric::sub;
-use datafusion::arrow::datatypes::{DataType, Field, Float64Type, Schema, SchemaRef};
+use datafusion::arrow::datatypes::{DataType, Field, Fields, Float64Type, Schema, SchemaRef};
 use datafusion::arrow::util::display::array_value_to_string;
 use datafusion::common::parsers::CsvQuoteStyle;
-use datafusion::common::scalar::copy_array_data;
 use datafusion::common::tree_node::{Transformed, TreeNode as _};
 use datafusion::common::{Result, exec_err};
 use datafusion::datasource::file_format::csv::CsvFormat;
 use datafusion::datasource::listing::ListingTable;
-use datafusion::logical_expr::ScalarUDF;
+use datafusion::logical_expr::{ScalarUDF, Signature, Volatility};
 use datafusion::physical_expr::expressions::Column;
 use datafusion::physical_expr::{PhysicalExpr, ScalarFunctionExpr};
 use datafusion::physical_expr_adapter::{
@@ -23,10 +22,15 @@ use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::projection::ProjectionExec;
 
 use super::file_schema;
-use crate::function::conversion;
+use crate::function::{conversion, scalar_function};
+use crate::json;
+use crate::mixed::Classes;
 use crate::rules::{check_epoch, contains};
 
 type Plan = Arc<dyn ExecutionPlan>;
+
+/// The name of the column that [`as_json_lines`] adds.
+pub(super) const LINE: &str = "$line";
 
 /// Converts the columns of Parquet files to the types of their table.
 #[derive(Debug)]
@@ -77,7 +81,7 @@ impl PhysicalExprAdapter for CheckedCasts {
                         }
                         check_whole(values, &to).map(|()| Arc::clone(values))
                     });
-                    call(check, expr, &self.file).map(Transformed::yes)
+                    call(check, vec![expr], &self.file).map(Transformed::yes)
                 }
                 _ => Ok(Transformed::no(expr)),
             }
@@ -86,25 +90,38 @@ impl PhysicalExprAdapter for CheckedCasts {
     }
 }
 
-/// Makes the rows of an `INSERT` fail for the values that `DataFusion` would change: a null partition value, which it writes like 0 or an
-/// empty string, and NaN or infinity in JSON, which it writes as null.
-pub(super) fn reject_unwritable(table: &ListingTable, rows: Plan) -> Result<Plan> {
-    let is_json = table.options().format.get_ext() == "json";
+/// Makes an `INSERT` fail for a null partition value, which `DataFusion` would write like 0 or an empty string.
+pub(super) fn reject_null_partitions(table: &ListingTable, rows: Plan) -> Result<Plan> {
     convert_columns(rows, |field| {
         let (name, own) = (field.name().clone(), field.data_type());
         let is_partition = table.options().table_partition_cols.iter().any(|it| it.0 == name);
-        let is_checked = is_partition || is_json && contains(own, DataType::is_floating);
-        is_checked.then(|| conversion(&format!("writable {name}"), [own.clone(), own.clone()], move |values| {
-            if is_partition && values.logical_null_count() > 0 {
+        is_partition.then(|| conversion(&format!("writable {name}"), [own.clone(), own.clone()], move |values| {
+            if values.logical_null_count() > 0 {
                 return exec_err!(
                     "INSERT cannot write null to the partition column `{name}`\nuse a value that stands for null, or write all rows to another directory with COPY"
                 );
-            } else if !is_partition && !are_finite(&make_array(copy_array_data(&values.to_data())))? {
-                return exec_err!("INSERT cannot write NaN or infinity to `{name}` in JSON\nreplace them with null, or write all rows to another file with COPY");
             }
             Ok(Arc::clone(values))
         }))
     })
+}
+
+/// Replaces the first columns of an `INSERT`, which have these fields, with their JSON object.
+pub(super) fn as_json_lines(fields: &Fields, rows: Plan) -> Result<Plan> {
+    let (schema, names) = (rows.schema(), fields.clone());
+    let classes: Classes = fields.iter().map(|it| Classes::of(it).within(it.name())).collect();
+    let signature = Signature::variadic_any(Volatility::Immutable);
+    let encode = scalar_function("json_line", signature, Some(DataType::Utf8), move |values| {
+        let members = names.iter().map(|it| it.name().as_str()).zip(values.iter().cloned());
+        let objects: ArrayRef = Arc::new(StructArray::try_from(members.collect::<Vec<_>>())?);
+        Ok(Arc::new(json::encode(&objects, &classes)?))
+    });
+    let mut columns = schema.fields().iter().enumerate().map(|(at, it)| {
+        (Arc::new(Column::new(it.name(), at)) as Arc<dyn PhysicalExpr>, it.name().clone())
+    });
+    let members = columns.by_ref().take(fields.len()).map(|it| it.0).collect();
+    let line = (call(encode, members, &schema)?, LINE.to_owned());
+    Ok(Arc::new(ProjectionExec::try_new([line].into_iter().chain(columns), rows)?))
 }
 
 /// Doubles the escape character in the text that an `INSERT` writes to CSV. The writer does not, but the reader expects it.
@@ -129,22 +146,13 @@ pub(super) fn escape_texts(table: &ListingTable, rows: Plan) -> Result<Plan> {
     })
 }
 
-fn are_finite(values: &ArrayRef) -> Result<bool> {
-    if values.data_type().is_floating() {
-        let doubles = cast(values, &DataType::Float64)?;
-        return Ok(doubles.as_primitive::<Float64Type>().iter().flatten().all(f64::is_finite));
-    }
-    let parts = values.to_data().child_data().to_vec();
-    parts.into_iter().try_fold(true, |all, it| Ok(all && are_finite(&make_array(it))?))
-}
-
 /// Applies to each column of a plan the function that `convert` returns for it, if any.
 fn convert_columns(plan: Plan, convert: impl Fn(&Field) -> Option<ScalarUDF>) -> Result<Plan> {
     let schema = plan.schema();
     let columns = schema.fields().iter().enumerate().map(|(at, field)| {
-        let column = Arc::new(Column::new(field.name(), at));
+        let column: Arc<dyn PhysicalExpr> = Arc::new(Column::new(field.name(), at));
         let value = match convert(field) {
-            Some(function) => call(function, column, &schema)?,
+            Some(function) => call(function, vec![column], &schema)?,
             None => column,
         };
         Ok((value, field.name().clone()))
@@ -154,15 +162,10 @@ fn convert_columns(plan: Plan, convert: impl Fn(&Field) -> Option<ScalarUDF>) ->
 
 fn call(
     function: ScalarUDF,
-    argument: Arc<dyn PhysicalExpr>,
+    arguments: Vec<Arc<dyn PhysicalExpr>>,
     schema: &Schema,
 ) -> Result<Arc<dyn PhysicalExpr>> {
-    Ok(Arc::new(ScalarFunctionExpr::try_new(
-        function.into(),
-        vec![argument],
-        schema,
-        Arc::default(),
-    )?))
+    Ok(Arc::new(ScalarFunctionExpr::try_new(function.into(), arguments, schema, Arc::default())?))
 }
 
 fn has_places(number: &DataType) -> bool {

@@ -2,13 +2,17 @@
 
 use std::sync::Arc;
 
+use datafusion::arrow::datatypes::{DataType, Field, Schema};
 use datafusion::catalog::TableProvider;
+use datafusion::common::config::CsvOptions;
 use datafusion::common::parsers::CsvQuoteStyle;
 use datafusion::common::{Result, plan_err};
 use datafusion::datasource::file_format::csv::CsvFormat;
 use datafusion::datasource::listing::{ListingTable, ListingTableConfig, ListingTableUrl};
 
+use super::conversions::LINE;
 use super::{ExternalTable, default_pattern, file_schema};
+use crate::file::layout::Layout;
 
 /// The external table to which an `INSERT` adds files.
 pub(crate) struct InsertTarget<'a>(&'a ExternalTable);
@@ -38,8 +42,8 @@ impl<'a> InsertTarget<'a> {
 
     /// Returns a table that writes the files to another directory.
     pub(crate) fn redirected(&self, directory: ListingTableUrl) -> Result<Arc<dyn TableProvider>> {
-        let ExternalTable { files, schema, .. } = self.0;
-        let mut options = files.options().clone();
+        let ExternalTable { files, schema, layout, .. } = self.0;
+        let (mut options, mut stored) = (files.options().clone(), file_schema(files));
         let csv = options.format.downcast_ref::<CsvFormat>().map(CsvFormat::options);
         if csv.and_then(|it| it.terminator).is_some_and(|it| !b"\r\n".contains(&it)) {
             return plan_err!(
@@ -54,12 +58,20 @@ impl<'a> InsertTarget<'a> {
             let csv = csv.clone().with_quote_style(CsvQuoteStyle::NonNumeric);
             options.format = Arc::new(CsvFormat::default().with_options(csv));
         }
+        // `DataFusion` would write mixed numbers as strings, and NaN as null. We encode each row, as the only cell of CSV without quotes.
+        if let Some(Layout { csv: None, compression, .. }) = layout {
+            let lines =
+                CsvOptions::default().with_has_header(false).with_quote_style(CsvQuoteStyle::Never);
+            options.format =
+                Arc::new(CsvFormat::default().with_options(lines.with_compression(*compression)));
+            stored = Schema::new(vec![Field::new(LINE, DataType::Utf8, true)]);
+        }
         let config = ListingTableConfig::new(directory).with_listing_options(options);
-        let files = ListingTable::try_new(config.with_schema(Arc::new(file_schema(files))))?;
+        let files = ListingTable::try_new(config.with_schema(Arc::new(stored)))?;
         Ok(Arc::new(ExternalTable {
             files,
             schema: Arc::clone(schema),
-            layout: None,
+            layout: layout.clone(),
             warnings: Vec::new(),
         }))
     }

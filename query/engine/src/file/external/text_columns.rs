@@ -15,7 +15,7 @@ use super::time_forms::TimeForms;
 use crate::error::external;
 use crate::file::layout::Layout;
 use crate::file::location::FileLocation;
-use crate::file::{FileScanTask, Files};
+use crate::file::{FileScanTask, Files, Spelling};
 use crate::json::{Kind, Layouts};
 use crate::limits::COLUMNS_MAX;
 use crate::records::ScanTask as _;
@@ -52,23 +52,34 @@ pub(super) async fn infer(
             "the files have more than {COLUMNS_MAX} columns\ndeclare those that you need"
         );
     }
-    let kinds = all.fields.types(&|_| false).named;
+    let mut kinds = all.fields.types(&|_| false).named;
+    for (name, kind) in &mut kinds {
+        warnings.extend(options.spelling(name).and_then(|it| resolve_doubt(name, kind, it)));
+    }
     let mut columns: Vec<_> =
         kinds.iter().map(|(name, kind)| with_released_text(&kind.field(name))).collect();
     if layout.csv.is_none() {
         return Ok(columns);
     }
-    for (name, _) in kinds.iter().filter(|it| it.1 == Kind::Float) {
-        if options.spelling(name).is_some_and(|it| it.is_doubtful) {
-            warnings.push(format!(
-                "`{name}` has cells such as 1.10, which are read as numbers; if they are versions or codes, declare the column as TEXT"
-            ));
-        }
-    }
     let layout = Layout { columns: columns.clone().into(), ..layout.clone() };
     let times = columns.iter_mut().zip(&kinds).filter(|it| it.1.1 == Kind::Time);
     find_times(times.map(|it| it.0).collect(), files, &layout, state).await?;
     Ok(columns)
+}
+
+/// Returns the warning for a column of CSV. One with formatted numbers becomes text, because comparisons would skip them in a mixed column.
+fn resolve_doubt(name: &str, kind: &mut Kind, spelling: Spelling) -> Option<String> {
+    let warning = match kind {
+        Kind::Mixed | Kind::Ambiguous if spelling.has_unconverted => {
+            *kind = Kind::Text;
+            "is text, because it has formatted numbers; query the path of the files to convert them".to_owned()
+        }
+        Kind::Float if spelling.is_doubtful => {
+            "has cells such as 1.10, which are read as numbers; if they are versions or codes, declare the column as TEXT".to_owned()
+        }
+        _ => spelling.warning?,
+    };
+    Some(format!("column `{name}` {warning}"))
 }
 
 /// Gives text the type that earlier releases inferred. It is written to the files of `COPY`, which must fit the earlier ones.
