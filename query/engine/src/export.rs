@@ -281,13 +281,13 @@ impl Export {
         }
         let path = relative(&file.location, &self.encoded);
         let (partitions, name) = path.split_at(path.rfind('/').map_or(0, |slash| slash + 1));
+        let partitions: Vec<_> = partitions.split('/').map(columns::partition_directory).collect();
+        let partitions = partitions.join("/");
         let id = name.split('.').next().unwrap_or(name);
         if let Target::Table(name) = &self.target {
             let name = name.replace('*', id);
             return Ok(ObjectPath::parse(format!("{}/{partitions}{name}", self.finished))?);
         }
-        let partitions: Vec<_> = partitions.split('/').map(columns::partition_directory).collect();
-        let partitions = partitions.join("/");
         let compression = match self.format.compression {
             Some(Compression::Gzip) => ".gz",
             Some(Compression::Zstd) => ".zst",

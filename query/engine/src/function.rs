@@ -6,11 +6,11 @@ use std::sync::Arc;
 
 use datafusion::arrow::array::ArrayRef;
 use datafusion::arrow::datatypes::{DataType, Field, FieldRef};
-use datafusion::common::{Result, ScalarValue};
+use datafusion::common::{DFSchema, Result, ScalarValue};
 use datafusion::logical_expr::expr::ScalarFunction;
 use datafusion::logical_expr::{
-    ColumnarValue, Expr, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature,
-    TypeSignature, Volatility,
+    ColumnarValue, Expr, ExprSchemable as _, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF,
+    ScalarUDFImpl, Signature, TypeSignature, Volatility,
 };
 
 use crate::bridge::check_time_limit;
@@ -85,20 +85,28 @@ pub(crate) fn with_metadata(value: Expr, column: &Field) -> Expr {
     ScalarUDF::from(function).call(vec![value])
 }
 
-/// Returns a function that always gets arguments with these fields, whatever replaces them in the physical plan.
-pub(crate) fn with_fields(
-    function: Arc<ScalarUDF>,
-    fields: Vec<FieldRef>,
-    result: Field,
-) -> ScalarUDF {
-    let (name, signature) =
-        (function.name().to_owned(), Signature::any(fields.len(), function.signature().volatility));
-    let body = Box::new(move |call: &ScalarFunctionArgs| {
-        let call = ScalarFunctionArgs { arg_fields: fields.clone(), ..call.clone() };
-        let rows = call.number_rows;
-        function.invoke_with_args(call)?.into_array(rows)
-    });
-    Function::with_signature(name, signature, Some(result), body).into()
+/// Returns a call with the same result type, whose function gets what `change` makes of its invocation.
+pub(crate) fn bind(
+    call: &ScalarFunction,
+    schema: &DFSchema,
+    change: impl Fn(&mut ScalarFunctionArgs) + Send + Sync + 'static,
+) -> Result<Expr> {
+    let result = Expr::ScalarFunction(call.clone()).to_field(schema)?.1;
+    let function = Arc::clone(&call.func);
+    let bound = Function::with_signature(
+        call.name().to_owned(),
+        Signature::one_of(
+            vec![TypeSignature::Nullary, TypeSignature::VariadicAny],
+            function.signature().volatility,
+        ),
+        Some(Arc::unwrap_or_clone(result)),
+        Box::new(move |call| {
+            let mut changed = call.clone();
+            change(&mut changed);
+            function.invoke_with_args(changed)?.into_array(call.number_rows)
+        }),
+    );
+    Ok(ScalarUDF::from(bound).call(call.args.clone()))
 }
 
 impl Function {

@@ -1,14 +1,16 @@
 //! Reads the forms of dates and timestamps that Arrow's parser rejects, such as `2026-03-01 9:30` and `2026/3/1`, and the local
 //! times that it rejects. Also computes the offsets of time zones after 2099, where Arrow ignores daylight saving time.
 
+use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
+use std::sync::Arc;
 
 use chrono::{
     DateTime, Datelike as _, FixedOffset, NaiveDate, NaiveDateTime, NaiveTime, Offset as _,
     TimeDelta, TimeZone as _, Utc,
 };
 use datafusion::arrow::array::timezone::Tz;
-use datafusion::arrow::array::{Array, AsArray as _, StringArray};
+use datafusion::arrow::array::{Array, ArrayRef, AsArray as _, StringArray};
 use datafusion::arrow::compute::cast;
 use datafusion::arrow::datatypes::{DataType, Int64Type, TimeUnit};
 use datafusion::arrow::error::ArrowError;
@@ -95,6 +97,29 @@ pub(crate) fn late_times(values: &dyn Array) -> Result<Vec<LateTime>, ArrowError
     Ok(ticks.as_primitive::<Int64Type>().iter().enumerate().filter_map(late).collect())
 }
 
+/// Returns the rows whose offset has seconds, as many had before 1973. Arrow would round it, so they are printed in UTC.
+fn early_rows(values: &dyn Array) -> Result<Vec<usize>, ArrowError> {
+    const END_S: i64 = 94_694_400;
+    let DataType::Timestamp(unit, Some(zone)) = values.data_type() else { return Ok(Vec::new()) };
+    let (per_second, zone): (_, Tz) = (ticks_per_second(*unit), zone.parse()?);
+    let has_seconds = |ticks: i64| {
+        let seconds = Some(ticks.div_euclid(per_second)).filter(|it| *it < END_S)?;
+        let time = DateTime::from_timestamp(seconds, 0)?.naive_utc();
+        Some(zone.offset_from_utc_datetime(&time).fix().local_minus_utc() % 60 != 0)
+    };
+    let ticks = cast(values, &DataType::Int64)?;
+    let rows = ticks.as_primitive::<Int64Type>().iter().enumerate();
+    Ok(rows.filter(|it| it.1.and_then(has_seconds) == Some(true)).map(|it| it.0).collect())
+}
+
+/// Casts timestamps to text with the right offsets.
+pub(crate) fn instant_texts(times: &ArrayRef) -> datafusion::common::Result<ArrayRef> {
+    Ok(match format_late_times(times, &FormatOptions::new())? {
+        Some(texts) => Arc::new(texts),
+        None => cast(times, &DataType::Utf8)?,
+    })
+}
+
 /// Formats timestamps, if Arrow would print one of them with the wrong offset. Returns `None` for all other arrays.
 ///
 /// # Errors
@@ -103,16 +128,17 @@ pub fn format_late_times(
     values: &dyn Array,
     options: &FormatOptions<'_>,
 ) -> Result<Option<StringArray>, ArrowError> {
-    let mut late = late_times(values)?.into_iter().peekable();
-    let (DataType::Timestamp(unit, _), Some(_)) = (values.data_type(), late.peek()) else {
+    let DataType::Timestamp(unit, _) = values.data_type() else { return Ok(None) };
+    let late = late_times(values)?.into_iter().map(|it| (it.row, it.time.offset().to_string()));
+    let early = early_rows(values)?.into_iter().map(|row| (row, "+00:00".to_owned()));
+    let offsets: BTreeMap<_, _> = late.chain(early).collect();
+    if offsets.is_empty() {
         return Ok(None);
-    };
+    }
     let formatter = ArrayFormatter::try_new(values, options)?;
-    let mut text = |row| {
-        let Some(late) = late.next_if(|it| it.row == row) else {
-            return formatter.value(row).try_to_string();
-        };
-        let fixed = DataType::Timestamp(*unit, Some(late.time.offset().to_string().into()));
+    let text = |row| {
+        let Some(offset) = offsets.get(&row) else { return formatter.value(row).try_to_string() };
+        let fixed = DataType::Timestamp(*unit, Some(offset.as_str().into()));
         let value = cast(&values.slice(row, 1), &fixed)?;
         ArrayFormatter::try_new(&value, options)?.value(0).try_to_string()
     };

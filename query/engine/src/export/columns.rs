@@ -84,9 +84,9 @@ pub(super) fn partition_by_keys(copy: &mut CopyTo, keeps_by_default: bool) -> Re
     project(copy, columns)
 }
 
-/// Returns the final name of a directory that has been written for [`partition_by_keys`].
+/// Returns the final name of a directory of an `INSERT`, or of one that has been written for [`partition_by_keys`].
 pub(super) fn partition_directory(name: &str) -> String {
-    match name.split_once(&format!("{KEY_SUFFIX}=")) {
+    match name.split_once(&format!("{KEY_SUFFIX}=")).or_else(|| name.split_once('=')) {
         Some((column, NULL_KEY)) => format!("{column}=__HIVE_DEFAULT_PARTITION__"),
         Some((column, value)) => format!("{column}={}", value.replace('=', "%3D")),
         None => name.to_owned(),

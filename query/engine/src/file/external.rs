@@ -19,7 +19,7 @@ use async_trait::async_trait;
 use datafusion::arrow::datatypes::{DataType, Field, Fields, Schema, SchemaRef};
 use datafusion::catalog::{Session, TableProvider, TableProviderFactory};
 use datafusion::common::parsers::CompressionTypeVariant;
-use datafusion::common::tree_node::TreeNode as _;
+use datafusion::common::tree_node::{Transformed, TreeNode as _};
 use datafusion::common::{Constraints, DFSchema, Result, plan_err};
 use datafusion::datasource::file_format::csv::CsvFormat;
 use datafusion::datasource::file_format::file_compression_type::FileCompressionType;
@@ -35,9 +35,12 @@ use object_store::ObjectMeta;
 
 use super::layout::Layout;
 use super::location::delta_warning;
+use crate::function::bind;
 use crate::stores::is_url;
 use columns::Columns;
-use conversions::{WithoutLoss, as_json_lines, escape_texts, reject_null_partitions};
+use conversions::{
+    WithoutLoss, as_json_lines, escape_texts, format_instants, reject_null_partitions,
+};
 use hidden::without_hidden_files;
 pub(crate) use inserts::InsertTarget;
 pub(crate) use listings::check_files;
@@ -53,6 +56,7 @@ struct ExternalTable {
     schema: SchemaRef,
     /// How to read the files, if they are text.
     layout: Option<Layout>,
+    is_declared: bool,
     /// The doubts about the columns, which every query reports.
     warnings: Vec<String>,
 }
@@ -95,7 +99,7 @@ impl TableProviderFactory for ExternalTables {
             .with_definition(command.definition.clone())
             .with_constraints(command.constraints.clone())
             .with_column_defaults(command.column_defaults.clone());
-        Ok(Arc::new(ExternalTable { files, schema, layout, warnings }))
+        Ok(Arc::new(ExternalTable { files, schema, layout, is_declared, warnings }))
     }
 }
 
@@ -152,7 +156,7 @@ impl TableProvider for ExternalTable {
         };
         let filters =
             filters.iter().cloned().map(|it| if has_spellings(&it) { it.is_true() } else { it });
-        let filters: Vec<_> = filters.collect();
+        let filters = filters.map(|it| self.with_options(it, state)).collect::<Result<Vec<_>>>()?;
         let state = &*without_hidden_files(state, self.files.table_paths())?;
         match &self.layout {
             Some(layout) => self.scan_text(layout, state, projection, &filters).await,
@@ -166,11 +170,27 @@ impl TableProvider for ExternalTable {
         rows: Arc<dyn ExecutionPlan>,
         operation: InsertOp,
     ) -> Result<Arc<dyn ExecutionPlan>> {
-        let mut rows = escape_texts(&self.files, reject_null_partitions(&self.files, rows)?)?;
+        let rows = escape_texts(&self.files, reject_null_partitions(&self.files, rows)?)?;
+        let mut rows = format_instants(&self.files, rows)?;
         if let Some(Layout { csv: None, columns, .. }) = &self.layout {
             rows = as_json_lines(columns, rows)?;
         }
         self.files.insert_into(state, rows, operation).await
+    }
+}
+
+impl ExternalTable {
+    /// Binds the functions of a filter to the session's time zone, because `DataFusion` selects partitions with the default options.
+    fn with_options(&self, filter: Expr, state: &dyn Session) -> Result<Expr> {
+        let (schema, options) =
+            (DFSchema::try_from(self.schema())?, Arc::new(state.config_options().clone()));
+        let bound = filter.transform_up(|expr| {
+            let Expr::ScalarFunction(call) = &expr else { return Ok(Transformed::no(expr)) };
+            let options = Arc::clone(&options);
+            bind(call, &schema, move |it| it.config_options = Arc::clone(&options))
+                .map(Transformed::yes)
+        });
+        Ok(bound?.data)
     }
 }
 

@@ -122,6 +122,12 @@ impl Classes {
         values.iter().fold(widest, |classes, (other, source)| classes.beside(other, source))
     }
 
+    /// Returns the classes of the value after its mixed parts have been replaced with their JSON text.
+    pub(crate) fn mixed_as_json(&self) -> Self {
+        let convert = |class| if class >= TextClass::Mixed { TextClass::Json } else { class };
+        Self(self.0.iter().map(|it| (it.0.clone(), convert(*it.1))).collect())
+    }
+
     /// Returns the parts that have timestamps but no numbers, if there are any.
     pub(crate) fn times(&self) -> Option<Self> {
         let times = self.0.iter().filter(|(_, class)| **class == TextClass::Times);

@@ -3,7 +3,6 @@
 //! For a JSON function, the statement is planned again with these parts as [mixed text](super::TextParts). A statement that stores them causes a warning.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
 use datafusion::arrow::datatypes::DataType;
 use datafusion::common::Result;
@@ -13,7 +12,7 @@ use datafusion::logical_expr::{DdlStatement, Expr, ExprSchemable as _, LogicalPl
 use super::classes::{Scope, output_classes};
 use super::lineage::{Origin, column_origins, origins};
 use super::use_json_types;
-use crate::function::with_fields;
+use crate::function::bind;
 use crate::json::functions::selected_names;
 use crate::json::{IrregularPart, OTHER, Selector};
 use crate::mixed::Classes;
@@ -163,8 +162,7 @@ pub(super) fn bind_classes(node: LogicalPlan) -> Result<LogicalPlan> {
         if !fields.iter().any(|it| Classes::of(it).has_keys()) {
             return Ok(expr);
         }
-        let result = Arc::unwrap_or_clone(expr.to_field(&schema)?.1);
-        Ok(with_fields(Arc::clone(&call.func), fields, result).call(call.args.clone()))
+        bind(call, &schema, move |it| it.arg_fields.clone_from(&fields))
     })
 }
 

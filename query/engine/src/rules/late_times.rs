@@ -9,7 +9,6 @@ use datafusion::arrow::array::{ArrayRef, AsArray as _, Int64Array};
 use datafusion::arrow::compute;
 use datafusion::arrow::compute::kernels::numeric;
 use datafusion::arrow::datatypes::DataType;
-use datafusion::arrow::util::display::FormatOptions;
 use datafusion::common::{DFSchema, Result, exec_err};
 use datafusion::logical_expr::expr::ScalarFunction;
 use datafusion::logical_expr::{Cast, Expr, ExprSchemable as _, LogicalPlan, TryCast};
@@ -19,7 +18,7 @@ use super::literals::element;
 use super::local_times::changing_zone;
 use super::{input_schema, rewrite_expressions};
 use crate::function::conversion;
-use crate::time_text::{format_late_times, late_times};
+use crate::time_text::{instant_texts, late_times};
 
 /// Corrects or guards the expressions in which Arrow applies a time zone. It needs coerced types.
 pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
@@ -76,12 +75,7 @@ fn correct_cast(value: &mut Expr, to: &DataType, schema: &DFSchema) {
         DataType::Timestamp(_, Some(_)) => {}
         local if local.is_temporal() => shift(value, schema),
         _ if to.is_string() => {
-            wrap(value, "instant_text", Some(DataType::Utf8), schema, |times| {
-                Ok(match format_late_times(times, &FormatOptions::new())? {
-                    Some(texts) => Arc::new(texts),
-                    None => compute::cast(times, &DataType::Utf8)?,
-                })
-            });
+            wrap(value, "instant_text", Some(DataType::Utf8), schema, instant_texts);
         }
         _ => {}
     }

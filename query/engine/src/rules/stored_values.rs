@@ -83,6 +83,9 @@ pub(crate) fn convert_stored(
     else {
         return Ok(());
     };
+    if change.op != WriteOp::Update {
+        moved_column(&columns.expr).into_iter().for_each(warn);
+    }
     // The planner casts to the types of the table in both of these nodes.
     for value in &mut columns.expr {
         convert(value, columns.input.schema(), zone, warn)?;
@@ -92,6 +95,17 @@ pub(crate) fn convert_stored(
         all.values.iter_mut().flatten().try_for_each(|it| convert(it, &schema, zone, warn))?;
     }
     Ok(())
+}
+
+/// Returns a warning if a column of an `INSERT` gets the query's column that has the name of another.
+fn moved_column(values: &[Expr]) -> Option<String> {
+    let names: Vec<_> = values.iter().map(|it| it.qualified_name().1).collect();
+    values.iter().zip(&names).find_map(|(value, name)| {
+        let source = &value.column_refs().into_iter().next()?.name;
+        (source != name && names.contains(source)).then(|| {
+            format!("INSERT matches columns by position, so `{name}` gets `{source}`; list the columns, as in INSERT INTO t (a, b) SELECT a, b")
+        })
+    })
 }
 
 fn convert(value: &mut Expr, schema: &DFSchema, zone: &str, warn: &dyn Fn(String)) -> Result<()> {

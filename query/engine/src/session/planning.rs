@@ -49,6 +49,7 @@ impl Session {
         }
         defaults.record(&mut plan);
         self.plan_defaults(&mut plan, rewrite).await?;
+        rules::keep_inserted(&mut plan, &|it| self.warn(it))?;
         rules::convert_stored(&mut plan, &self.time_zone(), &|it| self.warn(it))?;
         spellings.check(&plan, |it| self.warn(it))?;
         pitfalls.check(&plan, |it| self.warn(it))?;

@@ -199,6 +199,77 @@ fn partitions_have_the_meaning_of_their_numbers_and_days() {
 }
 
 #[test]
+fn partitions_are_selected_in_the_time_zone_of_the_session() {
+    for format in ["PARQUET", "JSON"] {
+        for (condition, expected) in [
+            ("day IN ('2026-03-28', '2026-03-29')", 3),
+            ("day NOT IN ('2026-03-28', '2026-03-29')", 4),
+            ("day <= TIMESTAMPTZ '2026-03-29 00:00:00'", 3),
+            ("day LIKE '%28' OR upper(day) = '2026-03-30'", 5),
+        ] {
+            let found = Local::new().csv(&format!(
+                "COPY (FROM (VALUES (1, '2026-03-28'), (2, '2026-03-29'), (4, '2026-03-30')) v(i, day)) TO '@/d/' STORED AS {format} PARTITIONED BY (day);
+                 SET TIME ZONE 'Europe/Berlin'; CREATE EXTERNAL TABLE t STORED AS {format} LOCATION '@/d/';
+                 SELECT sum(i) AS n FROM t WHERE {condition}"
+            ));
+            assert_eq!(found, format!("n\n{expected}\n"), "{format}: {condition}");
+        }
+    }
+}
+
+#[test]
+fn an_insert_keeps_its_values_or_says_that_it_cannot() {
+    let mixed = r#"{"m":200} {"m":"timeout"}"#;
+    let nested = r#"{"s":{"m":1,"n":1}} {"s":{"m":"x","n":2},"w":[1,"x"]}"#;
+    for (records, rows, expected) in [
+        (mixed, "FROM '@/new.json' |> SELECT m", "{\"m\":\"404\"}\n{\"m\":404}\n{}\n"),
+        (
+            mixed,
+            "VALUES ('12e3'), (5), (NULL), ('7'::TEXT)",
+            "{\"m\":\"12e3\"}\n{\"m\":5}\n{}\n{\"m\":\"7\"}\n",
+        ),
+        (mixed, "SELECT ['a', 'b']", "{\"m\":[\"a\",\"b\"]}\n"),
+        (nested, "VALUES ({m: '42', n: 1}, ['7'])", r#"{"s":{"m":"42","n":1},"w":["7"]}"#),
+        (nested, "SELECT {m: 42, n: 1}, [7]", r#"{"s":{"m":42,"n":1},"w":[7]}"#),
+        (nested, "FROM t", r#"{"s":{"m":"x","n":2},"w":[1,"x"]}"#),
+        (nested, "(s) SELECT {m: 42, n: 1.5}", "has a fraction"),
+        (r#"{"m":"200"} {"m":200}"#, "SELECT 5 UNION ALL SELECT 5", "{\"m\":5}\n{\"m\":5}\n"),
+        (r#"{"m":"200"} {"m":200}"#, "FROM t", "all values as strings"),
+        (r#"{"n":10}"#, "SELECT 9.99", "has a fraction"),
+        (r#"{"n":10}"#, "VALUES (9.99)", "has a fraction"),
+        (r#"{"n":10}"#, "SELECT 9.0", "{\"n\":9}\n"),
+        (r#"{"src":"a","dst":"b"}"#, "SELECT src, dst FROM t", "`dst` gets `src`"),
+    ] {
+        let mut local = Local::new();
+        fs::create_dir(local.path("d")).unwrap();
+        local.write("d/a.json", records);
+        local.write("new.json", r#"{"m":"404"} {"m":404} {"m":null}"#);
+        let mut found = local.csv(&format!(
+            "CREATE EXTERNAL TABLE t STORED AS JSON LOCATION '@/d/'; INSERT INTO t {rows}"
+        ));
+        found += &local.warnings();
+        fs::remove_file(local.path("d/a.json")).unwrap();
+        for file in fs::read_dir(local.path("d")).unwrap() {
+            found += &fs::read_to_string(file.unwrap().path()).unwrap();
+        }
+        assert!(found.contains(expected), "{rows}: {found}");
+    }
+}
+
+#[test]
+fn an_instant_whose_offset_has_seconds_is_written_exactly() {
+    for format in ["JSON", "CSV"] {
+        let found = Local::new().csv(&format!(
+            "SET TIME ZONE 'Africa/Monrovia'; CREATE EXTERNAL TABLE t (x TIMESTAMPTZ) STORED AS {format} LOCATION '@/d/';
+             INSERT INTO t VALUES ('1971-01-01 00:00:00Z'); COPY t TO '@/c.{format}';
+             SELECT extract(epoch FROM x::TIMESTAMPTZ)::BIGINT AS s FROM '@/c.{format}'
+             UNION ALL SELECT extract(epoch FROM x)::BIGINT FROM t"
+        ));
+        assert_eq!(found, "s\n31536000\n31536000\n", "{format}");
+    }
+}
+
+#[test]
 fn a_partition_column_that_is_not_declared_last_causes_a_warning() {
     for (columns, is_moved) in [("m INT, id INT", true), ("id INT, m INT", false)] {
         let mut local = Local::new();
@@ -372,6 +443,10 @@ fn a_large_file_is_not_split_within_a_quoted_cell() {
 fn a_table_fails_instead_of_losing_values() {
     for (script, message) in [
         ("CSV LOCATION '@/d/*/*.gz'; FROM t", "spans directories"),
+        (
+            "CSV LOCATION '@/e/'; CREATE EXTERNAL TABLE u (n INT NOT NULL) STORED AS JSON LOCATION '@/j/'; INSERT INTO u SELECT nullif(i, 1) FROM range(2) r(i)",
+            "cannot be null",
+        ),
         ("CSV LOCATION '@/j/' OPTIONS ('terminator' '~'); INSERT INTO t VALUES (1)", "terminator"),
     ] {
         let found = Local::new().csv(&format!(

@@ -5,7 +5,9 @@ use std::sync::Arc;
 use datafusion::arrow::array::{ArrayRef, AsArray as _, StringArray, StructArray};
 use datafusion::arrow::compute::cast;
 use datafusion::arrow::compute::kernels::numeric::sub;
-use datafusion::arrow::datatypes::{DataType, Field, Fields, Float64Type, Schema, SchemaRef};
+use datafusion::arrow::datatypes::{
+    DataType, Field, FieldRef, Fields, Float64Type, Schema, SchemaRef,
+};
 use datafusion::arrow::util::display::array_value_to_string;
 use datafusion::common::parsers::CsvQuoteStyle;
 use datafusion::common::tree_node::{Transformed, TreeNode as _};
@@ -26,6 +28,7 @@ use crate::function::{conversion, scalar_function};
 use crate::json;
 use crate::mixed::Classes;
 use crate::rules::{check_epoch, contains};
+use crate::time_text::instant_texts;
 
 type Plan = Arc<dyn ExecutionPlan>;
 
@@ -106,12 +109,29 @@ pub(super) fn reject_null_partitions(table: &ListingTable, rows: Plan) -> Result
     })
 }
 
-/// Replaces the first columns of an `INSERT`, which have these fields, with their JSON object.
+/// Formats the instants of an `INSERT` that the table stores as text.
+pub(super) fn format_instants(table: &ListingTable, rows: Plan) -> Result<Plan> {
+    let stored = file_schema(table);
+    convert_columns(rows, |field| {
+        let (from, to) =
+            (field.data_type(), stored.field_with_name(field.name()).ok()?.data_type());
+        (from.is_temporal() && to.is_string())
+            .then(|| conversion("instant_text", [from.clone(), to.clone()], instant_texts))
+    })
+}
+
+/// Replaces the first columns of an `INSERT`, which have these fields, with their JSON object. Their mixed parts are JSON text.
 pub(super) fn as_json_lines(fields: &Fields, rows: Plan) -> Result<Plan> {
     let (schema, names) = (rows.schema(), fields.clone());
     let classes: Classes = fields.iter().map(|it| Classes::of(it).within(it.name())).collect();
+    let classes = classes.mixed_as_json();
     let signature = Signature::variadic_any(Volatility::Immutable);
     let encode = scalar_function("json_line", signature, Some(DataType::Utf8), move |values| {
+        let is_missing =
+            |it: &(&FieldRef, &ArrayRef)| !it.0.is_nullable() && it.1.logical_null_count() > 0;
+        if let Some((field, _)) = names.iter().zip(values).find(is_missing) {
+            return exec_err!("the column `{}` cannot be null", field.name());
+        }
         let members = names.iter().map(|it| it.name().as_str()).zip(values.iter().cloned());
         let objects: ArrayRef = Arc::new(StructArray::try_from(members.collect::<Vec<_>>())?);
         Ok(Arc::new(json::encode(&objects, &classes)?))

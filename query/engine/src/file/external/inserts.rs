@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use datafusion::arrow::datatypes::{DataType, Field, Schema};
+use datafusion::arrow::datatypes::{DataType, Field, FieldRef, Schema};
 use datafusion::catalog::TableProvider;
 use datafusion::common::config::CsvOptions;
 use datafusion::common::parsers::CsvQuoteStyle;
@@ -13,6 +13,7 @@ use datafusion::datasource::listing::{ListingTable, ListingTableConfig, ListingT
 use super::conversions::LINE;
 use super::{ExternalTable, default_pattern, file_schema};
 use crate::file::layout::Layout;
+use crate::mixed::Classes;
 
 /// The external table to which an `INSERT` adds files.
 pub(crate) struct InsertTarget<'a>(&'a ExternalTable);
@@ -20,6 +21,17 @@ pub(crate) struct InsertTarget<'a>(&'a ExternalTable);
 impl<'a> InsertTarget<'a> {
     pub(crate) fn of(table: &'a dyn TableProvider) -> Option<Self> {
         table.downcast_ref().map(Self)
+    }
+
+    /// Returns whether the user has chosen the types of the columns.
+    pub(crate) fn is_declared(&self) -> bool {
+        self.0.is_declared
+    }
+
+    /// Returns a column of JSON files if it has mixed parts. These must be inserted as JSON text.
+    pub(crate) fn mixed_column(&self, at: usize) -> Option<&'a FieldRef> {
+        let json = self.0.layout.as_ref().filter(|it| it.csv.is_none())?;
+        json.columns.get(at).filter(|it| Classes::of(it).mixed_as_json() != Classes::of(it))
     }
 
     /// Returns the directory of the new files, and their name, in which `*` stands for a unique part.
@@ -42,13 +54,21 @@ impl<'a> InsertTarget<'a> {
 
     /// Returns a table that writes the files to another directory.
     pub(crate) fn redirected(&self, directory: ListingTableUrl) -> Result<Arc<dyn TableProvider>> {
-        let ExternalTable { files, schema, layout, .. } = self.0;
+        let ExternalTable { files, schema, layout, is_declared, .. } = self.0;
         let (mut options, mut stored) = (files.options().clone(), file_schema(files));
         let csv = options.format.downcast_ref::<CsvFormat>().map(CsvFormat::options);
         if csv.and_then(|it| it.terminator).is_some_and(|it| !b"\r\n".contains(&it)) {
             return plan_err!(
                 "INSERT ends each row with a line break, so its table cannot have another terminator"
             );
+        }
+        // The writer would round an offset that has seconds, so it gets the text of instants.
+        if csv.is_some_and(|it| it.timestamp_tz_format.is_none()) {
+            let fields = stored.fields().iter().map(|it| match it.data_type() {
+                DataType::Timestamp(_, Some(_)) => Field::clone(it).with_data_type(DataType::Utf8),
+                _ => Field::clone(it),
+            });
+            stored = Schema::new(fields.collect::<Vec<_>>());
         }
         // A row that starts with the comment character would be skipped, and only quoted cells have escapes.
         if let Some(csv) = csv
@@ -72,6 +92,7 @@ impl<'a> InsertTarget<'a> {
             files,
             schema: Arc::clone(schema),
             layout: layout.clone(),
+            is_declared: *is_declared,
             warnings: Vec::new(),
         }))
     }
