@@ -15,6 +15,7 @@ mod chains;
 mod classes;
 mod clauses;
 mod coercion;
+mod column_aliases;
 mod comparison;
 mod converted_tables;
 mod counted;
@@ -140,6 +141,7 @@ pub(crate) use classes::{
     result_classes,
 };
 pub(crate) use clauses::order_by_aggregates;
+pub(crate) use column_aliases::name_columns_by_aliases;
 pub(crate) use converted_tables::{ConvertedTables, in_zone, replace_scalars, without_jsonb};
 pub(crate) use counted::count_copies;
 pub(crate) use differences::output_durations;

@@ -94,11 +94,25 @@ pub fn parse_statement(parser: &mut DFParser<'_>) -> DfResult<Statement> {
     visit(&mut statement, &mut PreserveMeaning);
     visit(&mut statement, &mut null_treatment::MoveNullTreatment::default());
     visit(&mut statement, &mut PrintableStrings);
-    if let Statement::CreateExternalTable(table) = &mut statement {
-        make_printable(&mut table.columns);
+    match &mut statement {
+        Statement::CreateExternalTable(table) => {
+            make_printable(&mut table.columns);
+            unquote(&mut table.table_partition_cols);
+        }
+        Statement::CopyTo(copy) => unquote(&mut copy.partitioned_by),
+        _ => {}
     }
     visit(&mut statement, &mut crate::parsers::QuoteFieldsOfCalls);
     Ok(statement)
+}
+
+/// Removes the quotes that the parser leaves in the names of `PARTITIONED BY`.
+fn unquote(names: &mut [String]) {
+    for name in names {
+        if let Some(inner) = name.strip_prefix('"').and_then(|it| it.strip_suffix('"')) {
+            *name = inner.replace("\"\"", "\"");
+        }
+    }
 }
 
 /// Rewrites `SELECT … INTO name` to `CREATE TABLE name AS SELECT …`.

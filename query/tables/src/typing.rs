@@ -13,7 +13,7 @@ mod operators;
 pub(crate) mod origin;
 mod padding;
 mod relations;
-pub(crate) mod series;
+mod series;
 pub(crate) mod tensors;
 
 use std::ops::ControlFlow;

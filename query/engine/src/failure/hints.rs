@@ -10,7 +10,7 @@ const OTHER_UNIT: &str = "use TIMESTAMP(6) for a time after 2261; for a number t
 const LARGER_INTEGERS: &str = "use CAST(… AS DECIMAL(38, 0)) to compute with larger integers";
 
 /// The parts of a message, in lower case, and its hint. The first entry whose parts all occur applies.
-const HINTS: [(&[&str], &str); 23] = [
+const HINTS: [(&[&str], &str); 24] = [
     (
         &["unable to cast to date32"],
         "a value is not a date: use TRY_CAST(… AS DATE), which reads more forms",
@@ -29,6 +29,10 @@ const HINTS: [(&[&str], &str); 23] = [
     (
         &["nested identifiers", "outerreferencecolumn"],
         "write the field as a subscript, as in s['name']",
+    ),
+    (
+        &["cannot access field", "type utf8"],
+        "in `a.b`, the table `a` has no column `b`, and its column `a` is text; for a JSON field, write a['b']",
     ),
     (&["cannot infer common", "int64", "timestamp"], CAST_NUMBER),
     (&["non-boolean predicate", "utf8"], CAST_TEXT),

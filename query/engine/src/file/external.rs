@@ -16,7 +16,7 @@ mod time_forms;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use datafusion::arrow::datatypes::{DataType, Field, Fields, Schema, SchemaRef};
+use datafusion::arrow::datatypes::{DataType, Field, FieldRef, Fields, Schema, SchemaRef};
 use datafusion::catalog::{Session, TableProvider, TableProviderFactory};
 use datafusion::common::parsers::CompressionTypeVariant;
 use datafusion::common::tree_node::{Transformed, TreeNode as _};
@@ -38,9 +38,7 @@ use super::location::delta_warning;
 use crate::function::bind;
 use crate::stores::is_url;
 use columns::Columns;
-use conversions::{
-    WithoutLoss, as_json_lines, escape_texts, format_instants, reject_null_partitions,
-};
+use conversions::{WithoutLoss, as_json_lines, escape_texts, format_instants, reject_nulls};
 use hidden::without_hidden_files;
 pub(crate) use inserts::InsertTarget;
 pub(crate) use listings::check_files;
@@ -93,8 +91,7 @@ impl TableProviderFactory for ExternalTables {
         let is_declared = !command.schema.fields().is_empty();
         let config = ListingTableConfig::new_with_multi_paths(table.table_paths().clone())
             .with_listing_options(options)
-            .with_schema(Arc::new(Schema::new(stored)))
-            .with_expr_adapter_factory(Arc::new(WithoutLoss { is_declared }));
+            .with_schema(Arc::new(Schema::new(stored)));
         let files = ListingTable::try_new(config)?
             .with_definition(command.definition.clone())
             .with_constraints(command.constraints.clone())
@@ -157,11 +154,16 @@ impl TableProvider for ExternalTable {
         let filters =
             filters.iter().cloned().map(|it| if has_spellings(&it) { it.is_true() } else { it });
         let filters = filters.map(|it| self.with_options(it, state)).collect::<Result<Vec<_>>>()?;
-        let state = &*without_hidden_files(state, self.files.table_paths())?;
-        match &self.layout {
-            Some(layout) => self.scan_text(layout, state, projection, &filters).await,
-            None => self.files.scan(state, projection, &filters, limit).await,
+        let mut state = without_hidden_files(state, self.files.table_paths())?;
+        if let Some(layout) = &self.layout {
+            return self.scan_text(layout, &*state, projection, &filters).await;
         }
+        // Statistics can replace the values of a file, and do not tell a local time from an instant.
+        let is_time = |it: &FieldRef| matches!(it.data_type(), DataType::Timestamp(..));
+        if self.is_declared && self.schema.fields().iter().any(is_time) {
+            state.to_mut().config_mut().options_mut().execution.collect_statistics = false;
+        }
+        self.converting(&*state)?.scan(&*state, projection, &filters, limit).await
     }
 
     async fn insert_into(
@@ -170,7 +172,7 @@ impl TableProvider for ExternalTable {
         rows: Arc<dyn ExecutionPlan>,
         operation: InsertOp,
     ) -> Result<Arc<dyn ExecutionPlan>> {
-        let rows = escape_texts(&self.files, reject_null_partitions(&self.files, rows)?)?;
+        let rows = escape_texts(&self.files, reject_nulls(self, rows)?)?;
         let mut rows = format_instants(&self.files, rows)?;
         if let Some(Layout { csv: None, columns, .. }) = &self.layout {
             rows = as_json_lines(columns, rows)?;
@@ -180,6 +182,21 @@ impl TableProvider for ExternalTable {
 }
 
 impl ExternalTable {
+    /// Returns a table that converts the columns of each file with the settings of a query.
+    fn converting(&self, state: &dyn Session) -> Result<ListingTable> {
+        let Self { files, is_declared, .. } = self;
+        let options = Arc::new(state.config_options().clone());
+        let config = ListingTableConfig::new_with_multi_paths(files.table_paths().clone())
+            .with_listing_options(files.options().clone())
+            .with_schema(Arc::new(file_schema(files)))
+            .with_expr_adapter_factory(Arc::new(WithoutLoss {
+                is_declared: *is_declared,
+                options,
+            }));
+        let constraints = files.constraints().cloned().unwrap_or_default();
+        Ok(ListingTable::try_new(config)?.with_constraints(constraints))
+    }
+
     /// Binds the functions of a filter to the session's time zone, because `DataFusion` selects partitions with the default options.
     fn with_options(&self, filter: Expr, state: &dyn Session) -> Result<Expr> {
         let (schema, options) =

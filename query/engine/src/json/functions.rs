@@ -410,6 +410,12 @@ impl ExprPlanner for JsonPlanner {
         table: Option<&TableReference>,
         names: &[String],
     ) -> Result<PlannerResult<Vec<Expr>>> {
+        // The name may be a misspelled column of the table, which must not give null.
+        if field.data_type().is_string()
+            && table.is_some_and(|it| it.table().eq_ignore_ascii_case(field.name()))
+        {
+            return Ok(PlannerResult::Original(Vec::new()));
+        }
         let (mut expr, mut part) =
             (Expr::from(Column::new(table.cloned(), field.name())), Some(field));
         for name in names {

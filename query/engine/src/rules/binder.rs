@@ -101,13 +101,13 @@ impl Binder<'_> {
     /// Binds a name with dots. The planner finds the nested fields of an outer column only by subscripts.
     fn dotted(&mut self, expr: &mut Expr, is_moved: bool) {
         if let Expr::CompoundIdentifier(parts) = expr
-            && let Some((0, _)) = self.locate(parts)
-            && (is_moved
-                || self.scopes.last().is_some_and(|it| it.find(None, &parts[0]).is_empty()))
+            && let Some((at, _)) = self.locate(parts).filter(|it| it.0 + 1 < parts.len())
+            && let Some(own) = self.scopes.last()
+            && (own.is_lateral || at == 0 && (is_moved || own.find(None, &parts[0]).is_empty()))
         {
-            let access_chain = parts.drain(1..).map(subscript).collect();
-            let root = Box::new(Expr::Identifier(parts.remove(0)));
-            *expr = Expr::CompoundFieldAccess { root, access_chain };
+            let access_chain = parts.drain(at + 1..).map(subscript).collect();
+            let root = if at == 0 { Expr::Identifier(parts.remove(0)) } else { expr.clone() };
+            *expr = Expr::CompoundFieldAccess { root: Box::new(root), access_chain };
         }
     }
 

@@ -142,10 +142,11 @@ pub(crate) fn contains(data_type: &DataType, test: fn(&DataType) -> bool) -> boo
     test(data_type) || parts(data_type).iter().any(|it| contains(it.data_type(), test))
 }
 
-/// Fails if a float or text has more places than the decimal at its position in `to`, or if an integer or a float there would round a number.
+/// Fails if a number or text has more places than the decimal at its position in `to`, or if an integer or a float there would round a number.
 fn check_places(values: &ArrayRef, to: &DataType) -> Result<()> {
     if let DataType::Decimal128(_, scale) | DataType::Decimal256(_, scale) = *to
-        && has_free_places(values.data_type())
+        && (has_free_places(values.data_type())
+            || matches!(*values.data_type(), DataType::Decimal128(_, own) | DataType::Decimal256(_, own) if own > scale))
     {
         let texts = cast_with_options(values, &DataType::Utf8View, &CastOptions::default())?;
         let mut texts = texts.as_string_view().iter().flatten();

@@ -10,13 +10,14 @@ use datafusion::logical_expr::{Expr, ExprSchemable as _, LogicalPlan, Projection
 
 use super::casts::forbid_rounding;
 use super::classes::Scope;
+use super::final_types::whole_days;
 use super::{json_warnings, project, with_json_types};
 use crate::file::InsertTarget;
 use crate::function::conversion;
 use crate::json;
 use crate::mixed::{Classes, classified_items, is_mixed};
 
-/// Gives the mixed parts of a JSON table the JSON text of their values, and makes it an error to round a number to an inferred type.
+/// Gives the mixed parts of a JSON table the JSON text of their values, and makes it an error to round a value to an inferred type.
 ///
 /// # Errors
 /// Fails if the plan is invalid.
@@ -78,9 +79,16 @@ fn convert(
     }
     if let Expr::Cast(cast) = value
         && !target.is_declared()
-        && !cast.field.data_type().is_string()
     {
-        forbid_rounding(cast, cast.expr.get_type(&scope.schema)?);
+        match (cast.expr.get_type(&scope.schema)?, cast.field.data_type()) {
+            (_, to) if to.is_string() => {}
+            (from, DataType::Date32)
+                if from.is_string() || matches!(from, DataType::Timestamp(..)) =>
+            {
+                *value = whole_days(std::mem::take(&mut cast.expr));
+            }
+            (from, _) => forbid_rounding(cast, from),
+        }
     }
     Ok(())
 }

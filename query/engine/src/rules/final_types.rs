@@ -467,14 +467,14 @@ pub(super) fn beside_text(value: Expr, to: DataType) -> Expr {
     Expr::Cast(Cast::new_from_field(Box::new(value), Field::new(BESIDE_TEXT, to, true).into()))
 }
 
-/// Converts text to dates, and fails if that would drop a time of day.
-fn whole_days(text: Expr) -> Expr {
+/// Converts text or timestamps to dates, and fails if that would drop a time of day.
+pub(super) fn whole_days(text: Expr) -> Expr {
     const MICROSECONDS: DataType = DataType::Timestamp(TimeUnit::Microsecond, None);
     let convert = conversion("whole_days", [MICROSECONDS, DataType::Date32], |times| {
         let mut all = times.as_primitive::<TimestampMicrosecondType>().iter().flatten();
         if all.any(|it| it % MICROSECONDS_IN_DAY != 0) {
             return exec_err!(
-                "text with a time of day is combined with a date\ncast the text to DATE, or the date to TIMESTAMP"
+                "a value with a time of day is combined with a date\ncast the value to DATE, or the date to TIMESTAMP"
             );
         }
         Ok(compute::cast(times, &DataType::Date32)?)

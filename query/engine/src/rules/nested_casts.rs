@@ -12,14 +12,14 @@ use datafusion::arrow::array::{
 use datafusion::arrow::compute;
 use datafusion::arrow::datatypes::{DataType, Field, FieldRef, Schema};
 use datafusion::common::config::ConfigOptions;
-use datafusion::common::format::DEFAULT_CAST_OPTIONS;
 use datafusion::common::scalar::copy_array_data;
 use datafusion::common::tree_node::Transformed;
 use datafusion::common::{DFSchema, Result, exec_err, internal_err};
 use datafusion::logical_expr::execution_props::ExecutionProps;
 use datafusion::logical_expr::physical_planning_context::PhysicalPlanningContext;
 use datafusion::logical_expr::{
-    Cast, EmptyRelation, Expr, ExprSchemable as _, LogicalPlan, TryCast, cast, ident, try_cast,
+    Cast, ColumnarValue, EmptyRelation, Expr, ExprSchemable as _, LogicalPlan, TryCast, cast,
+    ident, try_cast,
 };
 use datafusion::optimizer::{Analyzer, AnalyzerRule};
 use datafusion::physical_expr::create_physical_expr;
@@ -89,7 +89,8 @@ pub(crate) fn explicit_cast(
     Ok(Arc::new(move |values| {
         let values =
             corrected.as_ref().map_or(Ok(Arc::clone(values)), |it| (it.convert)(values))?;
-        Ok(compute::cast_with_options(&values, &to, &DEFAULT_CAST_OPTIONS)?)
+        let count = values.len();
+        ColumnarValue::Array(values).cast_to(&to, None)?.into_array(count)
     }))
 }
 

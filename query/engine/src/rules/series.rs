@@ -31,7 +31,7 @@ use crate::statement::dotted;
 pub(super) const NAMES: [&str; 2] = ["generate_series", "range"];
 
 /// The name of the only column.
-const VALUE: &str = "value";
+pub(super) const VALUE: &str = "value";
 
 /// Plans a table if it is a series.
 pub(super) fn plan(

@@ -97,13 +97,15 @@ pub(crate) fn convert_stored(
     Ok(())
 }
 
-/// Returns a warning if a column of an `INSERT` gets the query's column that has the name of another.
+/// Returns a warning if the query of an `INSERT` has the columns of the table in another order.
 fn moved_column(values: &[Expr]) -> Option<String> {
     let names: Vec<_> = values.iter().map(|it| it.qualified_name().1).collect();
-    values.iter().zip(&names).find_map(|(value, name)| {
-        let source = &value.column_refs().into_iter().next()?.name;
-        (source != name && names.contains(source)).then(|| {
-            format!("INSERT matches columns by position, so `{name}` gets `{source}`; list the columns, as in INSERT INTO t (a, b) SELECT a, b")
+    let sources: Vec<_> =
+        values.iter().map(|it| it.column_refs().into_iter().next().map(|it| &it.name)).collect();
+    sources.iter().zip(&names).find_map(|(source, name)| {
+        let source = (*source)?;
+        (source != name && names.contains(source) && sources.contains(&Some(name))).then(|| {
+            format!("INSERT matches columns by position, so `{name}` gets `{source}`; name the columns in the order of the query, as in INSERT INTO t (b, a) SELECT b, a")
         })
     })
 }

@@ -25,7 +25,7 @@ impl VisitorMut for RemoveLateral {
 }
 
 /// Removes the keyword from `LATERAL unnest(…)`, in which the parser takes `unnest` for a table function.
-fn lateral_unnest(table: &TableFactor) -> Option<TableFactor> {
+pub(super) fn lateral_unnest(table: &TableFactor) -> Option<TableFactor> {
     let TableFactor::Function { name, args, alias, with_ordinality, .. } = table else {
         return None;
     };

@@ -135,6 +135,7 @@ pub(super) fn at_time_zone(
     session: Option<Arc<str>>,
     schema: &DFSchema,
 ) -> Result<Expr> {
+    let name = if name.eq_ignore_ascii_case("utc") { "UTC" } else { name };
     let Ok(zone) = name.parse::<Tz>() else {
         return plan_err!("unknown time zone `{name}`\nuse a name such as 'Europe/Berlin'");
     };

@@ -65,16 +65,6 @@ fn a_partition_is_found_whichever_characters_are_escaped() {
 }
 
 #[test]
-fn rows_can_be_inserted_into_numbered_partitions() {
-    let found = Local::new().csv(
-        "COPY (SELECT 1 AS n, 9 AS month) TO '@/d/' STORED AS PARQUET PARTITIONED BY (month);
-         CREATE EXTERNAL TABLE t STORED AS PARQUET LOCATION '@/d/';
-         INSERT INTO t (n, month) VALUES (2, '10'); SELECT * FROM t ORDER BY month",
-    );
-    assert_eq!(found, "n,month\n1,9\n2,10\n");
-}
-
-#[test]
 fn a_declared_column_has_the_values_of_the_file_or_fails() {
     let mut local = Local::new();
     for format in ["json", "parquet"] {
@@ -167,26 +157,6 @@ fn a_parquet_table_keeps_the_order_of_times_and_mixed_values() {
 }
 
 #[test]
-fn an_insert_into_json_keeps_numbers() {
-    for options in ["", "OPTIONS ('format.compression' 'gzip')"] {
-        let mut local = Local::new();
-        local.write("t.jsonl", r#"{"s":200,"x":0.5,"k":1} {"s":"a,\"b\"","x":NaN,"k":2}"#);
-        let found = local.csv(&format!(
-            "COPY (SELECT s, x, k FROM '@/t.jsonl' WHERE k = 2 UNION ALL SELECT 7, 1, 3) TO '@/d/' STORED AS JSON PARTITIONED BY (k) {options};
-             CREATE EXTERNAL TABLE t STORED AS JSON LOCATION '@/d/' {options}; INSERT INTO t SELECT s, x, k FROM '@/t.jsonl';
-             CREATE EXTERNAL TABLE u STORED AS JSON LOCATION '@/d/' {options};
-             SELECT json_type(s) AS t, s, x::DOUBLE AS x FROM u ORDER BY k"
-        ));
-        let text = "string,\"a,\"\"b\"\"\",NaN\n";
-        assert_eq!(
-            found,
-            format!("t,s,x\nnumber,200,0.5\n{text}{text}number,7,1.0\n"),
-            "{options}"
-        );
-    }
-}
-
-#[test]
 fn partitions_have_the_meaning_of_their_numbers_and_days() {
     for format in ["PARQUET", "ARROW", "CSV"] {
         let found = Local::new().csv(&format!(
@@ -214,58 +184,6 @@ fn partitions_are_selected_in_the_time_zone_of_the_session() {
             ));
             assert_eq!(found, format!("n\n{expected}\n"), "{format}: {condition}");
         }
-    }
-}
-
-#[test]
-fn an_insert_keeps_its_values_or_says_that_it_cannot() {
-    let mixed = r#"{"m":200} {"m":"timeout"}"#;
-    let nested = r#"{"s":{"m":1,"n":1}} {"s":{"m":"x","n":2},"w":[1,"x"]}"#;
-    for (records, rows, expected) in [
-        (mixed, "FROM '@/new.json' |> SELECT m", "{\"m\":\"404\"}\n{\"m\":404}\n{}\n"),
-        (
-            mixed,
-            "VALUES ('12e3'), (5), (NULL), ('7'::TEXT)",
-            "{\"m\":\"12e3\"}\n{\"m\":5}\n{}\n{\"m\":\"7\"}\n",
-        ),
-        (mixed, "SELECT ['a', 'b']", "{\"m\":[\"a\",\"b\"]}\n"),
-        (nested, "VALUES ({m: '42', n: 1}, ['7'])", r#"{"s":{"m":"42","n":1},"w":["7"]}"#),
-        (nested, "SELECT {m: 42, n: 1}, [7]", r#"{"s":{"m":42,"n":1},"w":[7]}"#),
-        (nested, "FROM t", r#"{"s":{"m":"x","n":2},"w":[1,"x"]}"#),
-        (nested, "(s) SELECT {m: 42, n: 1.5}", "has a fraction"),
-        (r#"{"m":"200"} {"m":200}"#, "SELECT 5 UNION ALL SELECT 5", "{\"m\":5}\n{\"m\":5}\n"),
-        (r#"{"m":"200"} {"m":200}"#, "FROM t", "all values as strings"),
-        (r#"{"n":10}"#, "SELECT 9.99", "has a fraction"),
-        (r#"{"n":10}"#, "VALUES (9.99)", "has a fraction"),
-        (r#"{"n":10}"#, "SELECT 9.0", "{\"n\":9}\n"),
-        (r#"{"src":"a","dst":"b"}"#, "SELECT src, dst FROM t", "`dst` gets `src`"),
-    ] {
-        let mut local = Local::new();
-        fs::create_dir(local.path("d")).unwrap();
-        local.write("d/a.json", records);
-        local.write("new.json", r#"{"m":"404"} {"m":404} {"m":null}"#);
-        let mut found = local.csv(&format!(
-            "CREATE EXTERNAL TABLE t STORED AS JSON LOCATION '@/d/'; INSERT INTO t {rows}"
-        ));
-        found += &local.warnings();
-        fs::remove_file(local.path("d/a.json")).unwrap();
-        for file in fs::read_dir(local.path("d")).unwrap() {
-            found += &fs::read_to_string(file.unwrap().path()).unwrap();
-        }
-        assert!(found.contains(expected), "{rows}: {found}");
-    }
-}
-
-#[test]
-fn an_instant_whose_offset_has_seconds_is_written_exactly() {
-    for format in ["JSON", "CSV"] {
-        let found = Local::new().csv(&format!(
-            "SET TIME ZONE 'Africa/Monrovia'; CREATE EXTERNAL TABLE t (x TIMESTAMPTZ) STORED AS {format} LOCATION '@/d/';
-             INSERT INTO t VALUES ('1971-01-01 00:00:00Z'); COPY t TO '@/c.{format}';
-             SELECT extract(epoch FROM x::TIMESTAMPTZ)::BIGINT AS s FROM '@/c.{format}'
-             UNION ALL SELECT extract(epoch FROM x)::BIGINT FROM t"
-        ));
-        assert_eq!(found, "s\n31536000\n31536000\n", "{format}");
     }
 }
 
@@ -343,18 +261,6 @@ fn declared_names_do_not_hide_another_order_of_columns() {
 }
 
 #[test]
-fn an_inserted_partition_value_cannot_be_null() {
-    let mut local = Local::new();
-    fs::create_dir(local.path("d")).unwrap();
-    let error = local.csv(
-        "CREATE EXTERNAL TABLE t (id INT, n INT) STORED AS PARQUET PARTITIONED BY (n) LOCATION '@/d/';
-         INSERT INTO t (id, n) VALUES (1, 0); INSERT INTO t (id, n) VALUES (2, NULL)",
-    );
-    assert!(error.contains("null to the partition column `n`"), "{error}");
-    assert_eq!(local.csv("SELECT * FROM t"), "id,n\n1,0\n");
-}
-
-#[test]
 fn a_cell_that_matches_the_null_option_as_a_whole_is_null() {
     for option in ["'format.null_value' 'N.A'", "'format.null_regex' 'N[.]A|none'"] {
         for columns in ["", "(n BIGINT, s TEXT, d DATE, x DECIMAL(4, 1))"] {
@@ -374,50 +280,6 @@ fn a_cell_that_matches_the_null_option_as_a_whole_is_null() {
         "CREATE EXTERNAL TABLE e STORED AS CSV LOCATION '@/a.csv' OPTIONS ('format.null_regex'";
     assert!(local.csv(&format!("{create} '(')")).contains("not a valid regular expression"));
     assert_eq!(local.csv(&format!("{create} 'NA'); SELECT * FROM e")), "a,b\n1,\n");
-}
-
-#[test]
-fn a_failed_insert_adds_no_rows() {
-    for (format, partitions) in
-        [("CSV", ""), ("JSON", "PARTITIONED BY (p)"), ("PARQUET", "PARTITIONED BY (p)")]
-    {
-        let mut local = Local::new();
-        let insert = |divisor: &str| {
-            format!("INSERT INTO t SELECT 1 + 0 / {divisor}, 'a ' || value % 3 FROM range(100000)")
-        };
-        local.csv(&format!(
-            "CREATE EXTERNAL TABLE t (n BIGINT, p TEXT) STORED AS {format} {partitions} LOCATION '@/d/t/'"
-        ));
-        assert_eq!(local.csv(&insert("1")), "count\n100000\n", "{format}");
-        assert!(local.csv(&insert("(99999 - value)")).contains("zero"), "{format}");
-        local.csv(&format!("EXPLAIN {}", insert("1")));
-        local.csv("INSERT INTO t SELECT * FROM t WHERE p = 'a 1'; INSERT INTO t SELECT * FROM t WHERE n < 0");
-        assert_eq!(local.csv("SELECT sum(n) AS n FROM t"), "n\n133333\n", "{format}");
-        assert_eq!(fs::read_dir(local.path("d")).unwrap().count(), 1, "no staged files remain");
-    }
-}
-
-#[test]
-fn a_table_reads_the_files_that_an_insert_adds() {
-    for (first, table) in [
-        ("1.csv.gz", "STORED AS CSV LOCATION '@/d/' OPTIONS ('format.compression' 'gzip')"),
-        ("1.csv", "STORED AS CSV LOCATION '@/d/' OPTIONS ('format.comment' '#')"),
-        ("sales_1.parquet", "(s TEXT) STORED AS PARQUET LOCATION '@/d/sales_*.parquet'"),
-        ("1.csv.gz", "STORED AS CSV LOCATION '@/d/*.csv.gz'"),
-        ("1.jsonl", "STORED AS JSON LOCATION '@/d/*.jsonl'"),
-    ] {
-        let sql = format!(
-            "COPY (SELECT 'a' AS s) TO '@/d/{first}'; CREATE EXTERNAL TABLE t {table};
-             INSERT INTO t VALUES ('#b'); SELECT s FROM t ORDER BY s"
-        );
-        assert_eq!(Local::new().csv(&sql), "s\n#b\na\n", "{table}");
-    }
-    for location in ["d[1]/", "d/?.csv", "one.csv"] {
-        let sql = format!(
-            "CREATE EXTERNAL TABLE t (n INT) STORED AS CSV LOCATION '@/{location}'; INSERT INTO t VALUES (1)"
-        );
-        assert!(Local::new().csv(&sql).contains("cannot add files"), "{location}");
-    }
 }
 
 #[test]
@@ -443,10 +305,6 @@ fn a_large_file_is_not_split_within_a_quoted_cell() {
 fn a_table_fails_instead_of_losing_values() {
     for (script, message) in [
         ("CSV LOCATION '@/d/*/*.gz'; FROM t", "spans directories"),
-        (
-            "CSV LOCATION '@/e/'; CREATE EXTERNAL TABLE u (n INT NOT NULL) STORED AS JSON LOCATION '@/j/'; INSERT INTO u SELECT nullif(i, 1) FROM range(2) r(i)",
-            "cannot be null",
-        ),
         ("CSV LOCATION '@/j/' OPTIONS ('terminator' '~'); INSERT INTO t VALUES (1)", "terminator"),
     ] {
         let found = Local::new().csv(&format!(
@@ -517,20 +375,6 @@ fn a_declared_type_applies_before_a_condition() {
 }
 
 #[test]
-fn text_survives_an_escape_character() {
-    let rows = r#"VALUES ('C:\dir,x'), ('a,\'), ('b\c'), ('"')"#;
-    for options in ["'format.escape' '\\'", "'format.escape' '\\', 'format.double_quote' 'false'"] {
-        let mut local = Local::new();
-        let sql = format!(
-            "CREATE EXTERNAL TABLE t (s TEXT) STORED AS CSV LOCATION '@/d/' OPTIONS ({options});
-             INSERT INTO t {rows}; COPY ({rows}) TO '@/d/copy.csv' OPTIONS ({options});
-             SELECT count(*) AS n FROM t WHERE s IN ({rows})"
-        );
-        assert_eq!(local.csv(&sql), "n\n8\n", "{options}");
-    }
-}
-
-#[test]
 fn inferred_columns_keep_all_values() {
     let mut local = Local::new();
     let sql = "COPY (SELECT '2026-01-01 00:00:00' AS t) TO '@/d/y=1/a.csv';
@@ -577,5 +421,42 @@ fn a_partition_column_may_also_be_in_the_files() {
              CREATE EXTERNAL TABLE t STORED AS {format} LOCATION '@/d/'; SELECT * FROM t WHERE y < 10 AND n + y::INT > 0"
         ));
         assert_eq!((found, local.warnings()), ("n,y\n1,9\n".into(), String::new()), "{format}");
+    }
+}
+
+#[test]
+fn declared_times_of_parquet_are_read_in_the_zone_of_the_query() {
+    const INSTANT: &str = "arrow_cast(TIMESTAMP '2024-01-01 20:00:00', 'Timestamp(µs, \"UTC\")')";
+    const LOCAL: &str = "TIMESTAMP '2024-01-01 20:00:00'";
+    for (stored, declared, expected) in [
+        (INSTANT, "DATE", "2024-01-02"),
+        (INSTANT, "TIMESTAMP", "2024-01-02T05:00:00"),
+        (INSTANT, "TIMESTAMPTZ", "2024-01-02T05:00:00+09:00"),
+        (LOCAL, "TIMESTAMPTZ", "2024-01-01T20:00:00+09:00"),
+        (LOCAL, "DATE", "2024-01-01"),
+        ("DATE '2024-01-01'", "TIMESTAMPTZ", "2024-01-01T00:00:00+09:00"),
+        ("'2024-01-01 20:00'", "TIMESTAMPTZ", "2024-01-01T20:00:00+09:00"),
+    ] {
+        for query in ["x FROM t", "max(x) AS x FROM t", "s.x AS x FROM t", "x FROM t WHERE x = '#'"]
+        {
+            let found = Local::new().csv(&format!(
+                "COPY (SELECT x, {{x: x, n: 1}} AS s FROM (SELECT {stored} AS x)) TO '@/a.parquet';
+                 CREATE EXTERNAL TABLE t (x {declared}, s STRUCT<z INT, x {declared}>) STORED AS PARQUET LOCATION '@/a.parquet';
+                 SET TIME ZONE 'Asia/Tokyo'; SELECT {}",
+                query.replace('#', expected)
+            ));
+            assert_eq!(found, format!("x\n{expected}\n"), "{stored} as {declared}: {query}");
+        }
+    }
+}
+
+#[test]
+fn a_partition_column_can_have_quotes() {
+    for columns in [r#""Year""#, r#""Year" INT"#] {
+        let found = Local::new().csv(&format!(
+            r#"COPY (SELECT 1 AS id, 2024 AS "Year") TO '@/d/' STORED AS CSV PARTITIONED BY ("Year");
+               CREATE EXTERNAL TABLE t STORED AS CSV PARTITIONED BY ({columns}) LOCATION '@/d/'; FROM t"#
+        ));
+        assert_eq!(found, "id,Year\n1,2024\n");
     }
 }

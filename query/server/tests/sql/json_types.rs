@@ -260,6 +260,15 @@ fn a_row_has_the_name_and_the_type_of_a_nested_field() {
 }
 
 #[test]
+fn a_window_of_values_whose_types_are_unknown_gives_strings() {
+    let shop = Shop::new("USE shop");
+    shop.served.fill("l", 1, [r#"{"i":1,"m":200}"#, r#"{"i":2,"m":"200"}"#]);
+    let query = "SELECT length(to_json(lag(m) OVER (ORDER BY i))::TEXT) AS n
+                 FROM (SELECT i, m FROM l INTERSECT SELECT i, m FROM l) ORDER BY i DESC LIMIT 1";
+    shop.check(query, "n\n5\n");
+}
+
+#[test]
 fn a_log_is_copied_with_its_types_also_if_it_has_columnar_copies() {
     let shop = Shop::new("USE shop");
     shop.served.fill("l", 1, RECORDS);

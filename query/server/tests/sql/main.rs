@@ -12,6 +12,7 @@ mod distributed;
 mod durability;
 mod export;
 mod external;
+mod external_inserts;
 mod external_text;
 mod features;
 mod file_references;

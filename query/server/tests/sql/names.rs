@@ -107,6 +107,35 @@ fn a_column_and_a_table_have_the_same_precedence_in_any_case() {
 }
 
 #[test]
+fn the_alias_of_a_series_or_an_unnest_names_its_column() {
+    for (query, expected) in [
+        ("SELECT id FROM p WHERE id IN (SELECT id FROM generate_series(2, 3) id)", "2"),
+        ("SELECT id FROM p WHERE id NOT IN (SELECT ID FROM range(2, 3) id)", "1"),
+        ("SELECT id FROM p WHERE EXISTS (SELECT 1 FROM unnest([id * 2]) id WHERE id = 2)", "1"),
+        ("SELECT id.id FROM p, LATERAL unnest([p.id * 2]) id ORDER BY 1", "2 4"),
+        ("SELECT g FROM generate_series(2, 3) g JOIN p ON id = g", "2"),
+        ("SELECT item.n FROM p, unnest([{n: id}]) item ORDER BY 1", "1 2"),
+        (
+            "SELECT k FROM (SELECT {a: {ks: [id]}} AS s FROM p) t, unnest(s.a.ks) k ORDER BY k",
+            "1 2",
+        ),
+        ("SELECT k FROM (SELECT {ks: [id]} AS s FROM p) t, unnest(t.s.ks) k ORDER BY k", "1 2"),
+        ("SELECT id, id.value FROM p, range(1) id ORDER BY 1", "1,0 2,0"),
+        ("SELECT value FROM (SELECT * FROM range(1) g)", "0"),
+    ] {
+        assert_eq!(run(query).0, expected, "{query}");
+    }
+}
+
+#[test]
+fn a_misspelled_column_is_not_a_json_field_of_the_column_named_like_its_table() {
+    let rows = r#"FROM (SELECT '{"a": 1}' AS event, 1 AS uid) event"#;
+    let found = Local::new().csv(&format!("SELECT event.udi {rows}"));
+    assert!(found.starts_with("error: Cannot access field"), "{found}");
+    assert_eq!(Local::new().csv(&format!("SELECT event['a'] AS a {rows}")), "a\n1\n");
+}
+
+#[test]
 fn a_doubtful_name_causes_a_warning() {
     for (query, expected, warning) in [
         ("SELECT count(*) FROM p WHERE EXISTS (SELECT 1 FROM q WHERE ID = id)", "1", "outer query"),

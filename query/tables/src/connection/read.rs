@@ -31,7 +31,7 @@ use crate::rdf::function::{is_rdf_call, rewrite_dump};
 use crate::space::SpaceScan;
 use crate::statement::Statement;
 use crate::storage::{Isolation, Transaction};
-use crate::typing::{POSTGRES_TYPES, has_no_tables, series};
+use crate::typing::{POSTGRES_TYPES, has_no_tables};
 use crate::{clock, graph, json, names, select, temporary};
 
 /// The tables that are registered in a session. They are removed when this value is dropped.
@@ -147,9 +147,6 @@ impl Attached {
         if self.names.is_empty() {
             visit(&mut self.statement, &mut ArrayLiterals);
         }
-        if has_no_tables(&references) {
-            series::name_used_columns(&mut self.statement);
-        }
         let others: Vec<_> =
             references.iter().filter(|it| !self.names.contains(it)).cloned().collect();
         let padded = temporary::tables_with(session, &others, |it| Form::Arrow.changes(it)).await;
@@ -236,11 +233,8 @@ impl Connection {
             }
         }
         visit(statement, &mut ArrayLiterals);
-        if has_no_tables {
-            series::name_used_columns(statement);
-            if self.has_own_database().await {
-                select::name_columns(statement);
-            }
+        if has_no_tables && self.has_own_database().await {
+            select::name_columns(statement);
         }
         let state = &mut *self.state.lock().await;
         if state.open.is_some()

@@ -43,16 +43,6 @@ pub(super) fn is_call(table: &TableFactor) -> bool {
 
 /// Names the column of each series after its table, unless the statement uses only the engine's name.
 pub(super) fn name_columns(statement: &mut Statement) {
-    rename(statement, |used, table| used.contains(table) || !used.contains(VALUE));
-}
-
-/// Like [`name_columns`], but only if the statement would otherwise fail.
-pub(crate) fn name_used_columns(statement: &mut Statement) {
-    rename(statement, |used, table| used.contains(table) && !used.contains(VALUE));
-}
-
-/// `is_renamed` gets the names of all columns in the statement, and the name of a series.
-fn rename(statement: &mut Statement, is_renamed: fn(&BTreeSet<String>, &str) -> bool) {
     struct Names(BTreeSet<String>, bool);
     impl VisitorMut for Names {
         type Break = ();
@@ -67,8 +57,8 @@ fn rename(statement: &mut Statement, is_renamed: fn(&BTreeSet<String>, &str) -> 
             ControlFlow::Continue(())
         }
     }
-    struct Rename<F>(F);
-    impl<F: Fn(&str) -> bool> VisitorMut for Rename<F> {
+    struct Rename(BTreeSet<String>);
+    impl VisitorMut for Rename {
         type Break = ();
 
         fn pre_visit_table_factor(&mut self, table: &mut TableFactor) -> ControlFlow<()> {
@@ -77,7 +67,7 @@ fn rename(statement: &mut Statement, is_renamed: fn(&BTreeSet<String>, &str) -> 
                     table
                 && alias.as_ref().is_none_or(|it| it.columns.is_empty())
                 && let name = alias.as_ref().map_or(Ident::new(NAME), |it| it.name.clone())
-                && self.0(&crate::dialect::name(&name))
+                && (self.0.contains(&crate::dialect::name(&name)) || !self.0.contains(VALUE))
             {
                 let columns = vec![TableAliasColumnDef { name: name.clone(), data_type: None }];
                 *alias = Some(TableAlias { explicit: true, name, columns, at: None });
@@ -88,7 +78,7 @@ fn rename(statement: &mut Statement, is_renamed: fn(&BTreeSet<String>, &str) -> 
     let mut names = Names(BTreeSet::new(), false);
     visit(statement, &mut names);
     if names.1 {
-        visit(statement, &mut Rename(|table: &str| is_renamed(&names.0, table)));
+        visit(statement, &mut Rename(names.0));
     }
 }
 

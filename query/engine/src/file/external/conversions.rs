@@ -1,5 +1,6 @@
 //! Converts the values that `DataFusion` would truncate or replace when it reads Parquet or writes the files of a table.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 
 use datafusion::arrow::array::{ArrayRef, AsArray as _, StringArray, StructArray};
@@ -9,12 +10,13 @@ use datafusion::arrow::datatypes::{
     DataType, Field, FieldRef, Fields, Float64Type, Schema, SchemaRef,
 };
 use datafusion::arrow::util::display::array_value_to_string;
+use datafusion::common::config::ConfigOptions;
 use datafusion::common::parsers::CsvQuoteStyle;
 use datafusion::common::tree_node::{Transformed, TreeNode as _};
 use datafusion::common::{Result, exec_err};
 use datafusion::datasource::file_format::csv::CsvFormat;
 use datafusion::datasource::listing::ListingTable;
-use datafusion::logical_expr::{ScalarUDF, Signature, Volatility};
+use datafusion::logical_expr::{ColumnarValue, ScalarUDF, Signature, Volatility};
 use datafusion::physical_expr::expressions::Column;
 use datafusion::physical_expr::{PhysicalExpr, ScalarFunctionExpr};
 use datafusion::physical_expr_adapter::{
@@ -23,11 +25,11 @@ use datafusion::physical_expr_adapter::{
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::projection::ProjectionExec;
 
-use super::file_schema;
+use super::{ExternalTable, file_schema};
 use crate::function::{conversion, scalar_function};
 use crate::json;
 use crate::mixed::Classes;
-use crate::rules::{check_epoch, contains};
+use crate::rules::{check_epoch, contains, explicit_cast, in_zone, session_zone};
 use crate::time_text::instant_texts;
 
 type Plan = Arc<dyn ExecutionPlan>;
@@ -40,6 +42,7 @@ pub(super) const LINE: &str = "$line";
 pub(super) struct WithoutLoss {
     /// Whether the user has chosen the types. Otherwise no number or time may be rounded to them.
     pub(super) is_declared: bool,
+    pub(super) options: Arc<ConfigOptions>,
 }
 
 impl PhysicalExprAdapterFactory for WithoutLoss {
@@ -55,54 +58,87 @@ impl PhysicalExprAdapterFactory for WithoutLoss {
                 );
             }
         }
-        let casts =
-            DefaultPhysicalExprAdapterFactory.create(Arc::clone(&table), Arc::clone(&file))?;
-        Ok(Arc::new(CheckedCasts { casts, table, file }))
-    }
-}
-
-/// Checks the columns of one file before a cast rounds them.
-#[derive(Debug)]
-struct CheckedCasts {
-    casts: Arc<dyn PhysicalExprAdapter>,
-    table: SchemaRef,
-    file: SchemaRef,
-}
-
-impl PhysicalExprAdapter for CheckedCasts {
-    fn rewrite(&self, expr: Arc<dyn PhysicalExpr>) -> Result<Arc<dyn PhysicalExpr>> {
-        let checked = self.casts.rewrite(expr)?.transform_up(|expr| {
-            let name = expr.downcast_ref::<Column>().map(Column::name);
-            let field = |it: &Schema| it.field_with_name(name?).ok().cloned();
-            match (field(&self.file), field(&self.table)) {
-                // The call also keeps a comparison from being moved below a cast that rounds.
-                (Some(from), Some(to)) if needs_check(from.data_type(), to.data_type()) => {
-                    let (name, own) = (format!("whole {}", to.name()), from.data_type());
-                    let check = conversion(&name, [own.clone(), own.clone()], move |values| {
-                        if values.data_type().is_numeric() {
-                            check_epoch(values, to.data_type())?;
-                        }
-                        check_whole(values, &to).map(|()| Arc::clone(values))
-                    });
-                    call(check, vec![expr], &self.file).map(Transformed::yes)
-                }
-                _ => Ok(Transformed::no(expr)),
+        // The default adapter leaves the type of a column that we convert, because it sees that type in the table.
+        let (mut functions, mut fields) = (HashMap::new(), table.fields().to_vec());
+        for to in &mut fields {
+            if let Ok(from) = file.field_with_name(to.name())
+                && let Some(function) = self.conversion(from.data_type(), Arc::clone(to))?
+            {
+                let to = std::mem::replace(to, Arc::new(from.clone()));
+                functions.insert(to.name().clone(), (Arc::new(function), to));
             }
-        });
-        Ok(checked?.data)
+        }
+        let casts = DefaultPhysicalExprAdapterFactory.create(Schema::new(fields).into(), file)?;
+        Ok(Arc::new(Conversions { casts, functions }))
     }
 }
 
-/// Makes an `INSERT` fail for a null partition value, which `DataFusion` would write like 0 or an empty string.
-pub(super) fn reject_null_partitions(table: &ListingTable, rows: Plan) -> Result<Plan> {
+impl WithoutLoss {
+    /// Returns the conversion of a column, unless Arrow's cast is right. That may round a number, or read a time in the wrong unit or zone.
+    fn conversion(&self, from: &DataType, to: FieldRef) -> Result<Option<ScalarUDF>> {
+        let zoned = |own: &DataType| {
+            session_zone(&self.options).map_or_else(|| own.clone(), |it| in_zone(own, it))
+        };
+        let (name, types) =
+            (format!("convert {}", to.name()), [from.clone(), to.data_type().clone()]);
+        let has_times = contains(to.data_type(), DataType::is_temporal);
+        if from == to.data_type()
+            || !(has_times || from.is_temporal() || contains(from, has_places))
+        {
+            return Ok(None);
+        }
+        let mut steps = Vec::new();
+        if has_times && contains(from, |it| it.is_temporal() || it.is_string()) {
+            steps.push(explicit_cast(from, &zoned(from), &self.options)?);
+            steps.push(explicit_cast(&zoned(from), &zoned(to.data_type()), &self.options)?);
+        }
+        Ok(Some(conversion(&name, types, move |values| {
+            if values.data_type().is_numeric() {
+                check_epoch(values, to.data_type())?;
+            }
+            check_whole(values, &to)?;
+            let converted = steps.iter().try_fold(Arc::clone(values), |all, step| step(&all))?;
+            ColumnarValue::Array(converted).cast_to(to.data_type(), None)?.into_array(values.len())
+        })))
+    }
+}
+
+/// Adapts expressions to the columns of one file.
+#[derive(Debug)]
+struct Conversions {
+    casts: Arc<dyn PhysicalExprAdapter>,
+    /// The conversions that replace casts, with their results, by the name of the column.
+    functions: HashMap<String, (Arc<ScalarUDF>, FieldRef)>,
+}
+
+impl PhysicalExprAdapter for Conversions {
+    fn rewrite(&self, expr: Arc<dyn PhysicalExpr>) -> Result<Arc<dyn PhysicalExpr>> {
+        let converted = expr.transform_up(|expr| {
+            let found = expr.downcast_ref::<Column>().and_then(|it| self.functions.get(it.name()));
+            let Some((function, result)) = found.cloned() else { return Ok(Transformed::no(expr)) };
+            let name = function.name().to_owned();
+            let call = ScalarFunctionExpr::new(&name, function, vec![expr], result, Arc::default());
+            Ok(Transformed::yes(Arc::new(call) as _))
+        });
+        self.casts.rewrite(converted?.data)
+    }
+}
+
+/// Makes an `INSERT` fail for a null in a `NOT NULL` column, or in a partition, which `DataFusion` would write like 0 or an empty string.
+pub(super) fn reject_nulls(table: &ExternalTable, rows: Plan) -> Result<Plan> {
     convert_columns(rows, |field| {
-        let (name, own) = (field.name().clone(), field.data_type());
-        let is_partition = table.options().table_partition_cols.iter().any(|it| it.0 == name);
-        is_partition.then(|| conversion(&format!("writable {name}"), [own.clone(), own.clone()], move |values| {
+        let (name, own) = (field.name(), field.data_type());
+        let error = if table.files.options().table_partition_cols.iter().any(|it| it.0 == *name) {
+            format!(
+                "INSERT cannot write null to the partition column `{name}`\nuse a value that stands for null, or write all rows to another directory with COPY"
+            )
+        } else {
+            table.schema.field_with_name(name).ok().filter(|it| !it.is_nullable())?;
+            format!("the column `{name}` cannot be null")
+        };
+        Some(conversion(&format!("writable {name}"), [own.clone(), own.clone()], move |values| {
             if values.logical_null_count() > 0 {
-                return exec_err!(
-                    "INSERT cannot write null to the partition column `{name}`\nuse a value that stands for null, or write all rows to another directory with COPY"
-                );
+                return exec_err!("{error}");
             }
             Ok(Arc::clone(values))
         }))
@@ -127,11 +163,6 @@ pub(super) fn as_json_lines(fields: &Fields, rows: Plan) -> Result<Plan> {
     let classes = classes.mixed_as_json();
     let signature = Signature::variadic_any(Volatility::Immutable);
     let encode = scalar_function("json_line", signature, Some(DataType::Utf8), move |values| {
-        let is_missing =
-            |it: &(&FieldRef, &ArrayRef)| !it.0.is_nullable() && it.1.logical_null_count() > 0;
-        if let Some((field, _)) = names.iter().zip(values).find(is_missing) {
-            return exec_err!("the column `{}` cannot be null", field.name());
-        }
         let members = names.iter().map(|it| it.name().as_str()).zip(values.iter().cloned());
         let objects: ArrayRef = Arc::new(StructArray::try_from(members.collect::<Vec<_>>())?);
         Ok(Arc::new(json::encode(&objects, &classes)?))
@@ -190,14 +221,6 @@ fn call(
 
 fn has_places(number: &DataType) -> bool {
     number.is_floating() || number.is_decimal()
-}
-
-/// Returns whether a cast may round a value, or read a number in the wrong unit of time.
-fn needs_check(from: &DataType, to: &DataType) -> bool {
-    from != to
-        && (contains(from, has_places)
-            || from.is_temporal()
-            || from.is_numeric() && to.is_temporal())
 }
 
 fn check_whole(values: &ArrayRef, to: &Field) -> Result<()> {

@@ -159,7 +159,8 @@ impl Trace {
         };
         let value = key.cloned().or_else(|| source(&column, node)).unwrap_or_default();
         let mut inputs = Inputs::of(node, self);
-        let Some(text) = inputs.text(&value, purpose)? else { return Ok(None) };
+        let text = inputs.text(&value, purpose)?.filter(|it| *it != value);
+        let Some(text) = text else { return Ok(None) };
         let plans = inputs.plans;
         let (input, name) = (Arc::new(plans[0].clone()), self.new_name());
         let with = |all: &[Expr], text: Expr| [all, &[text.alias(&name)]].concat();
