@@ -33,6 +33,7 @@ use crate::limits::{EXPORT_BLOCK_BYTES, RENAME_BYTES_MAX};
 use crate::padded::Form;
 use crate::session::{Session, Sink, Stopped};
 use crate::tensors::{Budget, SAFETENSORS, ZARR};
+pub(crate) use columns::parquet_type;
 pub use columns::with_unique_names;
 use format::Compression;
 pub(crate) use format::ExportFormat;

@@ -62,7 +62,7 @@ pub(crate) struct Files {
 }
 
 /// The extensions of the formats that `DataFusion` reads.
-const BINARY: [&str; 6] = ["parquet", "parq", "arrow", "feather", "ipc", "arrows"];
+const BINARY: [&str; 7] = ["parquet", "parq", "pq", "arrow", "feather", "ipc", "arrows"];
 
 /// The extensions of text files.
 const TEXT: [&str; 9] = ["csv", "tsv", "tab", "txt", "json", "ndjson", "jsonl", "gz", "zst"];
@@ -106,7 +106,19 @@ impl Files {
         };
         // A directory of tables can also contain other files, such as a README.
         if !is_pattern(name) && locations.iter().any(is_table) {
-            locations.retain(is_table);
+            let has_binary =
+                locations.iter().any(|it| BINARY.contains(&&*extension(&it.to_string())));
+            let may_be_parquet =
+                |it: &FileLocation| has_binary && extension(&it.to_string()).is_empty();
+            let others = locations.extract_if(.., |it| !is_table(it) && !may_be_parquet(it));
+            let others: Vec<_> = others.map(|it| it.to_string()).collect();
+            // Numbered files, such as `part-0` and `app.json.1`, are likely to be data.
+            let is_numbered =
+                |it: &&String| it.rsplit('/').take(1).any(|it| it.contains(char::is_numeric));
+            let warning = others.iter().find(is_numbered).map(|it| {
+                format!("{it} is not read, because its name does not end with a format; a pattern with * reads it")
+            });
+            warnings.change(|all| all.extend(warning));
         }
         let first = locations.first().map(ToString::to_string).unwrap_or_default();
         if extension(&first) == "parquet" && !is_pattern(name) {

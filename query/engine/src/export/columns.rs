@@ -21,7 +21,7 @@ use crate::function::{conversion, scalar_function};
 use crate::interval::intervals_as_durations;
 use crate::mixed::Classes;
 use crate::padded::{self, Form};
-use crate::rules::result_classes;
+use crate::rules::{replace_scalars, result_classes};
 use crate::time_text::has_transitions;
 use crate::{json, to_char};
 
@@ -202,16 +202,29 @@ pub(super) fn rows_as_json(copy: &mut CopyTo) -> Result<()> {
     project(copy, columns)
 }
 
+/// Replaces the times that Parquet has no type for. Other programs would read them as integers.
+pub(crate) fn parquet_type(own: &DataType) -> DataType {
+    use TimeUnit::{Millisecond, Second};
+    replace_scalars(own, &|it| match it {
+        DataType::Timestamp(Second, zone) => Some(DataType::Timestamp(Millisecond, zone.clone())),
+        DataType::Time32(Second) => Some(DataType::Time32(Millisecond)),
+        DataType::Date64 => Some(DataType::Date32),
+        _ => None,
+    })
+}
+
 /// Converts the columns of a Parquet file.
 pub(super) fn for_parquet(copy: &mut CopyTo) -> Result<()> {
     let types =
         [DataType::Interval(IntervalUnit::MonthDayNano), DataType::Duration(TimeUnit::Nanosecond)];
     let convert = conversion("duration", types.clone(), intervals_as_durations);
     let columns = copy.input.schema().iter().map(|column @ (table, field)| {
-        if *field.data_type() != types[0] {
-            return column.into();
-        }
-        convert.call(vec![column.into()]).alias_qualified(table.cloned(), field.name())
+        let value = match (field.data_type(), parquet_type(field.data_type())) {
+            (own, _) if *own == types[0] => convert.call(vec![column.into()]),
+            (own, stored) if *own != stored => cast(column.into(), stored),
+            _ => return column.into(),
+        };
+        value.alias_qualified(table.cloned(), field.name())
     });
     project(copy, columns.collect())?;
     Form::Arrow.plan(&mut copy.input)

@@ -10,7 +10,7 @@ const OTHER_UNIT: &str = "use TIMESTAMP(6) for a time after 2261; for a number t
 const LARGER_INTEGERS: &str = "use CAST(… AS DECIMAL(38, 0)) to compute with larger integers";
 
 /// The parts of a message, in lower case, and its hint. The first entry whose parts all occur applies.
-const HINTS: [(&[&str], &str); 24] = [
+const HINTS: [(&[&str], &str); 25] = [
     (
         &["unable to cast to date32"],
         "a value is not a date: use TRY_CAST(… AS DATE), which reads more forms",
@@ -34,6 +34,7 @@ const HINTS: [(&[&str], &str); 24] = [
         &["cannot access field", "type utf8"],
         "in `a.b`, the table `a` has no column `b`, and its column `a` is text; for a JSON field, write a['b']",
     ),
+    (&["unnest should be rewritten"], "give the `unnest` an alias, and sort by that name"),
     (&["cannot infer common", "int64", "timestamp"], CAST_NUMBER),
     (&["non-boolean predicate", "utf8"], CAST_TEXT),
     (&["overflow happened"], LARGER_INTEGERS),

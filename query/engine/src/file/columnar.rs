@@ -15,8 +15,8 @@ use datafusion::datasource::listing::{
 use datafusion::datasource::{TableProvider, ViewTable, provider_as_source};
 use datafusion::execution::SessionState;
 use datafusion::logical_expr::{LogicalPlanBuilder, cast, ident};
-use futures_util::TryStreamExt as _;
 use futures_util::future::try_join_all;
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt as _};
 
 use super::location::{FileLocation, is_pattern};
@@ -31,8 +31,10 @@ pub(super) async fn table(
     files: &[FileLocation],
     state: &SessionState,
 ) -> Result<Option<Arc<dyn TableProvider>>> {
-    let Some(format) = files.iter().find_map(format_of) else { return Ok(None) };
-    let files: Vec<_> = files.iter().filter(|it| format_of(it) == Some(format)).collect();
+    let formats: Vec<_> = stream::iter(files).then(format_of).collect().await;
+    let Some(&format) = formats.iter().flatten().next() else { return Ok(None) };
+    let files = files.iter().zip(formats).filter(|it| it.1 == Some(format));
+    let files: Vec<_> = files.map(|it| it.0).collect();
     let listing = Listing::new(name, &files, state).await?;
     if listing.objects.is_empty() {
         return exec_err!("{name} is empty");
@@ -180,9 +182,16 @@ pub(super) fn with_plain_encoding(field: &FieldRef) -> FieldRef {
     Arc::new((**field).clone().with_data_type(plain(field.data_type())))
 }
 
-fn format_of(file: &FileLocation) -> Option<&'static str> {
+async fn format_of(file: &FileLocation) -> Option<&'static str> {
     let extension = extension(&file.to_string());
-    let format = if extension.starts_with("parq") { "parquet" } else { "arrow" };
+    // Hive and Athena write Parquet files without an extension.
+    if extension.is_empty() {
+        let end = file.size().await.ok()??;
+        let marks =
+            [file.read(0..end.min(4)).await.ok()?, file.read(end.checked_sub(4)?..end).await.ok()?];
+        return (marks == [b"PAR1"; 2]).then_some("parquet");
+    }
+    let format = if extension.starts_with('p') { "parquet" } else { "arrow" };
     BINARY.contains(&&*extension).then_some(format)
 }
 

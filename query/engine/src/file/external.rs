@@ -38,7 +38,9 @@ use super::location::delta_warning;
 use crate::function::bind;
 use crate::stores::is_url;
 use columns::Columns;
-use conversions::{WithoutLoss, as_json_lines, escape_texts, format_instants, reject_nulls};
+use conversions::{
+    WithoutLoss, as_json_lines, escape_texts, reject_nulls, store_times, without_partial_bounds,
+};
 use hidden::without_hidden_files;
 pub(crate) use inserts::InsertTarget;
 pub(crate) use listings::check_files;
@@ -163,7 +165,8 @@ impl TableProvider for ExternalTable {
         if self.is_declared && self.schema.fields().iter().any(is_time) {
             state.to_mut().config_mut().options_mut().execution.collect_statistics = false;
         }
-        self.converting(&*state)?.scan(&*state, projection, &filters, limit).await
+        let scan = self.converting(&*state)?.scan(&*state, projection, &filters, limit).await?;
+        Ok(without_partial_bounds(scan))
     }
 
     async fn insert_into(
@@ -173,7 +176,7 @@ impl TableProvider for ExternalTable {
         operation: InsertOp,
     ) -> Result<Arc<dyn ExecutionPlan>> {
         let rows = escape_texts(&self.files, reject_nulls(self, rows)?)?;
-        let mut rows = format_instants(&self.files, rows)?;
+        let mut rows = store_times(&self.files, rows)?;
         if let Some(Layout { csv: None, columns, .. }) = &self.layout {
             rows = as_json_lines(columns, rows)?;
         }

@@ -373,7 +373,7 @@ fn narrowed(value: Expr, schema: &DFSchema) -> Expr {
 }
 
 /// Returns whether an interval is a constant whose time of day is a multiple of a unit.
-fn is_multiple(interval: &Expr, unit_ns: i64) -> bool {
+pub(super) fn is_multiple(interval: &Expr, unit_ns: i64) -> bool {
     match interval {
         Expr::Literal(value, _) => matches!(
             value.cast_to(&DataType::Interval(IntervalUnit::MonthDayNano)),

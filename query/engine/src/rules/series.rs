@@ -21,8 +21,9 @@ use datafusion::logical_expr::{
 use datafusion::optimizer::Analyzer;
 use datafusion::sql::sqlparser::ast::{FunctionArg, FunctionArgExpr, TableFactor};
 
+use super::arithmetic::is_multiple;
 use super::compute_exactly;
-use super::final_types::implicit;
+use super::final_types::{implicit, whole_days};
 use super::local_times::{add, changing_zone};
 use super::numbers::INTERVAL;
 use crate::function::scalar_function;
@@ -55,7 +56,7 @@ pub(super) fn plan(
             _ => value,
         });
     }
-    unify_bounds(&mut arguments, &schema);
+    unify_bounds(&mut arguments, &schema, false);
     let rows = series_rows(name, &table.to_string(), arguments, context)?;
     rows.alias(TableReference::bare(format!("{name}{suffix}")))?.build().map(Some)
 }
@@ -153,13 +154,31 @@ fn append_times(
     Ok(())
 }
 
-/// Gives the bounds of a series one type, if one is a timestamp. If one is an instant, the other is read in the session's zone.
-pub(super) fn unify_bounds(arguments: &mut [Expr], schema: &DFSchema) {
+/// Gives the bounds of a series of times one type. If one is an instant, the other is read in the session's zone. They are dates only if
+/// `allows_dates`, and if neither they nor the step have a time of day.
+pub(super) fn unify_bounds(arguments: &mut [Expr], schema: &DFSchema, allows_dates: bool) {
     let zones = arguments.iter().filter_map(|it| match it.get_type(schema) {
         Ok(DataType::Timestamp(_, zone)) => Some(zone),
         _ => None,
     });
-    let Some(zone) = zones.reduce(Option::or) else { return };
+    let zone = match (zones.reduce(Option::or), &mut *arguments) {
+        (Some(zone), _) => zone,
+        (None, [bounds @ .., step])
+            if matches!(step.get_type(schema), Ok(DataType::Interval(_))) =>
+        {
+            // Only zero is a multiple of this unit. A series of dates would ignore even 24 hours.
+            if allows_dates && is_multiple(step, i64::MAX) {
+                let is_text = |it: &&mut Expr| it.get_type(schema).is_ok_and(|it| it.is_string());
+                bounds
+                    .iter_mut()
+                    .filter(is_text)
+                    .for_each(|it| *it = whole_days(std::mem::take(it)));
+                return;
+            }
+            None
+        }
+        _ => return,
+    };
     for (at, value) in arguments.iter_mut().enumerate() {
         let to =
             if at < 2 { DataType::Timestamp(TimeUnit::Nanosecond, zone.clone()) } else { INTERVAL };

@@ -167,7 +167,7 @@ impl Session {
         let is_on_tables = matches!(rewrite, Some(StatementRewrite(Some(_))));
         rules::resolve_shadowing_aliases(&mut statement, &state);
         if !is_on_tables {
-            rules::name_columns_by_aliases(&mut statement);
+            rules::name_columns_by_aliases(&mut statement, |it| self.warn(it));
             rules::name_shared_items(&mut statement);
             visit(&mut statement, &mut rules::NormalizeIntervals);
             for warning in Box::pin(bind_names(&state, &mut statement)).await? {

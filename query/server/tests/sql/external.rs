@@ -460,3 +460,40 @@ fn a_partition_column_can_have_quotes() {
         assert_eq!(found, "id,Year\n1,2024\n");
     }
 }
+
+#[test]
+fn declared_columns_of_parquet_account_for_every_file() {
+    let late = "TIMESTAMP '2024-01-01 23:59:59.999999'::TIMESTAMP(6)";
+    for (first, second, declared, query, expected) in [
+        ("1", "7.7::DOUBLE", "BIGINT", "max(v)", "not an integer"),
+        ("1::INT", "7::BIGINT", "BIGINT", "max(v)", "x\n7\n"),
+        (late, late, "TIMESTAMP(3)", "max(v)", "23:59:59.999\n"),
+        ("{userId: 1}", "{userid: 2}", "STRUCT<userid INT>", "count(v)", "also have `v.userId`"),
+        ("{a: 1}", "{b: 2}", "STRUCT<a INT, b INT, c INT>", "count(v)", "the column `v.c`"),
+    ] {
+        let mut local = Local::new();
+        let found = local.csv(&format!(
+            "COPY (SELECT {first} AS v) TO '@/d/a.parquet'; COPY (SELECT {second} AS v) TO '@/d/b.parquet';
+             CREATE EXTERNAL TABLE t (v {declared}) STORED AS PARQUET LOCATION '@/d/'; SELECT {query} AS x FROM t"
+        )) + &local.warnings();
+        assert!(found.contains(expected), "{declared}: {found}");
+    }
+}
+
+#[test]
+fn a_file_without_an_extension_is_not_omitted_silently() {
+    let mut local = Local::new();
+    local.csv("COPY (SELECT 1 AS n) TO '@/d/a.parquet'");
+    fs::copy(local.path("d/a.parquet"), local.path("d/000000_0")).unwrap();
+    local.write("d/NOTES", "PAR1 is the mark of Parquet");
+    assert_eq!(local.csv("SELECT sum(n) AS n FROM '@/d/'"), "n\n2\n");
+    assert_eq!(local.csv("SELECT n FROM '@/d/000000_0'"), "n\n1\n");
+    local.csv("CREATE EXTERNAL TABLE t STORED AS PARQUET LOCATION '@/d/'; FROM t");
+    assert!(local.warnings().contains("is not read"));
+    fs::create_dir(local.path("j")).unwrap();
+    for name in ["j/README", "j/app.json", "j/app.json.1"] {
+        local.write(name, "{\"n\":1}");
+    }
+    assert_eq!(local.csv("SELECT sum(n) AS n FROM '@/j/'"), "n\n1\n");
+    assert!(local.warnings().contains("app.json.1 is not read"));
+}

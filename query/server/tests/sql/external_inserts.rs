@@ -185,3 +185,17 @@ fn a_null_in_a_required_column_is_an_error_that_names_it() {
         assert!(found.contains("the column `n` cannot be null"), "{found}");
     }
 }
+
+#[test]
+fn seconds_and_days_are_written_with_the_types_of_parquet() {
+    let (mut local, types) =
+        (Local::new(), "SELECT DISTINCT arrow_typeof(t) AS t, arrow_typeof(d) AS d FROM");
+    let row = "SELECT from_unixtime(1704103200) AS t, arrow_cast(DATE '2024-01-02', 'Date64') AS d";
+    let found = local.csv(&format!("COPY ({row}) TO '@/a.parquet'; {types} '@/a.parquet'"));
+    assert!(found.contains("Timestamp(ms") && found.ends_with("Date32\n"), "{found}");
+    let found = local.csv(&format!(
+        "CREATE EXTERNAL TABLE e (t TIMESTAMP(0), d DATE) STORED AS PARQUET LOCATION '@/d/'; INSERT INTO e {row}; {types} '@/d/'"
+    ));
+    assert_eq!(found, "t,d\nTimestamp(ms),Date32\n");
+    assert_eq!(local.csv("FROM e"), "t,d\n2024-01-01T10:00:00,2024-01-02\n");
+}

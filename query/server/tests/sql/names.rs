@@ -122,6 +122,10 @@ fn the_alias_of_a_series_or_an_unnest_names_its_column() {
         ("SELECT k FROM (SELECT {ks: [id]} AS s FROM p) t, unnest(t.s.ks) k ORDER BY k", "1 2"),
         ("SELECT id, id.value FROM p, range(1) id ORDER BY 1", "1,0 2,0"),
         ("SELECT value FROM (SELECT * FROM range(1) g)", "0"),
+        (", w AS (FROM unnest([2]) id) SELECT id FROM p WHERE id IN (SELECT id FROM w)", "2"),
+        (", w AS (FROM range(2) id) SELECT id FROM p WHERE id IN (SELECT id FROM w)", "1"),
+        ("SELECT g AS value FROM range(2) g ORDER BY value", "0 1"),
+        ("SELECT (SELECT count(value) FROM range(5) WHERE value = g) FROM range(1, 2) g", "1"),
     ] {
         assert_eq!(run(query).0, expected, "{query}");
     }
@@ -147,6 +151,7 @@ fn a_doubtful_name_causes_a_warning() {
         (r#"SELECT -id AS id FROM q ORDER BY "ID""#, "-2 -3", "not the selected column"),
         ("SELECT *, -v AS id FROM q ORDER BY ID", "2,20,-20 3,30,-30", "not the selected column"),
         ("SELECT sum(id) FROM p, q", "6", "are different columns"),
+        ("SELECT max(id + value) FROM (SELECT id FROM p) s, range(2) id", "3", "AS id(id)"),
         (r#"SELECT id FROM p WHERE EXISTS (SELECT 1 FROM q WHERE "id" = 1)"#, "1", "outer query"),
         ("SELECT sum(id) FROM (SELECT * FROM p, q)", "6", "are different columns"),
         ("SELECT sum(id) FROM (SELECT * FROM p, q) s", "6", "are different columns"),

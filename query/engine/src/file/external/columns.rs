@@ -16,6 +16,7 @@ use crate::file::is_json_number;
 use crate::file::layout::Layout;
 use crate::file::location::FileLocation;
 use crate::mixed::{Classes, TextClass, is_timestamp};
+use crate::rules::{element, with_element};
 
 /// The columns of a table.
 pub(super) struct Columns {
@@ -77,20 +78,7 @@ impl Columns {
             };
             let found = found.unwrap_or_default();
             all.stored = respelled(&all.stored, &found)?;
-            let is_other_spelling = |it: &&FieldRef| {
-                named(&all.stored, it.name()).is_none()
-                    && all.stored.iter().any(|own| own.name().eq_ignore_ascii_case(it.name()))
-            };
-            all.warnings.extend(found.iter().filter(is_other_spelling).map(|it| {
-                format!("the files also have `{}`, which is another column: declare it in double quotes", it.name())
-            }));
-            let unknown = all
-                .stored
-                .iter()
-                .filter(|it| !found.is_empty() && named(&found, it.name()).is_none());
-            all.warnings.extend(unknown.map(|it| {
-                format!("no file had the column `{}` when its table was created", it.name())
-            }));
+            unmatched(&all.stored, &found, "", &mut all.warnings);
         }
         Ok(all)
     }
@@ -177,22 +165,66 @@ fn respelled_type(declared: &DataType, found: &DataType) -> Result<DataType> {
     })
 }
 
+/// Warns of the declared columns and fields that the files lack, or also have in another letter case. `parent` is their path.
+fn unmatched(declared: &[FieldRef], found: &[FieldRef], parent: &str, warnings: &mut Vec<String>) {
+    for field in declared.iter().filter(|_| !found.is_empty()) {
+        let is_alike = |it: &&FieldRef| {
+            named(declared, it.name()).is_none() && it.name().eq_ignore_ascii_case(field.name())
+        };
+        warnings.extend(found.iter().filter(is_alike).map(|it| {
+            format!("the files also have `{parent}{}`, which is another column: declare it in double quotes", it.name())
+        }));
+        let path = format!("{parent}{}", field.name());
+        match (
+            element(field.data_type()),
+            named(found, field.name()).map(|it| element(it.data_type())),
+        ) {
+            (_, None) => {
+                warnings
+                    .push(format!("no file had the column `{path}` when its table was created"));
+            }
+            (DataType::Struct(fields), Some(DataType::Struct(own))) => {
+                unmatched(fields, own, &format!("{path}."), warnings);
+            }
+            _ => {}
+        }
+    }
+}
+
 /// Returns the value in a directory such as `month=01` above a file.
 fn partition_value(file: &FileLocation, column: &str) -> Option<String> {
     let path = file.to_string();
     path.split('/').find_map(|it| it.strip_prefix(column)?.strip_prefix('=')).map(str::to_owned)
 }
 
-/// Returns the columns of a table's Parquet files. Of those with one name, it has the first.
+/// Returns the columns of a table's Parquet files. Of those with one name, it has the first, with the fields of all structs.
 async fn parquet_columns(table: &ListingTable, state: &dyn Session) -> Result<Vec<FieldRef>> {
     let ((store, objects), mut columns) =
         (all_objects(table, state).await?, Vec::<FieldRef>::new());
     for file in objects.chunks(1) {
-        for field in table.options().format.infer_schema(state, &store, file).await?.fields() {
-            columns.extend(named(&columns, field.name()).is_none().then(|| Arc::clone(field)));
-        }
+        add_fields(
+            &mut columns,
+            table.options().format.infer_schema(state, &store, file).await?.fields(),
+        );
     }
     Ok(columns)
+}
+
+fn add_fields(all: &mut Vec<FieldRef>, fields: &[FieldRef]) {
+    for field in fields {
+        let Some(known) = all.iter_mut().find(|it| it.name() == field.name()) else {
+            all.push(Arc::clone(field));
+            continue;
+        };
+        if let (DataType::Struct(parts), DataType::Struct(more)) =
+            (element(known.data_type()), element(field.data_type()))
+        {
+            let mut parts = parts.to_vec();
+            add_fields(&mut parts, more);
+            *known =
+                with_type(known, with_element(known.data_type(), &DataType::Struct(parts.into())));
+        }
+    }
 }
 
 /// Returns the files of a table, which are all in one store.

@@ -7,15 +7,17 @@ use datafusion::arrow::array::{ArrayRef, AsArray as _, StringArray, StructArray}
 use datafusion::arrow::compute::cast;
 use datafusion::arrow::compute::kernels::numeric::sub;
 use datafusion::arrow::datatypes::{
-    DataType, Field, FieldRef, Fields, Float64Type, Schema, SchemaRef,
+    DataType, Field, FieldRef, Fields, Float64Type, Schema, SchemaRef, TimeUnit,
 };
 use datafusion::arrow::util::display::array_value_to_string;
 use datafusion::common::config::ConfigOptions;
 use datafusion::common::parsers::CsvQuoteStyle;
 use datafusion::common::tree_node::{Transformed, TreeNode as _};
-use datafusion::common::{Result, exec_err};
+use datafusion::common::{Result, ScalarValue, exec_err};
 use datafusion::datasource::file_format::csv::CsvFormat;
 use datafusion::datasource::listing::ListingTable;
+use datafusion::datasource::physical_plan::{FileGroup, FileScanConfig, FileScanConfigBuilder};
+use datafusion::datasource::source::DataSourceExec;
 use datafusion::logical_expr::{ColumnarValue, ScalarUDF, Signature, Volatility};
 use datafusion::physical_expr::expressions::Column;
 use datafusion::physical_expr::{PhysicalExpr, ScalarFunctionExpr};
@@ -26,10 +28,11 @@ use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::projection::ProjectionExec;
 
 use super::{ExternalTable, file_schema};
+use crate::export::parquet_type;
 use crate::function::{conversion, scalar_function};
 use crate::json;
 use crate::mixed::Classes;
-use crate::rules::{check_epoch, contains, explicit_cast, in_zone, session_zone};
+use crate::rules::{check_epoch, contains, explicit_cast, in_zone, replace_scalars, session_zone};
 use crate::time_text::instant_texts;
 
 type Plan = Arc<dyn ExecutionPlan>;
@@ -51,6 +54,7 @@ impl PhysicalExprAdapterFactory for WithoutLoss {
             let (name, from) = (field.name(), field.data_type());
             if let Ok(to) = table.field_with_name(name).map(Field::data_type)
                 && from != to
+                && *from != parquet_type(to)
                 && (has_places(from) || from.is_temporal())
             {
                 return exec_err!(
@@ -89,8 +93,15 @@ impl WithoutLoss {
         }
         let mut steps = Vec::new();
         if has_times && contains(from, |it| it.is_temporal() || it.is_string()) {
+            // `CAST` would round to a lower precision, whereas the last step truncates.
+            let precise = replace_scalars(to.data_type(), &|it| match it {
+                DataType::Timestamp(unit, zone) => {
+                    Some(DataType::Timestamp(TimeUnit::Microsecond.max(*unit), zone.clone()))
+                }
+                _ => None,
+            });
             steps.push(explicit_cast(from, &zoned(from), &self.options)?);
-            steps.push(explicit_cast(&zoned(from), &zoned(to.data_type()), &self.options)?);
+            steps.push(explicit_cast(&zoned(from), &zoned(&precise), &self.options)?);
         }
         Ok(Some(conversion(&name, types, move |values| {
             if values.data_type().is_numeric() {
@@ -124,6 +135,25 @@ impl PhysicalExprAdapter for Conversions {
     }
 }
 
+/// Keeps `min` and `max` from using the statistics of a scan if they lack a file, whose column has another type.
+pub(super) fn without_partial_bounds(scan: Plan) -> Plan {
+    let source = scan.downcast_ref::<DataSourceExec>().map(DataSourceExec::data_source);
+    let Some(config) = source.and_then(|it| it.downcast_ref::<FileScanConfig>()) else {
+        return scan;
+    };
+    let files = config.file_groups.iter().flat_map(FileGroup::iter);
+    let mut statistics = config.statistics();
+    for file in files.filter_map(|it| it.statistics.as_ref()) {
+        for (own, all) in file.column_statistics.iter().zip(&mut statistics.column_statistics) {
+            if own.max_value.get_value().is_some_and(ScalarValue::is_null) {
+                *all = all.clone().to_inexact();
+            }
+        }
+    }
+    let config = FileScanConfigBuilder::from(config.clone()).with_statistics(statistics);
+    DataSourceExec::from_data_source(config.build())
+}
+
 /// Makes an `INSERT` fail for a null in a `NOT NULL` column, or in a partition, which `DataFusion` would write like 0 or an empty string.
 pub(super) fn reject_nulls(table: &ExternalTable, rows: Plan) -> Result<Plan> {
     convert_columns(rows, |field| {
@@ -145,14 +175,18 @@ pub(super) fn reject_nulls(table: &ExternalTable, rows: Plan) -> Result<Plan> {
     })
 }
 
-/// Formats the instants of an `INSERT` that the table stores as text.
-pub(super) fn format_instants(table: &ListingTable, rows: Plan) -> Result<Plan> {
+/// Converts the times of an `INSERT` that the files store with another type.
+pub(super) fn store_times(table: &ListingTable, rows: Plan) -> Result<Plan> {
     let stored = file_schema(table);
     convert_columns(rows, |field| {
         let (from, to) =
             (field.data_type(), stored.field_with_name(field.name()).ok()?.data_type());
-        (from.is_temporal() && to.is_string())
-            .then(|| conversion("instant_text", [from.clone(), to.clone()], instant_texts))
+        let (types, to) = ([from.clone(), to.clone()], to.clone());
+        (contains(from, DataType::is_temporal) && *from != to).then(|| {
+            conversion("stored_time", types, move |it| {
+                if to.is_string() { instant_texts(it) } else { Ok(cast(it, &to)?) }
+            })
+        })
     })
 }
 

@@ -12,6 +12,7 @@ use datafusion::datasource::listing::{ListingTable, ListingTableConfig, ListingT
 
 use super::conversions::LINE;
 use super::{ExternalTable, default_pattern, file_schema};
+use crate::export::parquet_type;
 use crate::file::layout::Layout;
 use crate::mixed::Classes;
 
@@ -62,14 +63,18 @@ impl<'a> InsertTarget<'a> {
                 "INSERT ends each row with a line break, so its table cannot have another terminator"
             );
         }
-        // The writer would round an offset that has seconds, so it gets the text of instants.
-        if csv.is_some_and(|it| it.timestamp_tz_format.is_none()) {
-            let fields = stored.fields().iter().map(|it| match it.data_type() {
-                DataType::Timestamp(_, Some(_)) => Field::clone(it).with_data_type(DataType::Utf8),
-                _ => Field::clone(it),
-            });
-            stored = Schema::new(fields.collect::<Vec<_>>());
-        }
+        let stored_type = |own: &DataType| match own {
+            _ if options.format.get_ext() == "parquet" => parquet_type(own),
+            // The writer would round an offset that has seconds.
+            DataType::Timestamp(_, Some(_))
+                if csv.is_some_and(|it| it.timestamp_tz_format.is_none()) =>
+            {
+                DataType::Utf8
+            }
+            _ => own.clone(),
+        };
+        let retyped = |it: &FieldRef| Field::clone(it).with_data_type(stored_type(it.data_type()));
+        stored.fields = stored.fields.iter().map(retyped).collect();
         // A row that starts with the comment character would be skipped, and only quoted cells have escapes.
         if let Some(csv) = csv
             && csv.comment.or(csv.escape).is_some()

@@ -96,7 +96,9 @@ async fn check_omitted(
             return exec_err!(
                 "an external table cannot read {name}, because its pattern spans directories\nquery the pattern as a path in single quotes"
             );
-        } else if is_wanted {
+        } else if is_wanted
+            || pattern.is_none() && matches!(&*format_extension(&name), "" | "pq" | "parq")
+        {
             let reason = match path.rsplit('/').skip(1).all(|it| it.contains('=')) {
                 _ if is_outside => "it is not in the directory of a partition".to_owned(),
                 true => format!(
