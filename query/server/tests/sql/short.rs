@@ -21,6 +21,8 @@ fn serve(shop: &Shop) -> Program {
 /// Starts a query that runs until its client disconnects, and as many more as can wait.
 fn fill_queue(program: &Program) -> Vec<TcpStream> {
     let endless = "SELECT max(value) FROM generate_series(1, 1000000000000000)";
+    // A query that has sent its result may still have its place, which would later be free.
+    program.wait_for_queries(0);
     let send = |_| program.send("POST /sql", "Content-Type: application/sql\r\n", endless);
     let clients = (0..=WAITING_MAX).map(send).collect();
     program.wait_for_queries(WAITING_MAX + 1);
