@@ -5,7 +5,8 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use datafusion::arrow::array::{
-    Array, ArrayRef, AsArray as _, MapArray, StringArray, StringBuilder, StructArray,
+    Array, ArrayRef, AsArray as _, LargeStringArray, MapArray, StringArray, StringBuilder,
+    StructArray,
 };
 use datafusion::arrow::compute::cast;
 use datafusion::arrow::datatypes::{DataType, Field, FieldRef, Float64Type, Int64Type};
@@ -91,7 +92,10 @@ impl EncoderFactory for MixedEncoders {
             {
                 convert
             }
-            DataType::Map(..) if Classes::of(field) != Classes::default() => {
+            DataType::Map(..)
+                if Classes::of(field) != Classes::default()
+                    || array.as_map().values().logical_null_count() > 0 =>
+            {
                 let maps = with_encoded_values(array.as_map(), &Classes::of(field))?;
                 let texts = encode(&maps, &Classes::default())?;
                 let encoder = TextEncoder { texts, is_number: false, is_json: true };
@@ -104,12 +108,14 @@ impl EncoderFactory for MixedEncoders {
     }
 }
 
-/// Converts the values of maps to `jsonb`, because Arrow does not pass their field to their encoder.
+/// Converts the values of maps to `jsonb`, because Arrow does not pass their field to their encoder, and omits nulls.
 fn with_encoded_values(maps: &MapArray, classes: &Classes) -> Result<ArrayRef, ArrowError> {
     let (field, offsets, entries, nulls, is_sorted) = maps.clone().into_parts();
     let (fields, mut columns, _) = entries.into_parts();
     let name = fields[1].name();
-    columns[1] = cast(&encode(&columns[1], &classes.field(name))?, &JSONB)?;
+    let texts = encode(&columns[1], &classes.field(name))?;
+    let texts = texts.iter().map(|it| Some(it.unwrap_or("null")));
+    columns[1] = Arc::new(texts.collect::<LargeStringArray>());
     let fields = vec![Arc::clone(&fields[0]), Field::new(name, JSONB, true).into()];
     let entries = StructArray::try_new(fields.into(), columns, None)?;
     let field = Field::clone(&field).with_data_type(entries.data_type().clone());

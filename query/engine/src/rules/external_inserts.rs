@@ -29,6 +29,9 @@ pub(crate) fn keep_inserted(plan: &mut LogicalPlan, warn: &dyn Fn(String)) -> Re
     else {
         return Ok(());
     };
+    if table.schema().fields().iter().any(|it| *it.data_type() == DataType::FixedSizeBinary(16)) {
+        warn("a UUID is written as 16 bytes, so other programs may no longer read its column as UUIDs".to_owned());
+    }
     let Projection { expr: values, input, .. } = columns;
     // The mixed columns of the table, by their position in the query.
     let mut mixed = vec![None; input.schema().fields().len()];

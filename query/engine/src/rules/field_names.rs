@@ -1,6 +1,6 @@
 //! Lets a statement use the nested field that a subquery selects by its own name, as in `SELECT id FROM (SELECT user.id FROM t)`.
 //!
-//! The planner names that column `t.user[id]`. Statements and programs rely on this name, so it is replaced only in a statement that
+//! The planner names that column `t.user[id]`, and the cast `day::DATE` `t.day`. Statements and programs rely on such a name, so it is replaced only in a statement that
 //! would otherwise fail or miss the column.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,7 +23,7 @@ pub(crate) fn needs_field_names(statement: &mut Statement, planned: &Result<Logi
         Ok(plan) => plan,
         Err(DataFusionError::SchemaError(error, _)) => {
             return matches!(&**error, SchemaError::FieldNotFound { valid_fields, .. }
-                if valid_fields.iter().any(|it| it.name.ends_with([']', ')'])));
+                if valid_fields.iter().any(|it| it.name.ends_with([']', ')']) || it.name.contains('.')));
         }
         Err(_) => return false,
     };
@@ -78,7 +78,7 @@ pub(crate) fn field_name(column: &str) -> Option<&str> {
     Some(name)
 }
 
-/// Maps the planner's name of each nested field that a plan selects to the field's own name.
+/// Maps the planner's name of each nested field, and of each cast of a column, that a plan selects to its own name.
 fn selected_fields(plan: &LogicalPlan) -> BTreeMap<String, String> {
     let mut fields = BTreeMap::new();
     each_expression(plan, |value| {
@@ -89,6 +89,17 @@ fn selected_fields(plan: &LogicalPlan) -> BTreeMap<String, String> {
             fields.insert(value.schema_name().to_string(), field.to_owned());
         }
     });
+    let walk = plan.apply_with_subqueries(|node| {
+        if let LogicalPlan::Projection(it) = node {
+            for (value, field) in it.expr.iter().zip(it.schema.fields()) {
+                let columns = value.column_refs().into_iter().filter(|it| it.relation.is_some());
+                let named = columns.filter(|it| it.flat_name() == *field.name());
+                fields.extend(named.map(|it| (field.name().clone(), it.name.clone())));
+            }
+        }
+        Ok(TreeNodeRecursion::Continue)
+    });
+    debug_assert!(walk.is_ok());
     fields
 }
 

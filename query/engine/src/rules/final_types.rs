@@ -224,7 +224,7 @@ impl ExprPlanner for FinalTypes {
                 align_results(call.args.iter_mut().collect(), schema);
             }
             Expr::ScalarFunction(call) if series::NAMES.contains(&call.name()) => {
-                series::unify_bounds(&mut call.args, schema, true);
+                series::unify_bounds(&mut call.args, schema, self.zone.clone(), true);
             }
             Expr::ScalarFunction(call) if is_of_doubles(call.name()) => {
                 call.args.iter_mut().for_each(|it| widen_real(it, schema));

@@ -201,7 +201,7 @@ pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
             Expr::BinaryExpr(it) if matches!(it.op, Operator::Plus | Operator::Minus) => {
                 add_interval(it, &schema)
             }
-            Expr::ScalarFunction(call) => series::in_changing_zone(call, &schema),
+            Expr::ScalarFunction(call) => series::corrected_list(call, &schema),
             _ => None,
         };
         Ok(replaced.unwrap_or(expr))

@@ -13,6 +13,8 @@ use datafusion::arrow::datatypes::{
 };
 use datafusion::common::tree_node::TreeNode as _;
 use datafusion::common::{DFSchema, Result, TableReference, UnnestOptions, exec_datafusion_err};
+use datafusion::functions_nested::range::gen_series_udf;
+use datafusion::functions_nested::remove::array_remove_all;
 use datafusion::logical_expr::expr::ScalarFunction;
 use datafusion::logical_expr::planner::RelationPlannerContext;
 use datafusion::logical_expr::{
@@ -24,7 +26,7 @@ use datafusion::sql::sqlparser::ast::{FunctionArg, FunctionArgExpr, TableFactor}
 use super::arithmetic::is_multiple;
 use super::compute_exactly;
 use super::final_types::{implicit, whole_days};
-use super::local_times::{add, changing_zone};
+use super::local_times::{add, changing_zone, session_zone};
 use super::numbers::INTERVAL;
 use crate::function::scalar_function;
 use crate::statement::dotted;
@@ -56,7 +58,8 @@ pub(super) fn plan(
             _ => value,
         });
     }
-    unify_bounds(&mut arguments, &schema, false);
+    let zone = session_zone(context.context_provider().options()).map(Arc::from);
+    unify_bounds(&mut arguments, &schema, zone, false);
     let rows = series_rows(name, &table.to_string(), arguments, context)?;
     rows.alias(TableReference::bare(format!("{name}{suffix}")))?.build().map(Some)
 }
@@ -103,11 +106,16 @@ fn needs_list(arguments: &[Expr]) -> bool {
         || arguments.iter().any(|it| it.exists(is_late).unwrap_or(false))
 }
 
-/// Replaces a list of instants in a zone whose offset changes. It needs coerced types.
-pub(super) fn in_changing_zone(call: &ScalarFunction, schema: &DFSchema) -> Option<Expr> {
+/// Replaces a `range` of dates, or a list of instants in a zone whose offset changes. It needs coerced types.
+pub(super) fn corrected_list(call: &ScalarFunction, schema: &DFSchema) -> Option<Expr> {
     let [start, _, _] = &call.args[..] else { return None };
     let name = NAMES.into_iter().find(|it| *it == call.name())?;
     let time = start.get_type(schema).ok()?;
+    // `DataFusion` would stop a whole step before the end.
+    if name == "range" && time == DataType::Date32 {
+        let all = gen_series_udf().call(call.args.clone());
+        return Some(array_remove_all(all, call.args[1].clone()));
+    }
     let (TimeUnit::Nanosecond, zone) = changing_zone(&time)? else { return None };
     let signature =
         Signature::exact(vec![time.clone(), time.clone(), INTERVAL], Volatility::Immutable);
@@ -156,11 +164,17 @@ fn append_times(
 
 /// Gives the bounds of a series of times one type. If one is an instant, the other is read in the session's zone. They are dates only if
 /// `allows_dates`, and if neither they nor the step have a time of day.
-pub(super) fn unify_bounds(arguments: &mut [Expr], schema: &DFSchema, allows_dates: bool) {
+pub(super) fn unify_bounds(
+    arguments: &mut [Expr],
+    schema: &DFSchema,
+    session: Option<Arc<str>>,
+    allows_dates: bool,
+) {
     let zones = arguments.iter().filter_map(|it| match it.get_type(schema) {
         Ok(DataType::Timestamp(_, zone)) => Some(zone),
         _ => None,
     });
+    let is_text = |it: &Expr| it.get_type(schema).is_ok_and(|it| it.is_string());
     let zone = match (zones.reduce(Option::or), &mut *arguments) {
         (Some(zone), _) => zone,
         (None, [bounds @ .., step])
@@ -168,14 +182,14 @@ pub(super) fn unify_bounds(arguments: &mut [Expr], schema: &DFSchema, allows_dat
         {
             // Only zero is a multiple of this unit. A series of dates would ignore even 24 hours.
             if allows_dates && is_multiple(step, i64::MAX) {
-                let is_text = |it: &&mut Expr| it.get_type(schema).is_ok_and(|it| it.is_string());
                 bounds
                     .iter_mut()
-                    .filter(is_text)
+                    .filter(|it| is_text(it))
                     .for_each(|it| *it = whole_days(std::mem::take(it)));
                 return;
             }
-            None
+            // Text may have an offset.
+            session.filter(|_| bounds.iter().any(is_text))
         }
         _ => return,
     };

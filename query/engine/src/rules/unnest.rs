@@ -43,6 +43,13 @@ pub(super) fn lateral_unnest(table: &TableFactor) -> Option<TableFactor> {
 }
 
 pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
+    if let LogicalPlan::Unnest(it) = &node
+        && it.list_type_columns.windows(2).any(|it| it[0].1.depth != it[1].1.depth)
+    {
+        return plan_err!(
+            "the calls of unnest in one select list must be nested equally deep\nunnest the outer list in FROM"
+        );
+    }
     let LogicalPlan::Join(join) = &node else { return Ok(node) };
     let Some(list) = unnested_list(&join.right, false) else { return Ok(node) };
     let is_unconditional = join.filter.as_ref().is_none_or(|it| *it == lit(true));

@@ -63,7 +63,13 @@ fn counted_table(expr: &mut Expr) -> Option<(Ident, &mut FunctionArgExpr)> {
 pub fn add_matched_columns(select: &mut Select, tables: &[Ident]) -> Vec<Ident> {
     let mut names = Vec::new();
     for table in select.from.iter_mut().flat_map(|it| nullable_tables(it, false)) {
-        let name = table_name(table).filter(|name| tables.iter().any(|it| is_same(it, name)));
+        let name = match &*table {
+            TableFactor::Function { alias, .. } | TableFactor::UNNEST { alias, .. } => {
+                alias.as_ref().map(|it| &it.name)
+            }
+            other => table_name(other),
+        };
+        let name = name.filter(|name| tables.iter().any(|it| is_same(it, name)));
         let Some(name) = name.cloned() else { continue };
         if add_column(table, &name) {
             select.projection.iter_mut().for_each(|item| exclude_column(item, &name));
@@ -121,6 +127,7 @@ fn add_column(table: &mut TableFactor, name: &Ident) -> bool {
             return false;
         }
         TableFactor::Derived { lateral, .. } => std::mem::take(lateral),
+        TableFactor::Function { .. } | TableFactor::UNNEST { .. } => true,
         _ => false,
     };
     let mut subquery =

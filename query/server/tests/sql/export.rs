@@ -477,3 +477,10 @@ fn json_output_has_no_repeated_keys() {
     let sql = "SELECT * FROM (SELECT 1 AS id) a, (SELECT 2 AS id, 3 AS id_2) b";
     assert_eq!(Local::new().query(sql, Format::Json), "{\"id\":1,\"id_2_2\":2,\"id_2\":3}\n");
 }
+
+#[test]
+fn a_map_keeps_the_keys_of_its_nulls() {
+    let mut local = Local::new();
+    local.csv("COPY (SELECT map(['a', 'b'], [1, NULL]) AS m) TO '@/m.json'");
+    assert_eq!(fs::read_to_string(local.path("m.json")).unwrap(), "{\"m\":{\"a\":1,\"b\":null}}\n");
+}

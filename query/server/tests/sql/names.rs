@@ -124,6 +124,14 @@ fn the_alias_of_a_series_or_an_unnest_names_its_column() {
         ("SELECT value FROM (SELECT * FROM range(1) g)", "0"),
         (", w AS (FROM unnest([2]) id) SELECT id FROM p WHERE id IN (SELECT id FROM w)", "2"),
         (", w AS (FROM range(2) id) SELECT id FROM p WHERE id IN (SELECT id FROM w)", "1"),
+        (
+            ", w AS (SELECT id::DOUBLE FROM range(2) id) SELECT id FROM p WHERE id IN (SELECT id FROM w)",
+            "1",
+        ),
+        (", w AS (SELECT g::TEXT FROM range(1) g) SELECT g FROM w", "0"),
+        ("SELECT count(k.*) FROM p LEFT JOIN unnest(range(1, id)) k ON true", "1"),
+        ("SELECT count(k.*) FROM p LEFT JOIN LATERAL range(1, id) k(n) ON true", "1"),
+        ("SELECT count(k.*) FROM p LEFT JOIN unnest([1]) k ON k = id", "1"),
         ("SELECT g AS value FROM range(2) g ORDER BY value", "0 1"),
         ("SELECT (SELECT count(value) FROM range(5) WHERE value = g) FROM range(1, 2) g", "1"),
     ] {
@@ -303,10 +311,11 @@ fn a_natural_join_matches_expressions_by_their_text() {
 
 #[test]
 fn a_natural_join_without_common_columns_causes_a_warning() {
-    let (rows, warnings) = run("SELECT count(*) FROM (SELECT id::INT FROM p) a NATURAL JOIN q");
+    let (rows, warnings) = run("SELECT count(*) FROM (SELECT id + 1 FROM p) a NATURAL JOIN q");
     assert!(rows == "4" && warnings.contains("no column in common"), "{rows} {warnings}");
     let query = "SELECT count(*) FROM (SELECT m.id FROM p) a NATURAL JOIN q";
     assert_eq!(run(query), ("0".into(), String::new()));
+    assert_eq!(run("SELECT count(*) FROM (SELECT id::INT FROM p) a NATURAL JOIN q").0, "1");
 }
 
 #[test]
