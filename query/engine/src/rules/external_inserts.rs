@@ -3,8 +3,9 @@
 use std::sync::Arc;
 
 use datafusion::arrow::array::{ArrayRef, AsArray as _, ListArray, StructArray, new_empty_array};
+use datafusion::arrow::compute;
 use datafusion::arrow::datatypes::{DataType, Field, FieldRef};
-use datafusion::common::Result;
+use datafusion::common::{Result, exec_err};
 use datafusion::datasource::source_as_provider;
 use datafusion::logical_expr::{Expr, ExprSchemable as _, LogicalPlan, Projection, WriteOp, cast};
 
@@ -90,10 +91,28 @@ fn convert(
             {
                 *value = whole_days(std::mem::take(&mut cast.expr));
             }
-            (from, _) => forbid_rounding(cast, from),
+            (from, to) => {
+                if from.is_string() && to.is_numeric() {
+                    let check = conversion("no_codes", [from.clone(), from.clone()], reject_codes);
+                    *cast.expr = check.call(vec![std::mem::take(&mut cast.expr)]);
+                }
+                forbid_rounding(cast, from);
+            }
         }
     }
     Ok(())
+}
+
+/// Fails for text such as a postal code, whose leading zero a number would lose.
+fn reject_codes(values: &ArrayRef) -> Result<ArrayRef> {
+    let texts = compute::cast(values, &DataType::Utf8View)?;
+    let mut texts = texts.as_string_view().iter().flatten();
+    if let Some(code) = texts.find(|it| matches!(it.trim().as_bytes(), [b'0', b'0'..=b'9', ..])) {
+        return exec_err!(
+            "'{code:.100}' would lose its leading zero in a column of numbers\ndeclare the column as TEXT, or cast the value"
+        );
+    }
+    Ok(Arc::clone(values))
 }
 
 /// Replaces the parts of values with their JSON text where the field `to` is mixed.

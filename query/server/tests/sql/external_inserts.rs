@@ -161,6 +161,8 @@ fn an_insert_does_not_round_to_an_inferred_type() {
     for (rows, expected) in [
         ("VALUES (1.005, NULL)", "more places"),
         ("SELECT 1.005, NULL", "more places"),
+        ("VALUES ('02134', NULL)", "leading zero"),
+        ("SELECT '0.5', NULL", "p,d\n0.50,\n"),
         ("VALUES (1, '2024-01-02 13:14:15')", "time of day"),
         ("SELECT 1, TIMESTAMP '2024-01-02 13:14:15'", "time of day"),
         ("VALUES (1.500, '2024-01-02')", "p,d\n1.50,2024-01-02\n"),
