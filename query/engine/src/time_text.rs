@@ -114,7 +114,7 @@ fn early_rows(values: &dyn Array) -> Result<Vec<usize>, ArrowError> {
 
 /// Casts timestamps to text with the right offsets.
 pub(crate) fn instant_texts(times: &ArrayRef) -> datafusion::common::Result<ArrayRef> {
-    Ok(match format_late_times(times, &FormatOptions::new())? {
+    Ok(match format_stored_times(times)? {
         Some(texts) => Arc::new(texts),
         None => cast(times, &DataType::Utf8)?,
     })
@@ -128,9 +128,22 @@ pub fn format_late_times(
     values: &dyn Array,
     options: &FormatOptions<'_>,
 ) -> Result<Option<StringArray>, ArrowError> {
+    format_times(values, options, Vec::new())
+}
+
+/// Works like [`format_late_times`] for a file, and also writes offsets with seconds exactly.
+pub(crate) fn format_stored_times(values: &dyn Array) -> Result<Option<StringArray>, ArrowError> {
+    format_times(values, &FormatOptions::new(), early_rows(values)?)
+}
+
+fn format_times(
+    values: &dyn Array,
+    options: &FormatOptions<'_>,
+    in_utc: Vec<usize>,
+) -> Result<Option<StringArray>, ArrowError> {
     let DataType::Timestamp(unit, _) = values.data_type() else { return Ok(None) };
     let late = late_times(values)?.into_iter().map(|it| (it.row, it.time.offset().to_string()));
-    let early = early_rows(values)?.into_iter().map(|row| (row, "+00:00".to_owned()));
+    let early = in_utc.into_iter().map(|row| (row, "+00:00".to_owned()));
     let offsets: BTreeMap<_, _> = late.chain(early).collect();
     if offsets.is_empty() {
         return Ok(None);

@@ -14,12 +14,11 @@ use datafusion::arrow::error::ArrowError;
 use datafusion::arrow::json::writer::{
     Encoder, EncoderFactory, EncoderOptions, NullableEncoder, make_encoder,
 };
-use datafusion::arrow::util::display::FormatOptions;
 
 use super::literal::{as_json, standard_json};
 use crate::file::is_json_number;
 use crate::mixed::{Classes, TextClass};
-use crate::time_text::{format_late_times, ticks_per_second};
+use crate::time_text::{format_stored_times, ticks_per_second};
 use crate::{padded, tensors};
 
 /// The Arrow type of `jsonb`.
@@ -150,7 +149,7 @@ impl EncoderFactory for JsonEncoders {
                 Some(encode(&cast(array, to)?, &Classes::default())?)
             }
             None if value_type.is_floating() => special_floats(array)?,
-            None => format_late_times(array, &FormatOptions::new())?,
+            None => format_stored_times(array)?,
             texts => texts,
         };
         Ok(texts.map(|texts| {
