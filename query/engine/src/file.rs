@@ -36,11 +36,12 @@ use futures_util::{StreamExt as _, TryStreamExt as _};
 use crate::bounds::ScanBounds;
 use crate::bridge::blocking;
 use crate::inference::{Progress, infer};
+use crate::limits::TEXT_ROW_BYTES;
 use crate::records::{Batch, ScanTask};
 use crate::schema::{RecordSchema, Source, TableColumn};
 use crate::table::RecordSource;
 use crate::tensors::{SAFETENSORS, zarr_store};
-pub use cells::is_json_number;
+pub use cells::{is_json_number, starts_like_code};
 pub(crate) use external::{ExternalTables, InsertTarget, check_files, listing_table};
 use location::{FileLocation, is_pattern};
 pub use options::Warnings;
@@ -216,26 +217,40 @@ impl RecordSource for Files {
 
     async fn tasks(&self, _: &ScanBounds, streams: usize) -> Result<Vec<Arc<dyn ScanTask>>> {
         let share = self.locations.len().div_ceil(streams.max(1)).max(1);
-        let task = |files: &[_]| -> Arc<dyn ScanTask> {
-            Arc::new(FileScanTask(files.to_vec(), self.options.clone()))
-        };
-        Ok(self.locations.chunks(share).map(task).collect())
+        let mut tasks = Vec::<Arc<dyn ScanTask>>::new();
+        for files in self.locations.chunks(share) {
+            let (files, options) = (files.to_vec(), self.options.clone());
+            let measured = files.clone();
+            let bytes =
+                blocking(move || Ok(measured.iter().map(FileLocation::local_size).sum())).await?;
+            tasks.push(Arc::new(FileScanTask { files, options, bytes }));
+        }
+        Ok(tasks)
     }
 }
 
 /// A scan that reads its files in order.
 #[derive(Debug)]
-struct FileScanTask(Vec<FileLocation>, ReadOptions);
+struct FileScanTask {
+    files: Vec<FileLocation>,
+    options: ReadOptions,
+    /// The size of all files, if it is known.
+    bytes: Option<u64>,
+}
 
 impl fmt::Display for FileScanTask {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0.iter().map(ToString::to_string).collect::<Vec<_>>().join(", "))
+        f.write_str(&self.files.iter().map(ToString::to_string).collect::<Vec<_>>().join(", "))
     }
 }
 
 impl ScanTask for FileScanTask {
+    fn estimated_rows(&self) -> Option<u64> {
+        Some(self.bytes?.div_ceil(TEXT_ROW_BYTES))
+    }
+
     fn start(&self) -> BoxStream<'static, Result<Batch>> {
-        let options = self.1.clone();
+        let options = self.options.clone();
         let open = move |location| {
             let options = options.clone();
             blocking(move || TextFile::open(&location, &options))
@@ -245,6 +260,6 @@ impl ScanTask for FileScanTask {
                 blocking(move || Ok(file.next()?.map(|lines| (Batch::Lines(lines), file))))
             })
         };
-        stream::iter(self.0.clone()).then(open).map_ok(batches).try_flatten().err_into().boxed()
+        stream::iter(self.files.clone()).then(open).map_ok(batches).try_flatten().err_into().boxed()
     }
 }

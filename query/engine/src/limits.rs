@@ -93,6 +93,9 @@ pub const RELATIONS_MAX: usize = 2048;
 /// 0.1 s. Larger inputs are partitioned among the streams, and get no key filter.
 pub const SHARED_JOIN_ROWS_MAX: usize = 1 << 21;
 
+/// The size that a row of a text file is assumed to have, when a join chooses its smaller input.
+pub const TEXT_ROW_BYTES: u64 = 100;
+
 /// The bytes of a repeated subquery that stay in memory: about 250,000 narrow rows. The rest spills to a temporary file.
 pub const REPEATED_BYTES_MAX: usize = 8 << 20;
 

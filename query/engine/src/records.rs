@@ -10,7 +10,7 @@ use pyralog_client::{FetchedBatch, Offset};
 
 use crate::bounds::ScanBounds;
 use crate::copied::Copy;
-use crate::log::LogScanTask;
+use crate::log::{LogScanTask, PartitionRange};
 
 /// A record of a log, or a row of a file.
 #[derive(Clone, Copy, Debug, Default)]
@@ -172,6 +172,11 @@ pub(crate) trait ScanTask: Debug + Display + Send + Sync {
     /// Returns the offset ranges if the task reads a log.
     fn ranges(&self) -> Option<&LogScanTask> {
         None
+    }
+
+    /// Estimates the number of records, so that a join builds its hash table from the smaller input.
+    fn estimated_rows(&self) -> Option<u64> {
+        Some(self.ranges()?.pieces.iter().map(PartitionRange::len).sum())
     }
 
     /// Splits the task at the boundaries of its columnar copies. Returns nothing if it has no copies.

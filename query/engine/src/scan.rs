@@ -40,7 +40,7 @@ use crate::error::{TypeMismatch, external};
 use crate::gather::BatchBuilder;
 use crate::json::Kind;
 use crate::limits::BATCH_BYTES_MAX;
-use crate::log::{Log, LogScanTask, PartitionRange};
+use crate::log::{Log, LogScanTask};
 use crate::operators::BatchSize;
 use crate::records::{Batch, Part, ScanTask};
 use crate::schema::{Source, TableColumn};
@@ -143,6 +143,13 @@ pub(crate) fn properties(schema: &SchemaRef, streams: usize) -> Arc<PlanProperti
     ))
 }
 
+/// Returns the statistics of a scan that has about this many rows.
+pub(crate) fn estimate(schema: &Schema, rows: Option<u64>) -> Arc<Statistics> {
+    let rows = rows.and_then(|it| usize::try_from(it).ok());
+    let rows = rows.map_or(Precision::Absent, Precision::Inexact);
+    Arc::new(Statistics::new_unknown(schema).with_num_rows(rows))
+}
+
 impl DisplayAs for Scan {
     fn fmt_as(&self, _: DisplayFormatType, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Records: {}, columns=[", self.name)?;
@@ -228,19 +235,13 @@ impl ExecutionPlan for Scan {
         Ok(self.stream(stream, BatchSize::of(&context).bytes))
     }
 
-    /// Estimates the number of rows of a log, so that a join builds its hash table from the smaller input.
     fn statistics_from_inputs(
         &self,
         _: &[Arc<Statistics>],
         args: &StatisticsArgs,
     ) -> Result<Arc<Statistics>> {
         let tasks = args.partition().map_or(&self.tasks[..], |index| &self.tasks[index..=index]);
-        let rows = tasks
-            .iter()
-            .map(|task| Some(task.ranges()?.pieces.iter().map(PartitionRange::len).sum::<u64>()));
-        let rows = rows.sum::<Option<u64>>().and_then(|rows| usize::try_from(rows).ok());
-        let rows = rows.map_or(Precision::Absent, Precision::Inexact);
-        Ok(Arc::new(Statistics::new_unknown(&self.output.schema).with_num_rows(rows)))
+        Ok(estimate(&self.output.schema, tasks.iter().map(|it| it.estimated_rows()).sum()))
     }
 
     fn supports_limit_pushdown(&self) -> bool {

@@ -173,6 +173,12 @@ pub(super) fn lenient_number(cell: &str) -> Option<Cow<'_, str>> {
     is_json_number(&completed).then(|| completed.into())
 }
 
+/// Returns whether a text starts like `007`, `-01` or `+49`, and would therefore lose a character as a number.
+#[must_use]
+pub fn starts_like_code(text: &str) -> bool {
+    matches!(text.as_bytes(), [b'+', ..] | [b'0', b'0'..=b'9', ..] | [b'-', b'0', b'0'..=b'9', ..])
+}
+
 /// Returns whether a text is a number in the syntax of JSON.
 #[must_use]
 pub fn is_json_number(cell: &str) -> bool {

@@ -122,6 +122,12 @@ impl FileLocation {
         }
     }
 
+    /// Returns the size of a local file, and blocks meanwhile. That of a remote one would need a request.
+    pub(super) fn local_size(&self) -> Option<u64> {
+        let Self::Local(path) = self else { return None };
+        Some(path.metadata().ok()?.len())
+    }
+
     /// Returns a text that changes when the file is written or replaced, or `None` if it does not exist.
     pub(super) async fn version(&self) -> Result<Option<String>> {
         match self.clone() {

@@ -2,7 +2,7 @@
 //!
 //! `DataFusion` has rules for this, but they move a correlated condition across nodes that change its meaning, lose the
 //! row that an aggregate returns for an empty input, and make `IN` false instead of null. They are left with the
-//! uncorrelated subqueries that they handle correctly: scalar ones, and `IN` or `EXISTS` as a conjunct of a filter.
+//! uncorrelated subqueries that they handle correctly: scalar ones, and `IN`, `EXISTS` or `NOT IN` without nulls as a conjunct of a filter.
 
 mod lift;
 
@@ -16,12 +16,13 @@ use datafusion::common::tree_node::{Transformed, TreeNode as _, TreeNodeRecursio
 use datafusion::common::{
     Column, DFSchema, ExprSchema as _, JoinType, Result, ScalarValue, exec_err,
 };
-use datafusion::functions_aggregate::expr_fn::{count, first_value};
+use datafusion::functions_aggregate::expr_fn::{bool_or, count, first_value};
 use datafusion::logical_expr::expr::SetQuantifier;
 use datafusion::logical_expr::utils::{conjunction, split_conjunction_owned};
 use datafusion::logical_expr::{
     Aggregate, BinaryExpr, ColumnarValue, Distinct, Expr, Join, LogicalPlan, LogicalPlanBuilder,
-    Operator, Projection, Sort, Volatility, binary_expr, create_udf, lit, not, when,
+    Operator, Projection, Sort, Volatility, binary_expr, case, create_udf, lit, not,
+    scalar_subquery, when,
 };
 use datafusion::optimizer::AnalyzerRule;
 use datafusion::optimizer::analyzer::type_coercion::TypeCoercion;
@@ -104,13 +105,12 @@ fn join_filter(
         Expr::Exists(it) => !is_correlated(&it.subquery.subquery),
         Expr::InSubquery(it) => {
             let is_own_value = it.expr.any_column_refs() && !it.expr.contains_outer();
-            // `DataFusion` expects a null only from a nullable column, but `nullif(_offset, 0)` has none.
-            let is_nullable = |it: &&Column| input.schema().nullable(it).unwrap_or(false);
-            let hides_null = it.negated
-                && it.expr.try_as_col().is_none()
-                && !it.expr.column_refs().iter().any(is_nullable);
+            // With nulls, `DataFusion`'s `NOT IN` would hold the whole outer query in memory.
+            let is_nullable = |it: &Column| input.schema().nullable(it).unwrap_or(true);
+            let may_have_null = it.expr.try_as_col().is_none_or(is_nullable)
+                || it.subquery.subquery.schema().field(0).is_nullable();
             is_own_value
-                && !hides_null
+                && !(it.negated && may_have_null)
                 && !has_subquery(&it.expr)
                 && !is_correlated(&it.subquery.subquery)
         }
@@ -256,6 +256,16 @@ impl<'a> OuterQuery<'a> {
                 let kind = if test.is_negated { JoinType::LeftAnti } else { JoinType::LeftSemi };
                 let rows = self.matching_rows(test)?;
                 self.join(rows, kind).map(|_| None)
+            }
+            Some(test)
+                if let Some((value, _)) = test.comparison.clone()
+                    && !has_subquery(&value)
+                    && !is_single_row(&test.rows)
+                    && !is_correlated(&test.rows) =>
+            {
+                let is_known = compares_no_null(value, Arc::clone(&test.rows))?;
+                let rows = self.matching_rows(test)?;
+                self.join(rows, JoinType::LeftAnti).map(|_| Some(is_known))
             }
             _ => self.condition(expr).map(Some),
         }
@@ -430,6 +440,16 @@ impl<'a> OuterQuery<'a> {
         });
         Ok(resolved?.data)
     }
+}
+
+/// Returns whether no comparison of a value with the rows of an uncorrelated subquery has a null operand. It needs no join.
+fn compares_no_null(value: Expr, rows: Arc<LogicalPlan>) -> Result<Expr> {
+    let is_null = columns(rows.schema()).swap_remove(0).is_null();
+    let has_null = Aggregate::try_new(rows, Vec::new(), vec![bool_or(is_null)])?;
+    case(scalar_subquery(Arc::new(LogicalPlan::Aggregate(has_null))))
+        .when(lit(true), lit(false))
+        .when(lit(false), value.is_not_null())
+        .otherwise(lit(true))
 }
 
 /// Returns whether a plan only transforms the one row of an aggregate without `GROUP BY`, or of a `SELECT` without `FROM`.

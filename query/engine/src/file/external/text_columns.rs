@@ -93,7 +93,8 @@ fn with_released_text(field: &FieldRef) -> FieldRef {
 async fn sorted_schema(files: Files) -> Result<RecordSchema> {
     let (mut all, mut sorted) = <(RecordSchema, RecordSchema)>::default();
     let (mut layouts, mut size) = (Layouts::default(), 0);
-    let mut batches = FileScanTask(files.locations, files.options).start();
+    let mut batches =
+        FileScanTask { files: files.locations, options: files.options, bytes: None }.start();
     while let Some(batch) = batches.try_next().await? {
         batch.each(|record| {
             all.observe(record, &mut layouts);

@@ -7,7 +7,7 @@ use datafusion::arrow::array::{ArrayRef, RecordBatch, RecordBatchOptions};
 use datafusion::arrow::datatypes::Schema;
 use datafusion::catalog::{Session, TableProvider as _};
 use datafusion::common::tree_node::TreeNodeRecursion;
-use datafusion::common::{Result, ScalarValue, exec_err, internal_err};
+use datafusion::common::{Result, ScalarValue, Statistics, exec_err, internal_err};
 use datafusion::datasource::listing::PartitionedFile;
 use datafusion::datasource::physical_plan::FileGroup;
 use datafusion::execution::{SendableRecordBatchStream, TaskContext};
@@ -16,6 +16,7 @@ use datafusion::physical_expr::PhysicalExpr;
 use datafusion::physical_plan::empty::EmptyExec;
 use datafusion::physical_plan::execution_plan::ReplaceChildrenOptions;
 use datafusion::physical_plan::metrics::{BaselineMetrics, ExecutionPlanMetricsSet, MetricsSet};
+use datafusion::physical_plan::statistics::StatisticsArgs;
 use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
 use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties};
 use futures_util::{Stream, StreamExt as _, TryStreamExt as _, stream};
@@ -30,8 +31,9 @@ use crate::file::location::FileLocation;
 use crate::file::options::{Needs, ReadOptions};
 use crate::file::{FileScanTask, Warnings, text_field};
 use crate::json::Kind;
+use crate::limits::TEXT_ROW_BYTES;
 use crate::rules::Convert;
-use crate::scan::{Output, Scan, leaf_plan_methods, properties};
+use crate::scan::{Output, Scan, estimate, leaf_plan_methods, properties};
 use crate::schema::{Source, TableColumn};
 
 /// Reads some fields of text files, without converting them.
@@ -89,7 +91,7 @@ impl FieldReader {
         files: Vec<FileLocation>,
         context: Arc<TaskContext>,
     ) -> Result<SendableRecordBatchStream> {
-        let task = Arc::new(FileScanTask(files, self.options.clone()));
+        let task = Arc::new(FileScanTask { files, options: self.options.clone(), bytes: None });
         let about = (ScanBounds::default(), Arc::default(), None);
         Scan::new(task.to_string(), self.output.clone(), about, vec![task]).execute(0, context)
     }
@@ -203,6 +205,17 @@ impl ExecutionPlan for TextScan {
     }
 
     leaf_plan_methods!("a scan has no children");
+
+    fn statistics_from_inputs(
+        &self,
+        _: &[Arc<Statistics>],
+        args: &StatisticsArgs,
+    ) -> Result<Arc<Statistics>> {
+        let groups = args.partition().map_or(&self.groups[..], |it| &self.groups[it..=it]);
+        let bytes: u64 =
+            groups.iter().flat_map(FileGroup::iter).map(|it| it.object_meta.size).sum();
+        Ok(estimate(&self.schema(), Some(bytes.div_ceil(TEXT_ROW_BYTES))))
+    }
 
     fn execute(
         &self,
