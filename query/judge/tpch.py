@@ -1,6 +1,7 @@
 """Run the 22 TPC-H queries on Pyralog and DuckDB, and compare their times and results.
 
-Usage: tpch.py PROGRAM parquet|logs [SCALE] [ROUNDS]. With `parquet`, both systems read the same files. With `logs`,
+Usage: tpch.py PROGRAM parquet|logs [SCALE] [ROUNDS]. With `parquet`, both systems read the same files, and each
+time includes that of the row `start`, in which Pyralog only starts and defines the tables. With `logs`,
 a query server reads the columnar copies of logs with JSON records, and DuckDB reads its own tables. PROGRAM is as in
 speed.py. The data comes from tpchgen-cli. The query texts come from Trino's TPC-H library, which Maven downloads.
 """
@@ -93,6 +94,7 @@ def main(program: str, storage: str, scale: str = "1", rounds: str = "3") -> int
                 duck.execute(f"CREATE VIEW {table} AS FROM '{folder}/{table}.parquet'")
                 tables += f"CREATE EXTERNAL TABLE {table} STORED AS PARQUET LOCATION '{folder}/{table}.parquet';"
             fetch = partial(run_command, command, tables)
+            run("start", partial(fetch, "SELECT 1"), partial(reference, duck, "SELECT 1"), int(rounds))
         times, failures = [], 0
         for number, sql in enumerate(queries(), 1):
             try:
