@@ -189,7 +189,7 @@ impl System {
         if reads_logs.is_break() {
             return None;
         }
-        // The compatibility parser removes some subqueries, so a query without tables is parsed again. That parser also replaces
+        // The compatibility parser changes some expressions, so a query without tables is parsed again. That parser also replaces
         // some catalog queries with a query without tables, so the tables are counted in the original text.
         let mut statement = match parse_one(sql) {
             Ok(Statement::Statement(original))

@@ -11,7 +11,7 @@ use datafusion::sql::sqlparser::ast::{
 use datafusion::sql::sqlparser::dialect::PostgreSqlDialect;
 use datafusion::sql::sqlparser::parser::Parser;
 use datafusion_pg_catalog::pg_catalog::PG_CATALOG_TABLES;
-use pyralog_engine::walk::visit_expressions_mut;
+use pyralog_engine::walk::walk_mut;
 
 use crate::server::query::parse_one;
 use crate::server::session::{REPORTED, parse_command};
@@ -139,8 +139,7 @@ pub(super) fn text(sql: &str) -> String {
         _ => {}
     }
     let sql = &REPLACEMENTS.iter().fold(sql.to_owned(), |sql, (from, to)| sql.replace(from, to));
-    // The compatibility parser would replace these correlated subqueries with null.
-    let sql = &without_column_lookups(sql).unwrap_or_else(|| sql.to_owned());
+    let sql = &KeepSubqueries::rewrite(sql).unwrap_or_else(|| sql.to_owned());
     // The parser gives `OPERATOR(pg_catalog.=)` neither the meaning nor the precedence of `=`.
     let mut parts = sql.split("OPERATOR(pg_catalog.");
     let mut text = parts.next().unwrap_or_default().to_owned();
@@ -152,18 +151,44 @@ pub(super) fn text(sql: &str) -> String {
     text.replace("'pg_catalog.array_in'::regproc", "'array_in'")
 }
 
-/// Replaces the subqueries that look up the default or the sequence of a column with function calls.
-fn without_column_lookups(sql: &str) -> Option<String> {
-    let mut statement = sql.contains("pg_attrdef").then(|| parse_command(sql))??;
-    let _flow: ControlFlow<()> = visit_expressions_mut(&mut statement, |expr| {
+/// Keeps the subqueries of select lists, which the compatibility parser would replace with null unless they are in parentheses.
+/// Replaces those that look up the default or the sequence of a column with function calls.
+#[derive(Default)]
+struct KeepSubqueries {
+    has_changed: bool,
+}
+
+impl KeepSubqueries {
+    fn rewrite(sql: &str) -> Option<String> {
+        sql.to_ascii_lowercase().matches("select").nth(1)?;
+        let (mut statement, mut rewriter) = (parse_command(sql)?, Self::default());
+        let _flow = walk_mut(&mut statement, &mut rewriter);
+        rewriter.has_changed.then(|| statement.to_string())
+    }
+}
+
+impl VisitorMut for KeepSubqueries {
+    type Break = ();
+
+    fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
         if let Expr::Subquery(subquery) = expr
             && let Some(call) = column_lookup(subquery)
         {
-            *expr = call;
+            (*expr, self.has_changed) = (call, true);
         }
         ControlFlow::Continue(())
-    });
-    Some(statement.to_string())
+    }
+
+    fn post_visit_select(&mut self, select: &mut Select) -> ControlFlow<()> {
+        for item in &mut select.projection {
+            if let SelectItem::UnnamedExpr(expr) | SelectItem::ExprWithAlias { expr, .. } = item
+                && matches!(expr, Expr::Subquery(_))
+            {
+                (*expr, self.has_changed) = (Expr::Nested(Box::new(expr.clone())), true);
+            }
+        }
+        ControlFlow::Continue(())
+    }
 }
 
 fn column_lookup(subquery: &Query) -> Option<Expr> {
