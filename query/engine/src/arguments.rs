@@ -338,10 +338,9 @@ impl VisitorMut for Preparer {
             return ControlFlow::Continue(());
         };
         if self.contexts.last() == Some(&Context::Constant)
-            && matches!(value.data_type(), DataType::Timestamp(..) | DataType::Date32)
-            && let Some(ticks) = value.cast_to(&DataType::Int64).ok().as_ref().and_then(literal)
+            && let Some(time) = time_literal(value)
         {
-            *expr = with_type(Expr::value(ticks), value);
+            *expr = with_type(Expr::value(time), value);
             return ControlFlow::Continue(());
         }
         let constant = match self.contexts.last().copied().unwrap_or(Context::Clause) {
@@ -378,6 +377,19 @@ fn literal(value: &ScalarValue) -> Option<SqlValue> {
         value if !value.data_type().is_integer() => return None,
         value if value.is_null() => SqlValue::Null,
         value => SqlValue::Number(value.to_string(), false),
+    })
+}
+
+/// Returns a literal from which a cast restores a time or an interval.
+fn time_literal(value: &ScalarValue) -> Option<SqlValue> {
+    literal(&match value {
+        ScalarValue::IntervalMonthDayNano(it) => ScalarValue::Utf8(it.map(|it| {
+            format!("{} months {} days {} nanoseconds", it.months, it.days, it.nanoseconds)
+        })),
+        _ if matches!(value.data_type(), DataType::Timestamp(..) | DataType::Date32) => {
+            value.cast_to(&DataType::Int64).ok()?
+        }
+        _ => return None,
     })
 }
 

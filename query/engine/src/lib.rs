@@ -81,7 +81,8 @@ pub use derived::remove_encrypted_files;
 pub use export::{Quoting, with_unique_names};
 pub use file::without_float_statistics;
 pub use file::{
-    FileReference, ReferencedFiles, check_file_root, decompressed, format_extension, is_json_number,
+    FileReference, ReferencedFiles, check_file_root, decompressed, format_extension,
+    is_json_number, starts_like_code,
 };
 pub use found::is_log_or_file;
 pub use function::{Function, scalar_function};
@@ -107,4 +108,4 @@ pub use rules::{
     mark_unions, parse_bytea, regex_replacement, remove_interval_field, series_rows, unify_results,
     unify_unions,
 };
-pub use time_text::{format_late_times, shorten_time, with_offset};
+pub use time_text::{format_instants, shorten_time, with_offset};

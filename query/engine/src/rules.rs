@@ -14,6 +14,7 @@ mod casts;
 mod chains;
 mod classes;
 mod clauses;
+mod codes;
 mod coercion;
 mod column_aliases;
 mod comparison;
@@ -142,7 +143,9 @@ pub(crate) use classes::{
 };
 pub(crate) use clauses::order_by_aggregates;
 pub(crate) use column_aliases::name_columns_by_aliases;
-pub(crate) use converted_tables::{ConvertedTables, in_zone, replace_scalars, without_jsonb};
+pub(crate) use converted_tables::{
+    ConvertedTables, in_zone, map_parts, replace_scalars, without_jsonb,
+};
 pub(crate) use counted::count_copies;
 pub(crate) use differences::output_durations;
 pub(crate) use distances::DISTANCE_PREFIX;

@@ -97,7 +97,7 @@ pub(crate) fn late_times(values: &dyn Array) -> Result<Vec<LateTime>, ArrowError
     Ok(ticks.as_primitive::<Int64Type>().iter().enumerate().filter_map(late).collect())
 }
 
-/// Returns the rows whose offset has seconds, as many had before 1973. Arrow would round it, so they are printed in UTC.
+/// Returns the rows whose offset has seconds, as many had before 1973.
 fn early_rows(values: &dyn Array) -> Result<Vec<usize>, ArrowError> {
     const END_S: i64 = 94_694_400;
     let DataType::Timestamp(unit, Some(zone)) = values.data_type() else { return Ok(Vec::new()) };
@@ -114,7 +114,7 @@ fn early_rows(values: &dyn Array) -> Result<Vec<usize>, ArrowError> {
 
 /// Casts timestamps to text with the right offsets.
 pub(crate) fn instant_texts(times: &ArrayRef) -> datafusion::common::Result<ArrayRef> {
-    Ok(match format_stored_times(times)? {
+    Ok(match format_instants(times, &FormatOptions::new())? {
         Some(texts) => Arc::new(texts),
         None => cast(times, &DataType::Utf8)?,
     })
@@ -122,28 +122,19 @@ pub(crate) fn instant_texts(times: &ArrayRef) -> datafusion::common::Result<Arra
 
 /// Formats timestamps, if Arrow would print one of them with the wrong offset. Returns `None` for all other arrays.
 ///
+/// The default format is RFC 3339, whose offsets have no seconds. It shows an instant with such an offset in UTC.
+///
 /// # Errors
 /// Fails if the time zone is unknown, or if a timestamp is out of range.
-pub fn format_late_times(
+pub fn format_instants(
     values: &dyn Array,
     options: &FormatOptions<'_>,
-) -> Result<Option<StringArray>, ArrowError> {
-    format_times(values, options, Vec::new())
-}
-
-/// Works like [`format_late_times`] for a file, and also writes offsets with seconds exactly.
-pub(crate) fn format_stored_times(values: &dyn Array) -> Result<Option<StringArray>, ArrowError> {
-    format_times(values, &FormatOptions::new(), early_rows(values)?)
-}
-
-fn format_times(
-    values: &dyn Array,
-    options: &FormatOptions<'_>,
-    in_utc: Vec<usize>,
 ) -> Result<Option<StringArray>, ArrowError> {
     let DataType::Timestamp(unit, _) = values.data_type() else { return Ok(None) };
     let late = late_times(values)?.into_iter().map(|it| (it.row, it.time.offset().to_string()));
-    let early = in_utc.into_iter().map(|row| (row, "+00:00".to_owned()));
+    let early =
+        if options.timestamp_tz_format().is_none() { early_rows(values)? } else { Vec::new() };
+    let early = early.into_iter().map(|row| (row, "+00:00".to_owned()));
     let offsets: BTreeMap<_, _> = late.chain(early).collect();
     if offsets.is_empty() {
         return Ok(None);

@@ -198,7 +198,9 @@ fn number(
         None if strip(template, "Q").is_some() => time.quarter().to_string(),
         None if strip(template, "D").is_some() => time.weekday().number_from_sunday().to_string(),
         None if strip(template, "OF").is_some() => {
-            let offset = time.format("%:z").to_string();
+            // `%:z` would round the seconds of an old offset.
+            let mut offset = time.format("%::z").to_string();
+            offset.truncate("+00:00".len());
             return Ok(Some(offset.strip_suffix(":00").unwrap_or(&offset).to_owned()));
         }
         None => return Ok(None),

@@ -302,6 +302,20 @@ def check_asyncpg(server: Server) -> None:
         assert await connection.fetchval(sql, [200, 302], ["/"], 100) == 1
         assert await connection.fetchval("SELECT count(*) FROM access WHERE trace::uuid = $1", UUID(int=5)) == 1
         assert await connection.fetchval("SELECT count(*) FROM generate_series(1, $1::int)", 3) == 3
+        day, sql = timedelta(days=1), "SELECT count(*) FROM generate_series($1::timestamptz, $2, $3)"
+        assert await connection.fetchval(sql, NOON, NOON + day, day / 4) == 5
+        sql = "SELECT count(*) FROM generate_series($1, $2, interval '1 day')"
+        assert await connection.fetchval(sql, NOON, NOON + day) == 2
+        sql = "SELECT count(*) FROM generate_series($1::timestamptz, $2, $3) AS g, (SELECT 1 FROM access LIMIT 1) AS a"
+        assert await connection.fetchval(sql, NOON, NOON + day, day / 4) == 5
+        sql = "SELECT count(*) FROM access WHERE ms IN (SELECT ms FROM access ORDER BY ms LIMIT $1 OFFSET $2)"
+        assert await connection.fetchval(sql, 1, 1) == 1
+        assert await connection.fetchval("SELECT (SELECT count(*) FROM public.access WHERE status = $1)", 302) == 1
+        sql = "SELECT (SELECT n.nspname FROM pg_namespace n WHERE n.oid = c.relnamespace) FROM pg_class c"
+        assert await connection.fetchval(f"{sql} WHERE relname = 'access'") == "public"
+        sql = "SELECT $1 AT TIME ZONE $2 FROM access"
+        assert await connection.fetchval(sql, NOON, "Asia/Tokyo") == NOON.replace(hour=21, tzinfo=None)
+        assert await connection.fetchval(sql, NOON, None) is None
         assert await connection.fetchval("SELECT $1::timestamptz - $2::interval", NOON, timedelta(0)) == NOON
         assert await connection.fetchval("SELECT 1 UNION SELECT 2.5 ORDER BY 1 DESC") == 2.5
         async with connection.transaction():

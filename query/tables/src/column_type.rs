@@ -208,6 +208,7 @@ impl ColumnType {
             }
             _ if crate::json::is_json(field) => Ok(Self::Json),
             &crate::json::JSONB => Ok(Self::Jsonb),
+            &uuid::IN_FILE => Ok(Self::Uuid),
             // A computed value has no declared scale, to which later values would be rounded.
             other
                 if other.is_decimal()
@@ -385,7 +386,8 @@ impl ColumnType {
             source == Self::Text || self.is_text() || self.has_cast_from(source) && !is_explicit
         });
         let is_list = list_item(source).is_some() && source_type(source).is_some();
-        if accepts || is_list && matches!(self, Self::Tensor(_)) {
+        let is_uuid = self == Self::Uuid && *source == uuid::IN_FILE;
+        if accepts || is_uuid || is_list && matches!(self, Self::Tensor(_)) {
             return Ok(());
         }
         let source =

@@ -5,11 +5,11 @@ use datafusion::arrow::datatypes::Field;
 use datafusion::common::TableReference;
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{
-    AssignmentTarget, CaseWhen, Expr, Insert, ObjectName, ObjectType, SetExpr, Statement as Sql,
-    TableObject, Value, helpers::attached_token::AttachedToken,
+    AssignmentTarget, Expr, Insert, ObjectName, ObjectType, SetExpr, Statement as Sql, TableObject,
+    Value,
 };
 use pyralog_engine::session::Session;
-use pyralog_engine::statement::created_table;
+use pyralog_engine::statement::{case_when, created_table};
 
 use crate::catalog::Catalog;
 use crate::dialect::{last_name, parse_query, quoted, take};
@@ -104,13 +104,11 @@ pub(crate) fn convert_assigned(statement: &mut Statement, tables: &[String]) -> 
             for assignment in &mut update.assignments {
                 let AssignmentTarget::ColumnName(column) = &assignment.target else { continue };
                 let condition = Expr::value(Value::Boolean(true));
-                assignment.value = Expr::Case {
-                    case_token: AttachedToken::empty(),
-                    end_token: AttachedToken::empty(),
-                    operand: None,
-                    conditions: vec![CaseWhen { condition, result: take(&mut assignment.value) }],
-                    else_result: Some(Box::new(Expr::Identifier(quoted(&last_name(column))))),
-                };
+                assignment.value = case_when(
+                    condition,
+                    take(&mut assignment.value),
+                    Some(Expr::Identifier(quoted(&last_name(column)))),
+                );
             }
         }
         _ => {}

@@ -1,4 +1,5 @@
 //! UUIDs. The engine has no such type, so a UUID is text in its canonical form, which compares and sorts like the UUID.
+//! One from a file stays [bytes](IN_FILE) until it is compared, cast or stored.
 
 use std::sync::Arc;
 
@@ -6,6 +7,7 @@ use datafusion::logical_expr::{ColumnarValue, ScalarUDF};
 use pyralog_engine::Function;
 pub use pyralog_engine::uuid::format;
 use pyralog_engine::uuid::parse;
+pub(crate) use pyralog_engine::uuid::{IN_FILE, texts};
 
 use crate::column_type::ColumnType;
 

@@ -4,7 +4,7 @@
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
-use datafusion::arrow::datatypes::{DataType, FieldRef, Fields, Schema};
+use datafusion::arrow::datatypes::{DataType, Field, FieldRef, Fields, Schema};
 use datafusion::catalog::Session;
 use datafusion::common::{Result, exec_err};
 use datafusion::datasource::file_format::FileFormat;
@@ -22,7 +22,7 @@ use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt as _};
 use super::location::{FileLocation, is_pattern};
 use super::{BINARY, extension};
 use crate::mixed::Classes;
-use crate::rules::{in_zone, without_jsonb};
+use crate::rules::{in_zone, map_parts, without_jsonb};
 use crate::stores::is_url;
 
 /// Returns the table of the files that have the format of the first Parquet or Arrow file, if there is one.
@@ -50,6 +50,9 @@ pub(super) async fn table(
         Some(schema) => schema,
         None => schema_of(&*reader, &listing.store, &listing.objects, state).await?,
     };
+    if format == "parquet" {
+        schema.fields = schema.fields.iter().map(with_json_as_text).collect();
+    }
     if files.len() > 1 {
         // A column that is required in one file may be missing from another.
         schema.fields = schema.fields.iter().map(|it| (**it).clone().with_nullable(true)).collect();
@@ -93,7 +96,7 @@ impl Listing {
     }
 }
 
-/// Returns the columns of Parquet files with their classes of text, unless the metadata of two files conflicts.
+/// Returns the columns of Parquet files with their classes of text and their UUIDs, unless the metadata of two files conflicts.
 pub(super) async fn schema_with_classes(
     store: &Arc<dyn ObjectStore>,
     files: &[ObjectMeta],
@@ -102,7 +105,7 @@ pub(super) async fn schema_with_classes(
     let reader = ParquetFormat::new()
         .with_options(state.default_table_options().parquet)
         .with_skip_metadata(false);
-    Some(only_classes(&schema_of(&reader, store, files, state).await.ok()?))
+    Some(only_types(&schema_of(&reader, store, files, state).await.ok()?))
 }
 
 /// Returns the columns of all files.
@@ -205,10 +208,27 @@ async fn merged_footers(files: &[&FileLocation]) -> Result<Option<Schema>> {
     Ok(Some(merged))
 }
 
-/// Removes the metadata of a schema and its columns, except the classes of text.
-fn only_classes(schema: &Schema) -> Schema {
-    let fields = schema.fields().iter().map(|it| Classes::of(it).written().mark((**it).clone()));
+/// Removes the metadata of a schema and its columns, except the classes of text and the type UUID.
+fn only_types(schema: &Schema) -> Schema {
+    let fields = schema.fields().iter().map(|own| {
+        let mut field = Classes::of(own).written().mark((**own).clone());
+        field
+            .metadata_mut()
+            .extend(own.metadata().clone().into_iter().filter(|it| it.1 == "arrow.uuid"));
+        field
+    });
     Schema::new(fields.collect::<Vec<_>>())
+}
+
+/// Removes Parquet's type JSON at any depth. A query treats it as text, and could export other text with that type.
+pub(super) fn with_json_as_text(field: &FieldRef) -> FieldRef {
+    let mut plain = Field::clone(field);
+    if let Some(nested) = map_parts(field.data_type(), with_json_as_text) {
+        plain.set_data_type(nested);
+    } else if field.extension_type_name() == Some("arrow.json") {
+        plain.metadata_mut().clear();
+    }
+    Arc::new(plain)
 }
 
 /// Applies [`without_jsonb`], and [`in_zone`] if a zone is set. Unpacks a dictionary of text whose keys may be too narrow for the values of

@@ -2,7 +2,7 @@
 //! [ambiguous](TextClass::Ambiguous) column that could change a string, so all its values are written as strings.
 
 use std::borrow::Cow;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use datafusion::arrow::array::{
     Array, ArrayRef, AsArray as _, LargeStringArray, MapArray, StringArray, StringBuilder,
@@ -14,11 +14,12 @@ use datafusion::arrow::error::ArrowError;
 use datafusion::arrow::json::writer::{
     Encoder, EncoderFactory, EncoderOptions, NullableEncoder, make_encoder,
 };
+use datafusion::arrow::util::display::FormatOptions;
 
 use super::literal::{as_json, standard_json};
 use crate::file::is_json_number;
 use crate::mixed::{Classes, TextClass};
-use crate::time_text::{format_stored_times, ticks_per_second};
+use crate::time_text::{format_instants, ticks_per_second};
 use crate::{padded, tensors};
 
 /// The Arrow type of `jsonb`.
@@ -139,8 +140,16 @@ impl EncoderFactory for JsonEncoders {
         &self,
         field: &'a FieldRef,
         array: &'a dyn Array,
-        _: &'a EncoderOptions,
+        options: &'a EncoderOptions,
     ) -> Result<Option<NullableEncoder<'a>>, ArrowError> {
+        static WITH_NULLS: LazyLock<EncoderOptions> =
+            LazyLock::new(|| JsonEncoders::options().with_explicit_nulls(true));
+        // Unlike the field of a struct, the key of a map is data even if its value is null.
+        if !options.explicit_nulls()
+            && array.as_map_opt().is_some_and(|it| it.values().logical_null_count() > 0)
+        {
+            return make_encoder(field, array, &WITH_NULLS).map(Some);
+        }
         check_years(array)?;
         let value_type = padded::value_type(array.data_type());
         let with_text_keys = with_text_keys(array.data_type());
@@ -149,7 +158,7 @@ impl EncoderFactory for JsonEncoders {
                 Some(encode(&cast(array, to)?, &Classes::default())?)
             }
             None if value_type.is_floating() => special_floats(array)?,
-            None => format_stored_times(array)?,
+            None => format_instants(array, &FormatOptions::new())?,
             texts => texts,
         };
         Ok(texts.map(|texts| {

@@ -9,13 +9,12 @@ use datafusion::arrow::util::display::{ArrayFormatter, FormatOptions};
 use datafusion::common::{DFSchema, Result};
 use datafusion::logical_expr::{Expr, ExprSchemable as _, LogicalPlan, Operator, ScalarUDF, cast};
 
-use super::bytes::UUID;
 use super::numbers::INTERVAL;
 use super::{call_parts, input_schema, rewrite_expressions};
 use crate::failure::Failure;
 use crate::function::Function;
 use crate::interval::format_interval;
-use crate::time_text::{format_late_times, shorten_time};
+use crate::time_text::{format_instants, shorten_time};
 use crate::uuid;
 
 const OPTIONS: FormatOptions<'static> = FormatOptions::new()
@@ -67,7 +66,7 @@ pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
 pub(super) fn convert(value: &mut Expr, schema: &DFSchema) {
     let converted = match value.get_type(schema) {
         Ok(DataType::Duration(_)) => cast(std::mem::take(value), INTERVAL),
-        Ok(own) if is_time(&own) || matches!(own, DataType::List(_) | UUID) => {
+        Ok(own) if is_time(&own) || matches!(own, DataType::List(_) | uuid::IN_FILE) => {
             std::mem::take(value)
         }
         _ => return,
@@ -95,18 +94,19 @@ fn texts(values: &ArrayRef) -> Result<ArrayRef> {
         let texts = intervals.map(|it| it.map(format_interval));
         return Ok(Arc::new(texts.collect::<StringViewArray>()));
     }
+    if let Some(uuids) = uuid::texts(values) {
+        return Ok(compute::cast(&uuids, &DataType::Utf8View)?);
+    }
     let values = match own {
         DataType::List(item) if is_time(item.data_type()) => &with_texts(values)?,
         _ => values,
     };
-    let late = format_late_times(values, &OPTIONS)?;
+    let late = format_instants(values, &OPTIONS)?;
     let formatter = ArrayFormatter::try_new(late.as_ref().map_or(&**values, |it| it), &OPTIONS)?;
     let text = |row| {
         let mut text = formatter.value(row).try_to_string()?;
         if is_time(own) {
             shorten_time(&mut text);
-        } else if *own == UUID {
-            text = uuid::parse(&text).map_or(text, uuid::format);
         }
         Ok(text)
     };

@@ -11,9 +11,6 @@ use datafusion::logical_expr::{Expr, ExprSchemable as _, cast, lit};
 use crate::function::conversion;
 use crate::uuid;
 
-/// The type that a UUID has in a Parquet or Arrow file.
-pub(super) const UUID: DataType = DataType::FixedSizeBinary(16);
-
 /// Decodes the operand of a cast, if it is text. Only a literal has escapes, because the backslashes in a record's JSON must stay.
 pub(super) fn decode(value: &mut Expr, is_try: bool, schema: &DFSchema) -> Result<()> {
     if let Some(text) = value.as_literal().and_then(|it| it.try_as_str()?) {
@@ -41,7 +38,7 @@ pub(super) fn decode_literals(operands: &mut [&mut Expr], schema: &DFSchema) {
     let Some(binary) = types.find(DataType::is_binary) else { return };
     for operand in operands {
         let Some(text) = operand.as_literal().and_then(|it| it.try_as_str()?) else { continue };
-        if let Some(uuid) = uuid::parse(text).filter(|_| binary == UUID) {
+        if let Some(uuid) = uuid::parse(text).filter(|_| binary == uuid::IN_FILE) {
             **operand = lit(ScalarValue::FixedSizeBinary(16, Some(uuid.to_be_bytes().into())));
         } else if let Some(bytes) = parse_bytea(text) {
             **operand = lit(ScalarValue::Binary(Some(bytes)));

@@ -7,15 +7,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow::{self, Continue};
 
 use datafusion::sql::parser::Statement;
-use datafusion::sql::sqlparser::ast::helpers::attached_token::AttachedToken;
 use datafusion::sql::sqlparser::ast::{
-    CaseWhen, Expr, FunctionArg, FunctionArgExpr, FunctionArguments, Ident, Query, SelectItem,
-    Value, VisitorMut,
+    Expr, FunctionArg, FunctionArgExpr, FunctionArguments, Ident, Query, SelectItem, Value,
+    VisitorMut,
 };
 
 use super::selects::{column_name, each_select, quoted};
 use super::set_operands::SeparatePositionalItems;
-use crate::statement::visit;
+use crate::statement::{case_when, visit};
 use crate::walk::visit_expressions_mut;
 
 /// The functions that are separated also without a window.
@@ -119,13 +118,7 @@ pub(crate) fn separate_items(statement: &mut Statement) {
 pub(super) fn renamed(result: Expr, number: usize) -> Expr {
     let condition =
         Expr::IsNotNull(Box::new(Expr::value(Value::Number(number.to_string(), false))));
-    Expr::Case {
-        case_token: AttachedToken::empty(),
-        end_token: AttachedToken::empty(),
-        operand: None,
-        conditions: vec![CaseWhen { condition, result }],
-        else_result: None,
-    }
+    case_when(condition, result, None)
 }
 
 /// Returns the text of an expression without its casts and parentheses.

@@ -5,12 +5,15 @@ use datafusion::common::tree_node::{Transformed, TreeNode as _};
 use datafusion::common::{DFSchema, Result};
 use datafusion::logical_expr::{Expr, ExprSchemable as _, LogicalPlan, cast};
 
-use super::{compared_operands, input_schema, rewrite_expressions};
+use super::final_types::implicit;
+use super::{codes, compared_operands, input_schema, rewrite_expressions};
 
 pub(super) fn prepare(node: LogicalPlan) -> Result<LogicalPlan> {
     let schema = input_schema(&node);
     let node = rewrite_expressions(node, |mut expr| {
         unify_times(compared_operands(&mut expr), &schema);
+        codes::guard_choice(&mut expr, &schema);
+        unify_elements(&mut expr, &schema);
         Ok(expr)
     })?;
     Ok(node.map_expressions(name_grouping_keys)?.data)
@@ -28,6 +31,20 @@ fn unify_times(operands: Vec<&mut Expr>, schema: &DFSchema) {
     if types.is_some_and(|all| all.iter().any(|it| *it != all[0])) {
         for operand in operands {
             *operand = cast(std::mem::take(operand), Time64(TimeUnit::Nanosecond));
+        }
+    }
+}
+
+/// Gives the structs of a new list one type. Coercion leaves the metadata of their fields different, and the function then panics.
+fn unify_elements(expr: &mut Expr, schema: &DFSchema) {
+    if let Expr::ScalarFunction(list) = expr
+        && list.name() == "make_array"
+        && let Ok(types) =
+            list.args.iter().map(|it| it.get_type(schema)).collect::<Result<Vec<_>>>()
+        && let Ok(types) = list.func.coerce_types(&types)
+    {
+        for (element, _) in list.args.iter_mut().zip(&types).filter(|it| *it.1 != types[0]) {
+            *element = implicit(std::mem::take(element), types[0].clone());
         }
     }
 }

@@ -104,12 +104,23 @@ pub(crate) fn replace_scalars(
         Arc::new((**it).clone().with_data_type(replace_scalars(it.data_type(), replace)))
     };
     match data_type {
+        DataType::Dictionary(_, values) => replace(values),
+        other => map_parts(other, part).or_else(|| replace(other)),
+    }
+    .unwrap_or_else(|| data_type.clone())
+}
+
+/// Replaces the fields of a list, a map or a struct. Returns `None` for other types.
+pub(crate) fn map_parts(
+    data_type: &DataType,
+    part: impl Fn(&FieldRef) -> FieldRef,
+) -> Option<DataType> {
+    Some(match data_type {
         DataType::List(item) => DataType::List(part(item)),
         DataType::LargeList(item) => DataType::LargeList(part(item)),
         DataType::FixedSizeList(item, len) => DataType::FixedSizeList(part(item), *len),
         DataType::Map(entries, is_sorted) => DataType::Map(part(entries), *is_sorted),
         DataType::Struct(fields) => DataType::Struct(fields.iter().map(part).collect()),
-        DataType::Dictionary(_, values) => replace(values).unwrap_or_else(|| data_type.clone()),
-        other => replace(other).unwrap_or_else(|| other.clone()),
-    }
+        _ => return None,
+    })
 }

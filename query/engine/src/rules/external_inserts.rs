@@ -3,16 +3,15 @@
 use std::sync::Arc;
 
 use datafusion::arrow::array::{ArrayRef, AsArray as _, ListArray, StructArray, new_empty_array};
-use datafusion::arrow::compute;
 use datafusion::arrow::datatypes::{DataType, Field, FieldRef};
-use datafusion::common::{Result, exec_err};
+use datafusion::common::Result;
 use datafusion::datasource::source_as_provider;
 use datafusion::logical_expr::{Expr, ExprSchemable as _, LogicalPlan, Projection, WriteOp, cast};
 
 use super::casts::forbid_rounding;
 use super::classes::Scope;
 use super::final_types::whole_days;
-use super::{json_warnings, project, with_json_types};
+use super::{codes, json_warnings, project, with_json_types};
 use crate::file::InsertTarget;
 use crate::function::conversion;
 use crate::json;
@@ -30,9 +29,6 @@ pub(crate) fn keep_inserted(plan: &mut LogicalPlan, warn: &dyn Fn(String)) -> Re
     else {
         return Ok(());
     };
-    if table.schema().fields().iter().any(|it| *it.data_type() == DataType::FixedSizeBinary(16)) {
-        warn("a UUID is written as 16 bytes, so other programs may no longer read its column as UUIDs".to_owned());
-    }
     let Projection { expr: values, input, .. } = columns;
     // The mixed columns of the table, by their position in the query.
     let mut mixed = vec![None; input.schema().fields().len()];
@@ -92,27 +88,12 @@ fn convert(
                 *value = whole_days(std::mem::take(&mut cast.expr));
             }
             (from, to) => {
-                if from.is_string() && to.is_numeric() {
-                    let check = conversion("no_codes", [from.clone(), from.clone()], reject_codes);
-                    *cast.expr = check.call(vec![std::mem::take(&mut cast.expr)]);
-                }
+                codes::guard(&mut cast.expr, to, &scope.schema);
                 forbid_rounding(cast, from);
             }
         }
     }
     Ok(())
-}
-
-/// Fails for text such as a postal code, whose leading zero a number would lose.
-fn reject_codes(values: &ArrayRef) -> Result<ArrayRef> {
-    let texts = compute::cast(values, &DataType::Utf8View)?;
-    let mut texts = texts.as_string_view().iter().flatten();
-    if let Some(code) = texts.find(|it| matches!(it.trim().as_bytes(), [b'0', b'0'..=b'9', ..])) {
-        return exec_err!(
-            "'{code:.100}' would lose its leading zero in a column of numbers\ndeclare the column as TEXT, or cast the value"
-        );
-    }
-    Ok(Arc::clone(values))
 }
 
 /// Replaces the parts of values with their JSON text where the field `to` is mixed.

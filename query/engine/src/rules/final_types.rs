@@ -34,7 +34,7 @@ use super::literals::{Exact, Size, Stage, element, exact_column, with_element};
 use super::operands::align_results;
 use super::text_casts::is_valid_literal;
 use super::untyped::{UntypedResults, nested_null};
-use super::zones::at_time_zone;
+use super::zones::{at_time_zone, with_literal_zone};
 use super::{bytes, differences, nvl, quotients, series};
 use crate::function::conversion;
 use crate::mixed::without_exponent;
@@ -148,8 +148,9 @@ impl VisitorMut for FinalTypes {
     }
 
     fn post_visit_expr(&mut self, expr: &mut ast::Expr) -> ControlFlow<()> {
-        // The planner accepts a marked operand here only in parentheses.
-        if let ast::Expr::AtTimeZone { timestamp, .. } = expr {
+        if let ast::Expr::AtTimeZone { timestamp, time_zone } = expr {
+            with_literal_zone(timestamp, time_zone);
+            // The planner accepts a marked operand here only in parentheses.
             **timestamp = ast::Expr::Nested(timestamp.clone());
         }
         let is_provisional = match &*expr {

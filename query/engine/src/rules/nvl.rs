@@ -14,11 +14,10 @@ use datafusion::logical_expr::{
     ColumnarValue, Expr, ExprSchemable as _, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF,
     ScalarUDFImpl, Signature, Volatility,
 };
-use datafusion::sql::sqlparser::ast::helpers::attached_token::AttachedToken;
-use datafusion::sql::sqlparser::ast::{self, CaseWhen, VisitorMut};
+use datafusion::sql::sqlparser::ast::{self, VisitorMut};
 
 use super::text_casts::is_valid_literal;
-use crate::statement::arguments;
+use crate::statement::{arguments, case_when};
 
 /// Rewrites `nvl2` to `CASE`.
 pub(super) struct RewriteNvl2;
@@ -32,13 +31,7 @@ impl VisitorMut for RewriteNvl2 {
             && let Some(&[tested, result, default]) = arguments(function).as_deref()
         {
             let condition = ast::Expr::IsNotNull(ast::Expr::Nested(tested.clone().into()).into());
-            *expr = ast::Expr::Case {
-                case_token: AttachedToken::empty(),
-                end_token: AttachedToken::empty(),
-                operand: None,
-                conditions: vec![CaseWhen { condition, result: result.clone() }],
-                else_result: Some(default.clone().into()),
-            };
+            *expr = case_when(condition, result.clone(), Some(default.clone()));
         }
         ControlFlow::Continue(())
     }

@@ -30,7 +30,6 @@ use super::numbers::INTERVAL;
 use super::{call_parts, convert_aggregates, input_schema, rewrite_expressions};
 use crate::bridge::check_time_limit;
 use crate::function::conversion;
-use crate::json::is_double;
 
 /// The name of the function that [`lossless`] returns.
 pub(crate) const LOSSLESS: &str = "lossless";
@@ -177,13 +176,7 @@ pub(super) fn mixed_as_number(value: Expr, function: &str, to: &DataType) -> Exp
                  put the number in quotes to get a mixed result, as in {function}(status, '0'), or use TRY_CAST(status AS DOUBLE)"
             );
         }
-        let is_rounded = |it: &&str| it.parse::<i128>().is_ok() && !is_double(it);
-        if let Some(text) = texts.as_string_view().iter().flatten().find(|it| target.is_floating() && is_rounded(it)) {
-            return exec_err!(
-                "the result of {function} is a DOUBLE, which cannot hold all digits of {text}\n\
-                 put the number in quotes to get a mixed result, as in {function}(status, '0')"
-            );
-        }
+        super::codes::check(texts, &target)?;
         Ok(numbers)
     })
         .call(vec![value])

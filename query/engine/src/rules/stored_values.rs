@@ -8,12 +8,13 @@ use datafusion::arrow::datatypes::DataType;
 use datafusion::common::{DFSchema, Result};
 use datafusion::logical_expr::{Expr, ExprSchemable as _, LogicalPlan, WriteOp, cast};
 use datafusion::sql::parser::Statement;
-use datafusion::sql::sqlparser::ast::helpers::attached_token::AttachedToken;
-use datafusion::sql::sqlparser::ast::{self, CaseWhen, SelectItem, SetExpr, Value};
+use datafusion::sql::sqlparser::ast::{self, SelectItem, SetExpr, Value};
 
 use super::arithmetic::{STORED, is_text, mark};
 use super::casts::{check_fields, contains, forbid_rounding};
 use super::{as_text, bytes, in_zone};
+
+use crate::statement::case_when;
 
 const UNITS: &str = "a number is stored as a date or a time, or the reverse, and counts the units of that type: convert it with to_date or extract";
 
@@ -47,13 +48,7 @@ fn enclose(value: &mut ast::Expr) {
         ast::Expr::Cast { data_type, .. } if !is_text(data_type) => {}
         ast::Expr::Subquery(_) | ast::Expr::Cast { .. } => {
             let condition = ast::Expr::value(Value::Boolean(true));
-            *value = ast::Expr::Case {
-                case_token: AttachedToken::empty(),
-                end_token: AttachedToken::empty(),
-                operand: None,
-                conditions: vec![CaseWhen { condition, result: value.clone() }],
-                else_result: None,
-            };
+            *value = case_when(condition, value.clone(), None);
         }
         _ => {}
     }

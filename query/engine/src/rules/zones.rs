@@ -17,11 +17,13 @@ use datafusion::logical_expr::{
     lit,
 };
 use datafusion::optimizer::AnalyzerRule;
+use datafusion::sql::sqlparser::ast;
 
 use super::local_times::{ZONED, is_utc, map_times};
 use super::{input_schema, rewrite_expressions};
 use crate::function::{Function, invoke, scalar_function};
 use crate::mixed::parse_timestamp;
+use crate::statement::case_when;
 use crate::time_text::{instant, with_offset};
 
 /// The name of the function that checks that strings have an offset.
@@ -126,6 +128,21 @@ pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
         }
         Ok(expr)
     })
+}
+
+/// Simplifies the zone of `AT TIME ZONE` if it was a parameter, because the planner accepts only a string literal.
+pub(super) fn with_literal_zone(time: &mut ast::Expr, zone: &mut ast::Expr) {
+    use ast::DataType::{Text, Varchar};
+    while let ast::Expr::Nested(inner)
+    | ast::Expr::Cast { expr: inner, data_type: Text | Varchar(None), .. } = zone
+    {
+        *zone = (**inner).clone();
+    }
+    if matches!(zone, ast::Expr::Value(it) if it.value == ast::Value::Null) {
+        let condition = ast::Expr::value(ast::Value::Boolean(false));
+        *time = case_when(condition, time.clone(), None);
+        *zone = ast::Expr::value(ast::Value::SingleQuotedString("UTC".to_owned()));
+    }
 }
 
 /// Plans `value AT TIME ZONE name`. A local time becomes an instant in the zone `session`, and any other value a local time.

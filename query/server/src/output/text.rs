@@ -7,12 +7,12 @@ use datafusion::arrow::error::ArrowError;
 use datafusion::arrow::json::writer::{EncoderOptions, NullableEncoder, make_encoder};
 use datafusion::arrow::util::display::{ArrayFormatter, FormatOptions};
 use pyralog_engine::tensors::TensorColumn;
-use pyralog_engine::{format_late_times, padded};
+use pyralog_engine::{format_instants, padded};
 
 /// A formatter for the values of one column.
 pub(super) enum Texts<'a> {
     Plain(ArrayFormatter<'a>),
-    /// Padded values, or instants after 2099.
+    /// Padded values, or instants whose offsets Arrow would get wrong.
     Formatted(StringArray),
     /// Vectors or tensors. Their text is made on request, because a binary format needs none.
     Tensors(TensorColumn<'a>),
@@ -44,7 +44,7 @@ impl<'a> Texts<'a> {
         if let Some(texts) = padded::texts(field, column) {
             return Ok(Self::Formatted(texts));
         }
-        if let Some(texts) = format_late_times(column, times)? {
+        if let Some(texts) = format_instants(column, times)? {
             return Ok(Self::Formatted(texts));
         }
         if column.data_type().is_nested() {

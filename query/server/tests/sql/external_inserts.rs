@@ -84,6 +84,9 @@ fn an_instant_whose_offset_has_seconds_is_written_exactly() {
         ));
         assert_eq!(found, "s\n31536000\n31536000\n", "{format}");
     }
+    let shown = Local::new()
+        .csv("SET TIME ZONE 'Africa/Monrovia'; SELECT '1971-01-01 00:00:00Z'::TIMESTAMPTZ AS t");
+    assert_eq!(shown, "t\n1971-01-01T00:00:00Z\n");
 }
 
 #[test]
@@ -200,4 +203,16 @@ fn seconds_and_days_are_written_with_the_types_of_parquet() {
     ));
     assert_eq!(found, "t,d\nTimestamp(ms),Date32\n");
     assert_eq!(local.csv("FROM e"), "t,d\n2024-01-01T10:00:00,2024-01-02\n");
+}
+
+#[test]
+fn an_insert_keeps_a_code_out_of_a_nested_number() {
+    let mut local = Local::new();
+    fs::create_dir(local.path("d")).unwrap();
+    local.write("d/a.json", r#"{"l":[1],"s":{"n":1}}"#);
+    local.csv("CREATE EXTERNAL TABLE t STORED AS JSON LOCATION '@/d/'");
+    for row in ["VALUES (['007'], NULL)", "VALUES (NULL, {n: '-01'})", "SELECT NULL, {n: '+49'}"] {
+        let error = local.csv(&format!("INSERT INTO t {row}"));
+        assert!(error.contains("leading zero or plus sign"), "{row}: {error}");
+    }
 }

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use datafusion::parquet::data_type::{DataType as PhysicalType, FixedLenByteArrayType};
+use datafusion::parquet::data_type::DataType as PhysicalType;
 use datafusion::parquet::file::writer::SerializedFileWriter;
 use datafusion::parquet::schema::parser::parse_message_type;
 use pyralog_client::Security;
@@ -92,7 +92,7 @@ impl Local {
 }
 
 /// Returns a Parquet file whose columns have a physical type that Arrow does not write.
-fn parquet<T: PhysicalType>(fields: &str, columns: &[&[T::T]]) -> Vec<u8> {
+pub(crate) fn parquet<T: PhysicalType>(fields: &str, columns: &[&[T::T]]) -> Vec<u8> {
     let schema = parse_message_type(&format!("message m {{ {fields} }}")).unwrap().into();
     let mut file = SerializedFileWriter::new(Vec::new(), schema, Arc::default()).unwrap();
     let mut group = file.next_row_group().unwrap();
@@ -276,17 +276,31 @@ fn a_local_time_whose_offset_changes_it_causes_a_warning() {
 }
 
 #[test]
-fn a_uuid_of_parquet_is_compared_and_cast_by_its_text() {
-    const UUID: &str = "550e8400-e29b-41d4-a716-446655440000";
+fn a_list_can_have_structs_of_which_only_one_has_a_mixed_field() {
     let mut local = Local::new();
-    let ids = [0x550e_8400_e29b_41d4_a716_4466_5544_0000_u128, 1];
-    let ids = ids.map(|it| it.to_be_bytes().to_vec().into());
-    let column = "required fixed_len_byte_array(16) u (UUID);";
-    local.write("a.parquet", parquet::<FixedLenByteArrayType>(column, &[&ids]));
-    for condition in [format!("u = '{UUID}'"), format!("u IN ('{}', 'a')", UUID.to_uppercase())] {
-        let found = local.csv(&format!("SELECT u::TEXT AS u FROM '@/a.parquet' WHERE {condition}"));
-        assert_eq!(found, format!("u\n{UUID}\n"), "{condition}");
+    local.write("a.json", r#"{"a":{"x":9},"b":{"x":"q"}} {"a":{"x":"z"},"b":{"x":"r"}}"#);
+    let sql = "SELECT [a, b][1].x < 10 AS s, [b, a][2].x < 10 AS t FROM '@/a.json' WHERE b.x = 'q'";
+    assert_eq!(local.csv(sql), "s,t\ntrue,true\n");
+}
+
+#[test]
+fn a_code_becomes_a_number_only_by_a_cast() {
+    let mut local = Local::new();
+    local.write("a.json", r#"{"zip":"02134","text":"12","n":7,"id":"12345678901234567891"}"#);
+    local.write("b.csv", "zip\n02134\n10001\n");
+    assert!(local.csv("SELECT coalesce(zip, 0) FROM '@/b.csv'").contains("leading zero"));
+    let mut select = |value: &str| local.csv(&format!("SELECT {value} AS v FROM '@/a.json'"));
+    for value in ["coalesce(zip, n)", "[n, zip]", "[{a: zip}, {a: n}]", "array_append([zip], 3)"] {
+        assert!(select(value).contains("'02134' would lose its leading zero"), "{value}");
     }
+    assert!(select("[id, 1.5]").contains("cannot hold all digits"));
+    assert_eq!(select("coalesce(zip::INT, n) + coalesce(text, n) + coalesce(n, zip)"), "v\n2153\n");
+}
+
+#[test]
+fn a_map_shows_the_keys_of_its_nulls() {
+    let found = Local::new().query("SELECT map(['a', 'b'], [1, NULL]) AS m", Format::Csv);
+    assert_eq!(found, "m\n\"{\"\"a\"\":1,\"\"b\"\":null}\"\n");
 }
 
 #[test]

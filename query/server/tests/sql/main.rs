@@ -34,6 +34,7 @@ mod neighbors;
 mod nested_casts;
 mod optimizer;
 mod padding;
+mod parquet_types;
 mod parsers;
 mod postgres;
 mod program;

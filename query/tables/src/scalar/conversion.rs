@@ -58,6 +58,11 @@ impl ColumnType {
         if values.data_type().is_null() {
             return Ok(new_null_array(&target, values.len()));
         }
+        if (self.is_text() || self == Self::Uuid)
+            && let Some(uuids) = crate::uuid::texts(values)
+        {
+            return self.convert(&(Arc::new(uuids) as _), time_zone);
+        }
         if let Self::Rounded(_, places) = self {
             let to = self.unrounded();
             return to.round(&to.convert(values, time_zone)?, 10_i64.pow(6 - u32::from(places)));

@@ -20,6 +20,7 @@ use crate::column_type::ColumnType::{
 use crate::error::{Result, fail};
 use crate::json::JSONB;
 use crate::scalar::decimal::Decimal;
+use crate::uuid::IN_FILE;
 
 /// The context in which one expression is typed.
 pub(super) struct Typer<'a> {
@@ -102,6 +103,7 @@ impl Typer<'_> {
         match ColumnType::of_values(data_type) {
             _ if data_type.is_null() && !matches!(expr, Expr::Literal(..)) => Operand::Pending,
             _ if *data_type == JSONB => Operand::Foreign,
+            _ if *data_type == IN_FILE => Operand::Typed(Uuid),
             Ok(Text) if is_constant => Operand::Untyped,
             Ok(Text) if tag == Uuid.tag() => Operand::Typed(Uuid),
             Ok(Text) if let Some(length) = padded::char_length(&field) => {
@@ -145,7 +147,7 @@ impl Typer<'_> {
         let from = ColumnType::of_values(&source)?;
         if source == target && !matches!(to, Uuid | Char(_))
             || (from, to) == (Text, Text) && source.is_string()
-            || self.type_of(&expr) == Some(Uuid)
+            || self.type_of(&expr) == Some(Uuid) && source.is_string()
         {
             return Ok(expr);
         }
@@ -202,6 +204,7 @@ impl Typer<'_> {
                 let seconds = DataType::Timestamp(TimeUnit::Second, zone);
                 return Ok(cast(cast(expr, seconds), target));
             }
+            _ if to == Bytea && source == IN_FILE => {}
             (Operand::Typed(from), _) if !to.has_cast_from(from) => {
                 return Err(fail(
                     "42846",
@@ -296,7 +299,8 @@ impl Typer<'_> {
         for operand in operands {
             // A scan of a log needs its time column as it is.
             let kind = self.operand(operand);
-            let is_ready = kind == Operand::Typed(to) && operand.try_as_col().is_some();
+            let is_ready =
+                kind == Operand::Typed(to) && to != Uuid && operand.try_as_col().is_some();
             if kind != Operand::Pending && !is_ready {
                 *operand = self.coerce(std::mem::take(operand), to)?;
             }
@@ -343,7 +347,7 @@ impl Typer<'_> {
         let to = match (self.type_of(expr), rows) {
             (Some(Char(_)), _) if inner.is_varchar(&column) => Some(Char(0)),
             (_, Char(_)) if self.is_varchar(expr) => Some(Char(0)),
-            (Some(value), _) if value != rows => common(value, rows),
+            (Some(value), _) if value != rows || rows == Uuid => common(value, rows),
             _ => None,
         };
         if let Some(to) = to {
@@ -353,7 +357,7 @@ impl Typer<'_> {
                 other => other,
             };
             *expr = self.coerce(std::mem::take(expr), to)?;
-            if rows != to {
+            if rows != to || to == Uuid {
                 column = inner.coerce(column, to)?;
             }
         }

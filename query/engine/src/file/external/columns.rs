@@ -11,7 +11,7 @@ use object_store::{ObjectMeta, ObjectStore};
 
 use super::text_columns::infer;
 use super::{file_schema, list, placeholder};
-use crate::file::columnar::{common_schema, schema_with_classes};
+use crate::file::columnar::{common_schema, schema_with_classes, with_json_as_text};
 use crate::file::is_json_number;
 use crate::file::layout::Layout;
 use crate::file::location::FileLocation;
@@ -55,13 +55,16 @@ impl Columns {
                 all.stored =
                     common_schema(&*options.format, &store, &objects, state).await?.fields.to_vec();
             }
-            if command.file_type == "PARQUET"
-                && let Some(marked) = schema_with_classes(&store, &objects, state).await
-            {
+            if command.file_type == "PARQUET" {
+                let marked = schema_with_classes(&store, &objects, state).await;
                 for column in &mut all.stored {
-                    if let Some(own) = named(&marked.fields, column.name()) {
+                    if let Some(own) =
+                        marked.as_ref().and_then(|it| named(&it.fields, column.name()))
+                    {
+                        Arc::make_mut(column).set_metadata(own.metadata().clone());
                         *column = Classes::of(own).mark(column);
                     }
+                    *column = with_json_as_text(column);
                 }
             }
             // Polars also writes the partition columns into the files.

@@ -14,8 +14,8 @@ use datafusion::common::format::DEFAULT_CAST_OPTIONS;
 use datafusion::common::{Result, exec_datafusion_err, exec_err};
 
 use super::time_forms::TimeForms;
-use crate::file::is_json_number;
 use crate::file::layout::Layout;
+use crate::file::{is_json_number, starts_like_code};
 use crate::json::{Fields, Kind};
 use crate::mixed::fraction_digits;
 use crate::rules::{Convert, check_epoch, explicit_cast, in_zone, parse_bytea, session_zone};
@@ -138,15 +138,11 @@ impl<'a> Converters<'a> {
 
 /// Returns whether an inferred type holds a value without a change. A file that was added later may have any value.
 fn fits(text: &str, to: &DataType) -> bool {
-    let is_code = matches!(text.as_bytes(), [b'+', ..] | [b'0', b'0'..=b'9', ..]);
     match *to {
-        DataType::Int64 => {
-            !is_code && (!text.contains(['.', 'e', 'E']) || fraction_digits(text) <= Some(0))
-        }
-        DataType::Float64 => {
-            !is_code && !matches!(Kind::of_token(text.as_bytes()), Kind::Int | Kind::Whole)
-        }
-        DataType::Decimal128(_, places) => !is_code && fraction_digits(text) <= Some(places.into()),
+        _ if to.is_numeric() && starts_like_code(text) => false,
+        DataType::Int64 => !text.contains(['.', 'e', 'E']) || fraction_digits(text) <= Some(0),
+        DataType::Float64 => !matches!(Kind::of_token(text.as_bytes()), Kind::Int | Kind::Whole),
+        DataType::Decimal128(_, places) => fraction_digits(text) <= Some(places.into()),
         DataType::Date32 | DataType::Timestamp(..) => TimeForms::of(text).fit(to),
         _ => true,
     }

@@ -6,16 +6,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow::{self, Break, Continue};
 
 use datafusion::sql::parser::Statement;
-use datafusion::sql::sqlparser::ast::helpers::attached_token::AttachedToken;
 use datafusion::sql::sqlparser::ast::{
-    BinaryOperator, CaseWhen, DataType, Expr, Function, FunctionArg, FunctionArgExpr,
-    FunctionArguments, SetExpr, TableFactor, UnaryOperator, Value, VisitorMut,
+    BinaryOperator, DataType, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArguments,
+    LimitClause, Query, SetExpr, TableFactor, UnaryOperator, Value, VisitorMut,
 };
 use pyralog_engine::ExpandRowComparisons;
-use pyralog_engine::statement::{arguments, call, dotted, visit};
+use pyralog_engine::statement::{arguments, call, case_when, dotted, visit};
 use pyralog_engine::walk::visit_expressions;
 
-use super::statement::cast_uuid_operands;
+use super::statement::{cast_uuid_operands, stated_type};
 use crate::arguments::placeholder_index;
 use crate::output::postgres::oid::{self, array_of, type_named};
 
@@ -102,6 +101,28 @@ impl TypeHints {
         }
     }
 
+    /// Hints the bounds and the step of `generate_series`, which are integers unless one of them is a time or an interval.
+    fn hint_series(&mut self, arguments: &[&mut Expr]) {
+        let time_type = |argument: &&mut Expr| {
+            let stated = match &**argument {
+                Expr::Interval(_) => oid::INTERVAL,
+                Expr::TypedString(it) => type_named(&it.data_type.to_string())?,
+                Expr::Function(it) if dotted(&it.name).eq_ignore_ascii_case("now") => {
+                    oid::TIMESTAMPTZ
+                }
+                other => stated_type(other, &self.types)?,
+            };
+            match stated {
+                oid::TIMESTAMP => Some(oid::TIMESTAMP),
+                oid::TIMESTAMPTZ | oid::DATE | oid::INTERVAL => Some(oid::TIMESTAMPTZ),
+                _ => None,
+            }
+        };
+        let time = arguments.iter().find_map(time_type);
+        let types = time.map_or([oid::INT8; 3], |it| [it, it, oid::INTERVAL]);
+        arguments.iter().zip(types).for_each(|(argument, oid)| self.hint(argument, oid));
+    }
+
     fn hint_operand(&mut self, operand: &Expr, op: &BinaryOperator, other: &Expr) {
         use BinaryOperator::{Divide, Minus, Modulo, Multiply, Plus};
         let Some(index) = self.untyped(operand) else { return };
@@ -163,26 +184,29 @@ impl TypeHints {
         let list = parameters.map(|it| std::mem::replace(it, Expr::value(Value::Null)));
         let list = list.chain([first.clone()]).collect();
         let condition = Expr::InList { expr: Box::new(result.clone()), list, negated: false };
-        *first = Expr::Case {
-            case_token: AttachedToken::empty(),
-            end_token: AttachedToken::empty(),
-            operand: None,
-            conditions: vec![CaseWhen { condition, result }],
-            else_result: None,
-        };
+        *first = case_when(condition, result, None);
     }
 }
 
 impl VisitorMut for TypeHints {
     type Break = ();
 
+    // The planner infers these types only outside subqueries.
+    fn pre_visit_query(&mut self, query: &mut Query) -> ControlFlow<()> {
+        if let Some(LimitClause::LimitOffset { limit, offset, .. }) = &query.limit_clause {
+            limit
+                .iter()
+                .chain(offset.iter().map(|it| &it.value))
+                .for_each(|it| self.hint(it, oid::INT8));
+        }
+        Continue(())
+    }
+
     fn pre_visit_table_factor(&mut self, table: &mut TableFactor) -> ControlFlow<()> {
         if let TableFactor::Table { name, args: Some(call), .. } = table
             && name.to_string().eq_ignore_ascii_case("generate_series")
         {
-            for bound in unnamed(&mut call.args) {
-                self.hint(bound, oid::INT8);
-            }
+            self.hint_series(&unnamed(&mut call.args));
         }
         Continue(())
     }
@@ -205,6 +229,10 @@ impl VisitorMut for TypeHints {
         match expr {
             Expr::Cast { expr, data_type, .. } => {
                 self.hint(expr, type_named(&data_type.to_string()).unwrap_or(oid::UNSPECIFIED));
+            }
+            Expr::AtTimeZone { timestamp, time_zone } => {
+                self.hint(timestamp, oid::TIMESTAMPTZ);
+                self.hint(time_zone, oid::TEXT);
             }
             Expr::UnaryOp { op: UnaryOperator::Not, expr } => self.hint(expr, oid::BOOL),
             Expr::Floor { expr, .. } | Expr::Ceil { expr, .. } => self.hint(expr, oid::FLOAT8),
@@ -258,6 +286,7 @@ impl VisitorMut for TypeHints {
                         arguments.remove(1);
                         self.share(arguments);
                     }
+                    ("generate_series", all) => self.hint_series(all),
                     ("round" | "trunc", [value]) => self.hint(value, oid::FLOAT8),
                     ("round" | "trunc", [value, _]) => self.hint(value, oid::NUMERIC),
                     (name, _) if CHOICES.contains(&name) => self.share(arguments),

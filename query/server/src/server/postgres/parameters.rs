@@ -188,8 +188,8 @@ pub(super) fn as_number(value: &ScalarValue) -> Option<ScalarValue> {
         return with_numbers(&texts);
     }
     let text = value.try_as_str()??;
-    let is_code = matches!(text.as_bytes(), [b'+', ..] | [b'0', b'0'..=b'9', ..]);
-    decimal(text).filter(|it| it.data_type().is_decimal() && !is_code)
+    decimal(text)
+        .filter(|it| it.data_type().is_decimal() && !pyralog_engine::starts_like_code(text))
 }
 
 /// Returns a list of decimals, or of a union type if some texts are not numbers. Returns `None` if no text is a number.
