@@ -119,7 +119,7 @@ pub fn index(name: &str) -> Option<usize> {
 /// The kind of syntax node that directly contains an expression.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Context {
-    /// A clause such as `LIMIT`, which accepts a placeholder of any type.
+    /// A clause such as `WHERE`, which accepts a placeholder of any type.
     Clause,
     Comparison,
     /// A function call. The result type of functions such as `date_part` depends on a constant string.
@@ -263,6 +263,8 @@ impl VisitorMut for Preparer {
     }
 
     fn pre_visit_query(&mut self, query: &mut Query) -> ControlFlow<()> {
+        // A correlated subquery needs its limit before the values are bound.
+        self.insert_constants(&mut query.limit_clause)?;
         if !self.is_typed {
             self.insert_constants(&mut query.order_by)?;
         }

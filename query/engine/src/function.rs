@@ -57,11 +57,10 @@ pub(crate) fn conversion(
 }
 
 /// Calls a function on arrays of one length, outside a plan.
-pub(crate) fn invoke(
-    function: &ScalarUDF,
-    arguments: &[ArrayRef],
-    result: DataType,
-) -> Result<ArrayRef> {
+///
+/// # Errors
+/// Fails if the function does.
+pub fn invoke(function: &ScalarUDF, arguments: &[ArrayRef], result: DataType) -> Result<ArrayRef> {
     let number_rows = arguments[0].len();
     let call = ScalarFunctionArgs {
         args: arguments.iter().cloned().map(Into::into).collect(),

@@ -85,7 +85,7 @@ pub use file::{
     is_json_number, starts_like_code,
 };
 pub use found::is_log_or_file;
-pub use function::{Function, scalar_function};
+pub use function::{Function, invoke, scalar_function};
 pub use guards::guard_operands;
 pub use interval::{
     IntervalError, canonical_interval, format_clock, format_interval, interval_length,

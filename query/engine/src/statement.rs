@@ -260,12 +260,13 @@ pub(crate) fn analyzed(statement: &Statement) -> Option<String> {
     analyze.table_name.as_ref().map(dotted)
 }
 
-/// Returns whether a statement lists tables.
+/// Returns whether a statement lists tables or their columns.
 #[must_use]
 pub fn lists_tables(statement: &Statement, references: &[TableReference]) -> bool {
     let Statement::Statement(statement) = statement else { return false };
     let listed = |reference: &TableReference| {
-        reference.schema() == Some("information_schema") && reference.table() == "tables"
+        reference.schema() == Some("information_schema")
+            && matches!(reference.table(), "tables" | "columns")
     };
     match &**statement {
         SqlStatement::ShowTables { .. } => true,

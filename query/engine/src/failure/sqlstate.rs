@@ -4,7 +4,7 @@ use datafusion::common::{DataFusionError, SchemaError};
 
 /// Message fragments and their codes. `DataFusion` and Arrow report these conditions only as text. The first match wins, so
 /// messages that quote a user's value come before fragments that such a value could contain.
-const FRAGMENTS: [(&str, &str); 33] = [
+const FRAGMENTS: [(&str, &str); 34] = [
     ("cannot convert the value", "22P02"),
     ("cannot add the value", "22P02"),
     ("decimal places of NUMERIC", "22003"),
@@ -21,6 +21,7 @@ const FRAGMENTS: [(&str, &str); 33] = [
     ("Can't cast value", "22003"),
     ("too large to store", "22003"),
     ("cannot hold all digits", "22003"),
+    ("would lose its leading zero", "22P02"),
     ("verflow", "22003"),
     ("is out of range", "22003"),
     ("Invalid timezone", "22023"),

@@ -21,7 +21,7 @@ const HINT: &str = "cast it to a number, or use the type TEXT for the other valu
 pub(super) fn guard_choice(expr: &mut Expr, schema: &DFSchema) {
     let Expr::ScalarFunction(call) = expr else { return };
     let count = match call.name() {
-        "coalesce" | "greatest" | "least" | "make_array" => usize::MAX,
+        "array_resize" | "coalesce" | "greatest" | "least" | "make_array" => usize::MAX,
         "nullif" => 1,
         _ => list_operands(call).len(),
     };

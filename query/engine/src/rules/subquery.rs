@@ -107,10 +107,11 @@ fn join_filter(
             let is_own_value = it.expr.any_column_refs() && !it.expr.contains_outer();
             // With nulls, `DataFusion`'s `NOT IN` would hold the whole outer query in memory.
             let is_nullable = |it: &Column| input.schema().nullable(it).unwrap_or(true);
-            let may_have_null = it.expr.try_as_col().is_none_or(is_nullable)
-                || it.subquery.subquery.schema().field(0).is_nullable();
+            let minds_nulls = it.negated
+                && (it.expr.try_as_col().is_none_or(is_nullable)
+                    || it.subquery.subquery.schema().field(0).is_nullable());
             is_own_value
-                && !(it.negated && may_have_null)
+                && !minds_nulls
                 && !has_subquery(&it.expr)
                 && !is_correlated(&it.subquery.subquery)
         }

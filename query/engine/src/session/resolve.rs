@@ -35,6 +35,10 @@ impl Session {
         let has_logs = self.context.catalog(CATALOG).is_some_and(|it| it.schema(SCHEMA).is_some());
         if has_logs && lists_tables(statement, &references) {
             for name in self.tables().await? {
+                let is_read = |table: &str| references.iter().any(|it| it.table() == table);
+                if is_read("columns") && !is_read(&name) {
+                    self.warn("information_schema.columns omits the logs that the statement does not read; use DESCRIBE".to_owned());
+                }
                 let table = Arc::new(EmptyTable::new(Arc::new(Schema::empty())));
                 tables.insert(TableReference::bare(name), ResolvedTable::Binary(table));
             }

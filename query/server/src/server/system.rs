@@ -3,6 +3,7 @@
 //! All logs, materialized views and tables of the connection's database appear in the schema `public`.
 
 mod definitions;
+mod oids;
 mod overlay;
 mod privileges;
 mod rewrite;
@@ -13,7 +14,8 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use datafusion::arrow::datatypes::{DataType, Field, Schema, SchemaRef};
+use datafusion::arrow::array::AsArray as _;
+use datafusion::arrow::datatypes::{DataType, Field, Int32Type, Schema, SchemaRef};
 use datafusion::catalog::{SchemaProvider, TableProvider};
 use datafusion::common::{Result, ScalarValue, exec_datafusion_err};
 use datafusion::datasource::empty::EmptyTable;
@@ -26,6 +28,7 @@ use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{
     ContextModifier, Expr, Ident, ObjectName, SelectItem, SetExpr, Statement as Sql, Visit,
 };
+use datafusion::sql::sqlparser::tokenizer::Token;
 use datafusion_pg_catalog::pg_catalog::context::EmptyContextProvider;
 use datafusion_pg_catalog::setup_pg_catalog;
 use datafusion_pg_catalog::sql::PostgresCompatibilityParser;
@@ -49,9 +52,12 @@ use pyralog_engine::bridge::SharedCell;
 use pyralog_engine::failure::{Failure, explain};
 use pyralog_engine::session::{CATALOG, Session};
 use pyralog_engine::settings::Settings;
+use pyralog_engine::walk::walk_mut;
 
 /// The schema in which clients find all tables.
 const SCHEMA: &str = "public";
+
+const INFORMATION: &str = "information_schema";
 
 /// Functions with a constant result. Most of them describe objects that do not exist here.
 const CONSTANT_FUNCTIONS: [(&str, Option<&str>); 10] = [
@@ -261,6 +267,16 @@ impl System {
             definitions.add("table_privileges", row);
         }
         let names = definitions.texts.get("pg_class_name").cloned().unwrap_or_default();
+        for (function, objects) in [
+            ("pg_class_name", "SELECT oid, relname::TEXT FROM pg_catalog.pg_class"),
+            ("pg_namespace_name", "SELECT oid, nspname::TEXT FROM pg_catalog.pg_namespace"),
+        ] {
+            if sql.contains(function) {
+                self.add_names(function, objects, &mut definitions)
+                    .await
+                    .map_err(|error| explain(&error))?;
+            }
+        }
         let context =
             overlay::context(&self.context, definitions).map_err(|error| explain(&error))?;
         context.register_udf(privileges.function(names));
@@ -269,6 +285,23 @@ impl System {
             Ok(Some(database.clone()))
         }));
         Ok(context)
+    }
+
+    /// Adds the OIDs and names that a query on the shared catalog returns to the results of a function.
+    async fn add_names(
+        &self,
+        function: &'static str,
+        objects: &str,
+        definitions: &mut Definitions,
+    ) -> Result<()> {
+        for batch in self.context.sql(objects).await?.collect().await? {
+            let (oids, names) =
+                (batch.column(0).as_primitive::<Int32Type>(), batch.column(1).as_string_view());
+            for (oid, name) in oids.iter().zip(names).filter_map(|(oid, name)| oid.zip(name)) {
+                definitions.add_name(function, oid, name);
+            }
+        }
+        Ok(())
     }
 
     /// Returns the OID of the schema `public`.
@@ -309,7 +342,7 @@ impl System {
     }
 }
 
-/// Returns an engine session for a statement on logs or tables. It has the schema `pg_catalog` if the statement reads that too.
+/// Returns an engine session for a statement on logs or tables. It has the system catalog if the statement reads that too.
 ///
 /// # Errors
 /// Fails if the log server is unavailable.
@@ -321,20 +354,24 @@ pub(super) async fn session_with_catalog(
     let (session, mut reads_catalog) = (user.session()?, false);
     let Statement::Statement(sql) = statement else { return Ok(session) };
     let _flow: ControlFlow<()> = visit_relations_mut(sql, |name| {
-        reads_catalog |= rewrite::qualify(name);
+        reads_catalog |= rewrite::qualify(name) || is_information(name);
         ControlFlow::Continue(())
     });
     if !reads_catalog {
         return Ok(session);
     }
+    let _flow = walk_mut(&mut **sql, &mut oids::NameObjects::All);
     // The other rules of the compatibility parser can change results.
     **sql =
         RewriteRegCastToSubquery::new().rewrite(StripCallableQualifier.rewrite((**sql).clone()));
     let system = Box::pin(user.system()?.session(user, statement, connection)).await?;
     let (from, to) = (system.context(), session.context());
-    let schema = from.catalog(CATALOG).and_then(|it| it.schema("pg_catalog"));
-    if let Some((catalog, schema)) = to.catalog(CATALOG).zip(schema) {
-        catalog.register_schema("pg_catalog", schema).map_err(|error| explain(&error))?;
+    to.state_ref().write().config_mut().options_mut().catalog.information_schema = false;
+    for name in ["pg_catalog", INFORMATION] {
+        let schema = from.catalog(CATALOG).and_then(|it| it.schema(name));
+        if let Some((catalog, schema)) = to.catalog(CATALOG).zip(schema) {
+            catalog.register_schema(name, schema).map_err(|error| explain(&error))?;
+        }
     }
     for (name, function) in from.state().scalar_functions() {
         if to.udf(name).is_err() {
@@ -342,6 +379,21 @@ pub(super) async fn session_with_catalog(
         }
     }
     Ok(session)
+}
+
+fn is_information(table: &ObjectName) -> bool {
+    matches!(&table.0[..], [.., schema, _] if schema.as_ident().is_some_and(|it| it.value.eq_ignore_ascii_case(INFORMATION)))
+}
+
+/// Fails if a statement that changes something reads `information_schema`. It would see the engine's own, which differs.
+pub(super) fn forbid_information(tokens: &[Token]) -> Result<(), Failure> {
+    let is_schema = |it: &[Token]| matches!(it, [Token::Word(name), Token::Period] if name.value.eq_ignore_ascii_case(INFORMATION));
+    if tokens.windows(2).any(is_schema) {
+        return Err(
+            Failure::usage("only queries can read information_schema").with_sqlstate("0A000")
+        );
+    }
+    Ok(())
 }
 
 fn has_relation(node: &impl Visit, matches: impl Fn(&ObjectName) -> bool) -> bool {

@@ -290,7 +290,13 @@ fn a_code_becomes_a_number_only_by_a_cast() {
     local.write("b.csv", "zip\n02134\n10001\n");
     assert!(local.csv("SELECT coalesce(zip, 0) FROM '@/b.csv'").contains("leading zero"));
     let mut select = |value: &str| local.csv(&format!("SELECT {value} AS v FROM '@/a.json'"));
-    for value in ["coalesce(zip, n)", "[n, zip]", "[{a: zip}, {a: n}]", "array_append([zip], 3)"] {
+    for value in [
+        "coalesce(zip, n)",
+        "[n, zip]",
+        "[{a: zip}, {a: n}]",
+        "array_append([zip], 3)",
+        "array_resize([zip], 2, 0)",
+    ] {
         assert!(select(value).contains("'02134' would lose its leading zero"), "{value}");
     }
     assert!(select("[id, 1.5]").contains("cannot hold all digits"));

@@ -5,6 +5,7 @@
 mod accounts;
 mod actors;
 mod cases;
+mod catalog;
 mod cell_text;
 mod copies;
 mod databases;

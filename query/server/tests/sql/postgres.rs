@@ -12,7 +12,7 @@ use crate::http::Program;
 use crate::server::Served;
 
 /// Runs `test` with a connection to a server that has these records.
-fn connected(lines: &[&str], test: impl AsyncFnOnce(&Client)) {
+pub(crate) fn connected(lines: &[&str], test: impl AsyncFnOnce(&Client)) {
     let data = tempfile::tempdir().unwrap();
     let served = Served::start_with(DataConfig::Dir(data.path().join("data")));
     served.fill("access", 1, lines.iter().copied());
@@ -141,7 +141,7 @@ fn instants_after_2099_have_daylight_saving_time() {
     });
 }
 
-async fn first_row(client: &Client, sql: &str) -> Vec<String> {
+pub(crate) async fn first_row(client: &Client, sql: &str) -> Vec<String> {
     let messages = client.simple_query(sql).await.unwrap();
     let SimpleQueryMessage::Row(row) = &messages[1] else { panic!("{sql} has no row") };
     (0..row.len()).map(|it| row.get(it).unwrap().to_owned()).collect()

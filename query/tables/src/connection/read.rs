@@ -342,6 +342,7 @@ impl Connection {
             names::check_views(sql, session.views_mut(), &view.transaction.catalog)?;
         }
         temporary::check_name(session, statement, &view.transaction.catalog)?;
+        crate::check_qualifiers(&mut attached.statement)?;
         names::resolve(&mut attached.statement, &view.transaction.catalog, target);
         rewrite_dump(&mut attached.statement)?;
         name_calls(&mut attached.statement)?;

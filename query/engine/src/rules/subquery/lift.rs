@@ -10,15 +10,15 @@ use std::sync::Arc;
 
 use datafusion::common::alias::AliasGenerator;
 use datafusion::common::tree_node::{Transformed, TreeNode as _, TreeNodeRecursion};
-use datafusion::common::{Column, DFSchema, JoinType, Result, plan_err};
+use datafusion::common::{Column, DFSchema, JoinType, Result, ScalarValue, plan_err};
 use datafusion::functions_window::expr_fn::row_number;
 use datafusion::logical_expr::Operator::{Eq, IsNotDistinctFrom};
 use datafusion::logical_expr::utils::{
     conjunction, find_out_reference_exprs, split_conjunction_owned,
 };
 use datafusion::logical_expr::{
-    BinaryExpr, Distinct, Expr, ExprFunctionExt as _, FetchType, Join, Limit, LogicalPlan,
-    LogicalPlanBuilder, SkipType, Union, WindowFrame, binary_expr, ident, lit,
+    BinaryExpr, Distinct, Expr, ExprFunctionExt as _, Join, Limit, LogicalPlan, LogicalPlanBuilder,
+    Union, WindowFrame, binary_expr, ident, lit,
 };
 
 use super::{OuterQuery, filter, with_names};
@@ -362,12 +362,17 @@ fn outer_column(expr: &Expr) -> Option<Column> {
 
 /// Returns the `OFFSET` and the `LIMIT`.
 pub(super) fn limit_bounds(limit: &Limit) -> Result<(u64, Option<u64>)> {
-    match (limit.get_skip_type()?, limit.get_fetch_type()?) {
-        (SkipType::Literal(skip), FetchType::Literal(fetch)) => {
-            Ok((skip as u64, fetch.map(|it| it as u64)))
+    let count = |expr: Option<&Expr>| {
+        // Coercion has cast a null.
+        let expr = expr.map(|it| if let Expr::Cast(cast) = it { &*cast.expr } else { it });
+        match expr.map(Expr::as_literal) {
+            None => Ok(None),
+            Some(Some(null)) if null.is_null() => Ok(None),
+            Some(Some(ScalarValue::Int64(Some(count @ 0..)))) => Ok(Some(count.cast_unsigned())),
+            _ => unsupported("its LIMIT or OFFSET is not a number"),
         }
-        _ => unsupported("its LIMIT or OFFSET is not a number"),
-    }
+    };
+    Ok((count(limit.skip.as_deref())?.unwrap_or(0), count(limit.fetch.as_deref())?))
 }
 
 /// Returns whether a plan returns the same values when it runs a second time. The result of a limit, of a window and of

@@ -38,7 +38,7 @@ impl PointStatement {
             _ => prepared.parsed.clone()?,
         };
         let columns = stated_columns(&statement, types);
-        translate(&mut statement, types);
+        translate(&mut statement, types).ok()?;
         let EngineStatement::Statement(sql) = statement else { return None };
         let graph = PointCypher::of(&sql).map(Self::Graph);
         graph.or_else(|| Some(Self::Table(Shape::of(*sql, types.len())?.into(), columns)))

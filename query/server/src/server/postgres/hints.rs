@@ -8,7 +8,7 @@ use std::ops::ControlFlow::{self, Break, Continue};
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{
     BinaryOperator, DataType, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArguments,
-    LimitClause, Query, SetExpr, TableFactor, UnaryOperator, Value, VisitorMut,
+    LimitClause, Query, Select, SetExpr, TableFactor, UnaryOperator, Value, VisitorMut,
 };
 use pyralog_engine::ExpandRowComparisons;
 use pyralog_engine::statement::{arguments, call, case_when, dotted, visit};
@@ -199,6 +199,11 @@ impl VisitorMut for TypeHints {
                 .chain(offset.iter().map(|it| &it.value))
                 .for_each(|it| self.hint(it, oid::INT8));
         }
+        Continue(())
+    }
+
+    fn pre_visit_select(&mut self, select: &mut Select) -> ControlFlow<()> {
+        select.selection.iter().for_each(|it| self.hint(it, oid::BOOL));
         Continue(())
     }
 

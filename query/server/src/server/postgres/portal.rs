@@ -306,7 +306,7 @@ impl Connection {
                 break;
             }
             let query =
-                self.query(prepared, (system.clone(), statement), &types, self.nulls(&types)?);
+                self.query(prepared, (system.clone(), statement), &types, self.nulls(&types)?)?;
             let mut inferred =
                 match self.first_part(&user, query, Output::ParameterTypes(types.len())).await {
                     Ok((part, _)) => Fields(part),
@@ -363,15 +363,15 @@ impl Connection {
         (system, mut statement): (Option<Arc<System>>, Statement),
         types: &[u32],
         values: Vec<ScalarValue>,
-    ) -> Query {
+    ) -> Result<Query, Failure> {
         let declared_types = &prepared.declared_types;
         let values: Vec<_> = values.into_iter().map(vector_as_text).collect();
         visit(&mut statement, &mut TextParameters { declared_types, values: &values });
-        translate(&mut statement, types);
+        translate(&mut statement, types)?;
         let parameters = prepare_typed(&mut statement, values);
         let (sql, session, cancel_key) =
             (prepared.sql.clone(), self.session.clone(), Some(self.key));
-        Query {
+        Ok(Query {
             sql,
             statement: Some(statement),
             command: None,
@@ -379,7 +379,7 @@ impl Connection {
             system,
             session,
             cancel_key,
-        }
+        })
     }
 
     /// Starts a query and waits for the first part of its output.
@@ -433,7 +433,7 @@ impl Connection {
         }
         let (user, system, statement) = Box::pin(self.parse(prepared)).await?;
         let output = output(self.forms(codes, &stated_columns(&statement, &types)));
-        let query = self.query(prepared, (system, statement), &types, values);
+        let query = self.query(prepared, (system, statement), &types, values)?;
         let (part, query) = self.first_part(&user, query, output).await?;
         Ok((part, Some(query)))
     }

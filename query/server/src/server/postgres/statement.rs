@@ -81,6 +81,12 @@ impl Prepared {
             *unknown = oid::UNSPECIFIED;
         }
         let (command, parsed) = classify(&mut sql)?;
+        if matches!(command, Command::Database(_) | Command::View(_))
+            && sql.to_ascii_lowercase().contains("information_schema")
+        {
+            let tokens = Tokenizer::new(&PostgreSqlDialect {}, &sql).tokenize();
+            crate::server::system::forbid_information(&tokens.unwrap_or_default())?;
+        }
         let (types, is_described) = (OnceLock::new(), OnceLock::new());
         Ok(Self {
             sql,
@@ -247,7 +253,11 @@ fn cast_column(expr: &Expr) -> Option<&Ident> {
 }
 
 /// Rewrites the `PostgreSQL` syntax that the engine lacks, for parameters of these types.
-pub(super) fn translate(statement: &mut Statement, types: &[u32]) {
+///
+/// # Errors
+/// Fails if a column would get another meaning without its schema.
+pub(super) fn translate(statement: &mut Statement, types: &[u32]) -> Result<(), Failure> {
+    pyralog_tables::check_qualifiers(statement)?;
     let mut qualified = Vec::new();
     if let Statement::Statement(sql) = &*statement {
         let _flow: ControlFlow<()> = visit_relations(sql, |name| {
@@ -259,6 +269,7 @@ pub(super) fn translate(statement: &mut Statement, types: &[u32]) {
     pyralog_engine::free_names(statement, &qualified);
     visit(statement, &mut Translator(types));
     cast_json_parameters(statement, types);
+    Ok(())
 }
 
 pub(super) fn cast(value: &mut Expr, data_type: DataType) {

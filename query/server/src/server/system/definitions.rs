@@ -141,6 +141,11 @@ impl Definitions {
         self.texts.entry(function).or_default().insert((oid.into(), position), text);
     }
 
+    /// Adds an object to the results of `pg_class_name` or `pg_namespace_name`.
+    pub(super) fn add_name(&mut self, function: &'static str, oid: i32, name: &str) {
+        self.add_text(function, (oid, 0), quote(name));
+    }
+
     fn add_class(&mut self, name: &str, oid: i32, mut row: Value) {
         let shared = json!({
             "oid": oid, "relname": name, "relnamespace": self.namespace, "relpersistence": "p",
@@ -148,7 +153,7 @@ impl Definitions {
         });
         extend(&mut row, shared);
         self.add("pg_class", row);
-        self.add_text("pg_class_name", (oid, 0), quote(name));
+        self.add_name("pg_class_name", oid, name);
     }
 
     fn add_table(&mut self, table: &Table, catalog: &Catalog) {

@@ -78,11 +78,12 @@ const GRANT_COLUMNS: &str =
     "grantor grantee table_catalog table_schema table_name privilege_type is_grantable";
 
 /// The functions that return a text of [`Definitions`] for an OID and an optional position.
-const LOOKUPS: [&str; 7] = [
+const LOOKUPS: [&str; 8] = [
     "pg_get_constraintdef",
     "pg_get_indexdef",
     "pg_index_options",
     "pg_class_name",
+    "pg_namespace_name",
     "pg_column_default",
     "pg_identity_start",
     "pg_identity_increment",

@@ -4,15 +4,16 @@ use std::ops::ControlFlow;
 
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{
-    Expr, Function, FunctionArg, FunctionArguments, Ident, LambdaFunction, LambdaFunctionParameter,
-    LambdaSyntax, ObjectName, ObjectNamePart, OneOrManyWithParens, Query, Select, SelectItem,
-    SetExpr, Statement as Sql, TableAlias, TableFactor, Value, VisitorMut,
+    AccessExpr, Expr, Function, FunctionArg, FunctionArguments, Ident, LambdaFunction,
+    LambdaFunctionParameter, LambdaSyntax, ObjectName, ObjectNamePart, OneOrManyWithParens, Query,
+    Select, SelectItem, SetExpr, Statement as Sql, Subscript, TableAlias, TableFactor, Value,
+    VisitorMut,
 };
 use datafusion::sql::sqlparser::dialect::PostgreSqlDialect;
 use datafusion::sql::sqlparser::parser::Parser;
 use datafusion_pg_catalog::pg_catalog::PG_CATALOG_TABLES;
-use pyralog_engine::walk::walk_mut;
 
+use super::oids::NameObjects;
 use crate::server::query::parse_one;
 use crate::server::session::{REPORTED, parse_command};
 use pyralog_engine::statement::{call, visit};
@@ -56,12 +57,11 @@ const DJANGO_INDEXES: &str = "SELECT i.relname, CAST(array_agg(a.attname ORDER B
     WHERE c.relname = ";
 
 /// Fragments of the queries of `SQLAlchemy`, Sequelize, psycopg, asyncpg and the JDBC driver, and their equivalents.
-const REPLACEMENTS: [(&str, &str); 13] = [
+const REPLACEMENTS: [(&str, &str); 12] = [
     (
         "pg_catalog.pg_class.reloptions, pg_catalog.pg_class.relam",
         "CAST(string_to_array(pg_index_options(pg_catalog.pg_class.oid), ', ') AS TEXT[]) AS reloptions, pg_catalog.pg_class.relam",
     ),
-    ("oid::regtype::text AS regtype", "format_type(oid, -1) AS regtype"),
     // asyncpg expects the bytes of the type `"char"`.
     ("t.typtype     AS kind", "CAST(t.typtype AS BYTEA) AS kind"),
     // Sequelize parses the text of these two values.
@@ -139,7 +139,7 @@ pub(super) fn text(sql: &str) -> String {
         _ => {}
     }
     let sql = &REPLACEMENTS.iter().fold(sql.to_owned(), |sql, (from, to)| sql.replace(from, to));
-    let sql = &KeepSubqueries::rewrite(sql).unwrap_or_else(|| sql.to_owned());
+    let sql = &protected(sql).unwrap_or_else(|| sql.to_owned());
     // The parser gives `OPERATOR(pg_catalog.=)` neither the meaning nor the precedence of `=`.
     let mut parts = sql.split("OPERATOR(pg_catalog.");
     let mut text = parts.next().unwrap_or_default().to_owned();
@@ -151,21 +151,20 @@ pub(super) fn text(sql: &str) -> String {
     text.replace("'pg_catalog.array_in'::regproc", "'array_in'")
 }
 
-/// Keeps the subqueries of select lists, which the compatibility parser would replace with null unless they are in parentheses.
-/// Replaces those that look up the default or the sequence of a column with function calls.
-#[derive(Default)]
-struct KeepSubqueries {
-    has_changed: bool,
+/// Returns the text of a statement in which the compatibility parser loses nothing, if that differs.
+fn protected(sql: &str) -> Option<String> {
+    let lower = sql.to_ascii_lowercase();
+    (lower.contains("reg") || lower.matches("select").nth(1).is_some()).then_some(())?;
+    let original = Statement::Statement(Box::new(parse_command(sql)?));
+    let mut statement = original.clone();
+    visit(&mut statement, &mut KeepSubqueries);
+    visit(&mut statement, &mut NameObjects::OfValues);
+    (statement != original).then(|| statement.to_string())
 }
 
-impl KeepSubqueries {
-    fn rewrite(sql: &str) -> Option<String> {
-        sql.to_ascii_lowercase().matches("select").nth(1)?;
-        let (mut statement, mut rewriter) = (parse_command(sql)?, Self::default());
-        let _flow = walk_mut(&mut statement, &mut rewriter);
-        rewriter.has_changed.then(|| statement.to_string())
-    }
-}
+/// Keeps the subqueries of select lists, which the compatibility parser would replace with null unless they are in parentheses.
+/// Replaces those that look up the default or the sequence of a column with function calls.
+struct KeepSubqueries;
 
 impl VisitorMut for KeepSubqueries {
     type Break = ();
@@ -174,7 +173,7 @@ impl VisitorMut for KeepSubqueries {
         if let Expr::Subquery(subquery) = expr
             && let Some(call) = column_lookup(subquery)
         {
-            (*expr, self.has_changed) = (call, true);
+            *expr = call;
         }
         ControlFlow::Continue(())
     }
@@ -184,7 +183,7 @@ impl VisitorMut for KeepSubqueries {
             if let SelectItem::UnnamedExpr(expr) | SelectItem::ExprWithAlias { expr, .. } = item
                 && matches!(expr, Expr::Subquery(_))
             {
-                (*expr, self.has_changed) = (Expr::Nested(Box::new(expr.clone())), true);
+                *expr = Expr::Nested(Box::new(expr.clone()));
             }
         }
         ControlFlow::Continue(())
@@ -213,6 +212,7 @@ fn column_lookup(subquery: &Query) -> Option<Expr> {
 /// Rewrites a parsed catalog query.
 pub(super) fn statement(sql: Sql) -> Statement {
     let mut statement = without_keys(&sql).unwrap_or_else(|| Statement::Statement(Box::new(sql)));
+    visit(&mut statement, &mut NameObjects::All);
     visit(&mut statement, &mut Rewriter);
     statement
 }
@@ -244,9 +244,6 @@ impl VisitorMut for Rewriter {
 
     fn pre_visit_select(&mut self, select: &mut Select) -> ControlFlow<()> {
         for (index, item) in select.projection.iter_mut().enumerate() {
-            if let SelectItem::ExprWithAlias { expr, .. } = item {
-                name_class(expr);
-            }
             // `DataFusion` rejects two columns with the same name.
             if let SelectItem::UnnamedExpr(expr @ Expr::Value(_)) = item
                 && index > 0
@@ -318,6 +315,7 @@ impl VisitorMut for Rewriter {
     }
 
     fn post_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
+        shift_subscript(expr);
         // `DataFusion` rejects these expressions, which the replacements above can produce.
         if matches!(expr, Expr::Function(call) if call.name.to_string() == "array_to_string")
             && ["(NULL,", "(NULL || NULL,"].iter().any(|list| expr.to_string().contains(list))
@@ -359,15 +357,21 @@ fn rewrite_lookup(subquery: &mut Query) -> bool {
     false
 }
 
-/// Replaces `column::regclass` in a result with the name of the table, which is how `PostgreSQL` prints it.
-fn name_class(expr: &mut Expr) {
-    if let Expr::Cast { expr: column, data_type, .. } = expr
-        && data_type.to_string().to_lowercase().ends_with("regclass")
-        && column_name(column).is_some()
-        && let Some(name) =
-            expression(&format!("coalesce(pg_class_name({column}), CAST({column} AS TEXT))"))
+/// Shifts a subscript of `indkey` or a similar column, because their elements are numbered from 0.
+fn shift_subscript(expr: &mut Expr) {
+    let Expr::CompoundFieldAccess { root, access_chain } = expr else { return };
+    let (column, index) = match &mut access_chain[..] {
+        [.., AccessExpr::Dot(column), AccessExpr::Subscript(Subscript::Index { index })] => {
+            (&*column, index)
+        }
+        [AccessExpr::Subscript(Subscript::Index { index })] => (&**root, index),
+        _ => return,
+    };
+    if column_name(column)
+        .is_some_and(|it| ["indkey", "indclass"].contains(&&*it.value.to_lowercase()))
+        && let Some(shifted) = expression(&format!("({index}) + 1"))
     {
-        *expr = name;
+        *index = shifted;
     }
 }
 
@@ -426,7 +430,7 @@ fn subscript_list(function: &ObjectName, arguments: &[FunctionArg]) -> Option<Ex
     expression(&format!("range({first}, CAST(cardinality({array}) AS BIGINT) + {first})"))
 }
 
-fn expression(sql: &str) -> Option<Expr> {
+pub(super) fn expression(sql: &str) -> Option<Expr> {
     Parser::new(&PostgreSqlDialect {}).try_with_sql(sql).ok()?.parse_expr().ok()
 }
 
@@ -436,7 +440,7 @@ fn query(sql: &str) -> Option<Box<Query>> {
     Some(query)
 }
 
-fn column_name(expr: &Expr) -> Option<&Ident> {
+pub(super) fn column_name(expr: &Expr) -> Option<&Ident> {
     match expr {
         Expr::Identifier(name) => Some(name),
         Expr::CompoundIdentifier(names) => names.last(),

@@ -4,19 +4,19 @@ use std::sync::Arc;
 
 use datafusion::arrow::array::{ArrayRef, AsArray as _, Int32Array, StringArray};
 use datafusion::arrow::compute::cast;
-use datafusion::arrow::datatypes::{DataType, Field, Int64Type};
+use datafusion::arrow::datatypes::{DataType, Int64Type};
 use datafusion::common::Result;
 use datafusion::execution::FunctionRegistry as _;
-use datafusion::logical_expr::{ScalarFunctionArgs, ScalarUDF, Signature, Volatility};
+use datafusion::logical_expr::{ScalarUDF, Signature, Volatility};
 use datafusion::prelude::SessionContext;
-use pyralog_engine::scalar_function;
+use pyralog_engine::{invoke, scalar_function};
 
 use crate::output::postgres::oid;
 
 /// No column has the type `bit`, but pgvector's client for psycopg fails unless it finds this OID.
 const BIT: u32 = 1560;
 
-/// Adds `to_regtype`, and extends the catalog's `format_type`.
+/// Adds `to_regtype`, and extends the catalog's `format_type` and `parse_ident`.
 pub(super) fn register(context: &SessionContext) -> Result<()> {
     let signature = |count| Signature::any(count, Volatility::Stable);
     context.register_udf(scalar_function(
@@ -33,7 +33,31 @@ pub(super) fn register(context: &SessionContext) -> Result<()> {
     let built_in = context.udf("format_type")?;
     let body = move |arguments: &[ArrayRef]| format_types(&built_in, arguments);
     context.register_udf(scalar_function("format_type", signature(2), Some(DataType::Utf8), body));
+    let built_in = context.udf("parse_ident")?;
+    let (arguments, result) =
+        (built_in.signature().clone(), built_in.return_type(&[DataType::Utf8])?);
+    context.register_udf(scalar_function(
+        "parse_ident",
+        arguments,
+        Some(result.clone()),
+        move |all| {
+            let texts = cast(&all[0], &DataType::Utf8)?;
+            let mut all = all.to_vec();
+            all[0] = Arc::new(
+                texts.as_string::<i32>().iter().map(|it| it.map(folded)).collect::<StringArray>(),
+            );
+            invoke(&built_in, &all, result.clone())
+        },
+    ));
     Ok(())
+}
+
+/// Converts the parts of a name that have no quotes to lower case.
+fn folded(name: &str) -> String {
+    let parts = name.split('"').enumerate();
+    let parts =
+        parts.map(|(at, it)| if at % 2 == 0 { it.to_ascii_lowercase() } else { it.to_owned() });
+    parts.collect::<Vec<_>>().join("\"")
 }
 
 fn type_oid(name: &str) -> Option<u32> {
@@ -49,14 +73,7 @@ fn type_oid(name: &str) -> Option<u32> {
 fn format_types(built_in: &ScalarUDF, arguments: &[ArrayRef]) -> Result<ArrayRef> {
     let [oids, modifiers] =
         [cast(&arguments[0], &DataType::Int64)?, cast(&arguments[1], &DataType::Int64)?];
-    let names = built_in.inner().invoke_with_args(ScalarFunctionArgs {
-        args: vec![Arc::clone(&oids).into(), Arc::clone(&modifiers).into()],
-        arg_fields: Vec::new(),
-        number_rows: oids.len(),
-        return_field: Arc::new(Field::new("", DataType::Utf8, true)),
-        config_options: Arc::default(),
-    });
-    let names = names?.into_array(oids.len())?;
+    let names = invoke(built_in, &[Arc::clone(&oids), Arc::clone(&modifiers)], DataType::Utf8)?;
     let types = oids.as_primitive::<Int64Type>().iter().zip(modifiers.as_primitive::<Int64Type>());
     let names = types.zip(names.as_string::<i32>()).map(|((oid, modifier), name)| {
         match (u32::try_from(oid?), modifier) {
