@@ -76,8 +76,9 @@ impl From<Failure> for Stop {
 
 /// Serves a client until it disconnects.
 pub(super) async fn serve(stream: TcpStream, shared: Arc<Shared>) {
-    let Ok(key) = getrandom::u64() else { return };
-    let session = ConnectionSession::for_postgres();
+    // The first half is the process ID, which must not be negative.
+    let Ok(key) = getrandom::u64().map(|bits| bits >> 1) else { return };
+    let session = ConnectionSession::for_postgres(key);
     let greeted = timeout(SILENCE_MAX, Box::pin(startup::greet(stream, &shared, &session))).await;
     let Ok(Ok(Some((stream, user)))) = greeted else { return };
     Actor::current().set_owner(&user.rights.account);

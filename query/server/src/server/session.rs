@@ -185,11 +185,14 @@ pub(super) struct ConnectionSession {
     /// The warnings that the client has not received yet.
     pub(super) warnings: Warnings,
     pub(super) is_postgres: bool,
+    /// The first half of the cancel key, which a `PostgreSQL` client knows as its process.
+    pub(super) process_id: i32,
 }
 
 impl ConnectionSession {
-    pub(super) fn for_postgres() -> Self {
-        Self { is_postgres: true, ..Self::default() }
+    pub(super) fn for_postgres(key: u64) -> Self {
+        let process_id = i32::try_from(key >> 32).unwrap_or_default();
+        Self { is_postgres: true, process_id, ..Self::default() }
     }
 
     /// Returns the connection's database and transaction.

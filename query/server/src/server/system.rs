@@ -3,10 +3,12 @@
 //! All logs, materialized views and tables of the connection's database appear in the schema `public`.
 
 mod definitions;
+mod key_vectors;
 mod oids;
 mod overlay;
 mod privileges;
 mod rewrite;
+mod sizes;
 mod type_names;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,7 +23,7 @@ use datafusion::common::{Result, ScalarValue, exec_datafusion_err};
 use datafusion::datasource::empty::EmptyTable;
 use datafusion::execution::FunctionRegistry as _;
 use datafusion::logical_expr::{
-    ColumnarValue, ScalarUDF, Signature, SimpleScalarUDF, TypeSignature, Volatility,
+    ColumnarValue, ScalarUDF, Signature, SimpleScalarUDF, TypeSignature, Volatility, create_udf,
 };
 use datafusion::prelude::SessionContext;
 use datafusion::sql::parser::Statement;
@@ -60,15 +62,13 @@ const SCHEMA: &str = "public";
 const INFORMATION: &str = "information_schema";
 
 /// Functions with a constant result. Most of them describe objects that do not exist here.
-const CONSTANT_FUNCTIONS: [(&str, Option<&str>); 10] = [
+const CONSTANT_FUNCTIONS: [(&str, Option<&str>); 8] = [
     ("version", Some(concat!("PostgreSQL 15.0 (Pyralog ", env!("CARGO_PKG_VERSION"), ")"))),
     ("pg_advisory_unlock_all", Some("")),
     ("pg_get_viewdef", None),
     ("pg_get_function_result", None),
     ("pg_get_function_arguments", None),
     ("shobj_description", None),
-    ("pg_table_size", None),
-    ("pg_size_pretty", None),
     ("obj_description", None),
     ("col_description", None),
 ];
@@ -150,6 +150,7 @@ impl System {
         let visible = context.udf("pg_table_is_visible").map_err(|error| explain(&error))?;
         context.register_udf(visible.as_ref().clone().with_aliases(ALSO_VISIBLE));
         type_names::register(&context).map_err(|error| explain(&error))?;
+        sizes::register(&context);
         for (name, result) in CONSTANT_FUNCTIONS {
             context.register_udf(function(name, Volatility::Stable, move |_| {
                 Ok(result.map(str::to_owned))
@@ -279,7 +280,8 @@ impl System {
         }
         let context =
             overlay::context(&self.context, definitions).map_err(|error| explain(&error))?;
-        context.register_udf(privileges.function(names));
+        context.register_udf(privileges.schema_function());
+        context.register_udf(privileges.table_function(names));
         context.register_udf(catalog.serial_sequence_function());
         context.register_udf(function("current_database", Volatility::Stable, move |_| {
             Ok(Some(database.clone()))
@@ -360,6 +362,7 @@ pub(super) async fn session_with_catalog(
     if !reads_catalog {
         return Ok(session);
     }
+    let _flow = walk_mut(&mut **sql, &mut key_vectors::KeyVectors);
     let _flow = walk_mut(&mut **sql, &mut oids::NameObjects::All);
     // The other rules of the compatibility parser can change results.
     **sql =
@@ -404,7 +407,9 @@ fn has_relation(node: &impl Visit, matches: impl Fn(&ObjectName) -> bool) -> boo
 }
 
 /// Returns the functions whose results depend on the connection.
-fn session_functions(user: &User, connection: &ConnectionSession) -> [ScalarUDF; 3] {
+fn session_functions(user: &User, connection: &ConnectionSession) -> [ScalarUDF; 4] {
+    let process = ColumnarValue::from(ScalarValue::from(connection.process_id));
+    let process = Arc::new(move |_: &[ColumnarValue]| Ok(process.clone()));
     let (reader, writer) = (connection.clone(), connection.clone());
     let get = |session: &ConnectionSession, name: &str| {
         session.variables.read(|variables| variables.get(name).map(str::to_owned))
@@ -428,6 +433,7 @@ fn session_functions(user: &User, connection: &ConnectionSession) -> [ScalarUDF;
             Ok(arguments.first().and_then(|name| get(&reader, &name.to_string())))
         }),
         function("set_config", Volatility::Volatile, set_config),
+        create_udf("pg_backend_pid", Vec::new(), DataType::Int32, Volatility::Stable, process),
     ]
 }
 

@@ -29,7 +29,10 @@ fn catalog_queries_have_the_results_of_postgresql() {
                 "integer",
             ),
             ("SELECT 'public.a'::regclass", "a"),
-            ("SELECT i.indkey[0] FROM pg_index i WHERE indrelid = 'a'::regclass", "2"),
+            ("SELECT (pg_total_relation_size('a'::regclass) = 0) IS TRUE", "f"),
+            ("SELECT pg_size_pretty(10239)", "10239 bytes"),
+            ("SELECT pg_size_pretty(-10752)", "-11 kB"),
+            ("SELECT pg_size_pretty(10485248)", "10 MB"),
             (
                 "SELECT count(*) FROM names JOIN information_schema.columns ON table_name = name AND table_schema = 'public'",
                 "2",
@@ -37,6 +40,35 @@ fn catalog_queries_have_the_results_of_postgresql() {
         ] {
             assert_eq!(first_row(client, sql).await, [expected], "{sql}");
         }
+    });
+}
+
+#[test]
+fn the_columns_of_an_index_are_numbered_from_zero() {
+    connected(&[], async |client| {
+        client.batch_execute(TABLES).await.unwrap();
+        client.batch_execute("CREATE TABLE k (x int, y int, PRIMARY KEY (y, x))").await.unwrap();
+        for (item, expected) in [
+            ("indkey", "2 1"),
+            ("i.indkey::text", "2 1"),
+            ("i.indkey[0]", "2"),
+            ("(indkey::int2[])[1]", "1"),
+            ("array_to_string(indkey[0:0], ',')", "2"),
+            ("array_position(indkey, 1::int2)", "1"),
+            ("array_upper(indkey, 1)", "1"),
+        ] {
+            for other in ["", ", names"] {
+                let sql =
+                    format!("SELECT {item} FROM pg_index i{other} WHERE indrelid = 'k'::regclass");
+                assert_eq!(first_row(client, &sql).await, [expected], "{sql}");
+            }
+        }
+        // JDBC's `getBestRowIdentifier` expands a key in this form.
+        let sql = "SELECT count(*) FROM pg_catalog.pg_attribute a JOIN (SELECT i.indrelid,
+            information_schema._pg_expandarray(i.indkey) AS keys FROM pg_catalog.pg_index i) i
+            ON a.attnum = (i.keys).x AND a.attrelid = i.indrelid WHERE a.attrelid = 'k'::regclass";
+        assert_eq!(first_row(client, sql).await, ["2"]);
+        assert!(client.simple_query(&sql.replace("keys", "other")).await.is_err());
     });
 }
 

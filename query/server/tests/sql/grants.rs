@@ -89,6 +89,9 @@ fn the_catalog_reports_privileges() {
     let by_oid = "SELECT has_table_privilege(oid, 'UPDATE'), has_table_privilege(oid, 'DELETE') FROM pg_class WHERE relname = 'notes'";
     assert_eq!(sql(ANN, by_oid).unwrap(), "t f ");
     assert!(sql(ROOT, "SELECT has_table_privilege('ann', 'pay', 'SELECT')").is_err());
+    let schema =
+        "SELECT has_schema_privilege('public', 'USAGE'), has_schema_privilege('public', 'CREATE')";
+    assert_eq!([ANN, ROOT].map(|who| sql(who, schema).unwrap()), ["t f ", "t t "]);
     let grants =
         "SELECT grantee, privilege_type FROM information_schema.table_privileges ORDER BY 1, 2";
     assert_eq!(sql(ANN, grants).unwrap(), "ann SELECT ann UPDATE ");

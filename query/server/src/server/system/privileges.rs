@@ -1,4 +1,4 @@
-//! `has_table_privilege`, and the rows of `information_schema.table_privileges`.
+//! `has_table_privilege`, `has_schema_privilege`, and the rows of `information_schema.table_privileges`.
 
 use std::sync::Arc;
 
@@ -48,55 +48,27 @@ impl Privileges {
     }
 
     /// Returns `has_table_privilege([account,] table, privileges)`. `names` has the names of the tables by OID.
-    pub(super) fn function(self, names: Texts) -> ScalarUDF {
-        let forms = [2, 3].map(|count| {
-            Signature::uniform(count, vec![DataType::Utf8], Volatility::Stable).type_signature
-        });
-        let signature = Signature::one_of(forms.into(), Volatility::Stable);
-        let function = scalar_function(
-            "has_table_privilege",
-            signature,
-            Some(DataType::Boolean),
-            move |arguments: &[ArrayRef]| {
-                let rows = (0..arguments[0].len()).map(|row| {
-                    let texts = arguments
-                        .iter()
-                        .map(|it| it.is_valid(row).then(|| it.as_string::<i32>().value(row)));
-                    texts
-                        .collect::<Option<Vec<_>>>()
-                        .map(|texts| self.test(&texts, &names))
-                        .transpose()
-                });
-                Ok(Arc::new(rows.collect::<Result<BooleanArray>>()?))
-            },
-        );
+    pub(super) fn table_function(self, names: Texts) -> ScalarUDF {
+        let rights = self.rights.clone();
+        let test = move |relation: &str, wanted: &str| self.test(relation, wanted, &names);
         // Columns have no privileges of their own.
-        function.with_aliases(["has_any_column_privilege"])
+        function("has_table_privilege", rights, test).with_aliases(["has_any_column_privilege"])
     }
 
-    fn test(&self, arguments: &[&str], names: &Texts) -> Result<bool> {
-        let own = grantees(&self.rights).next().unwrap_or_default();
-        let (relation, wanted) = match *arguments {
-            [relation, wanted] => (relation, wanted),
-            // Without a login, all clients have the same rights.
-            [account, relation, wanted]
-                if own.is_empty() || [own, &self.rights.account].contains(&account) =>
-            {
-                (relation, wanted)
-            }
-            _ => {
-                return exec_err!(
-                    "only the privileges of the current account can be tested: information_schema.table_privileges lists the grants"
-                );
-            }
-        };
+    /// Returns `has_schema_privilege([account,] schema, privileges)`. Every account can use a schema.
+    pub(super) fn schema_function(&self) -> ScalarUDF {
+        let may_create = self.rights.allow(Permission::Manage, Scope::Log, &self.log);
+        function("has_schema_privilege", self.rights.clone(), move |_, wanted| {
+            may_create || names_privilege(wanted, "USAGE")
+        })
+    }
+
+    fn test(&self, relation: &str, wanted: &str, names: &Texts) -> bool {
         let oid = relation.parse::<i64>().ok();
         let relation = oid.and_then(|it| names.get(&(it, 0))).map_or(relation, String::as_str);
         let (schema, name) = split_name(relation);
-        let is_wanted = |it: &&Privilege| {
-            wanted.split(',').any(|word| word.trim().eq_ignore_ascii_case(it.name()))
-        };
-        Ok(Privilege::ALL.iter().filter(is_wanted).any(|privilege| {
+        let is_wanted = |it: &&Privilege| names_privilege(wanted, it.name());
+        Privilege::ALL.iter().filter(is_wanted).any(|privilege| {
             match self.catalog.tables.get(&name) {
                 _ if matches!(schema, "pg_catalog" | "information_schema") => {
                     *privilege == Privilege::Select
@@ -108,8 +80,48 @@ impl Privileges {
                         && (oid.is_some() || self.rights.allow(Permission::Read, Scope::Log, &name))
                 }
             }
-        }))
+        })
     }
+}
+
+/// Returns the function `name([account,] object, privileges)`, which calls `test` with its last two arguments.
+fn function(
+    name: &str,
+    rights: Rights,
+    test: impl Fn(&str, &str) -> bool + Send + Sync + 'static,
+) -> ScalarUDF {
+    let forms = [2, 3].map(|count| {
+        Signature::uniform(count, vec![DataType::Utf8], Volatility::Stable).type_signature
+    });
+    let result = move |arguments: Vec<&str>| {
+        let own = grantees(&rights).next().unwrap_or_default();
+        match arguments[..] {
+            [object, wanted] => Ok(test(object, wanted)),
+            // Without a login, all clients have the same rights.
+            [account, object, wanted]
+                if own.is_empty() || [own, &rights.account].contains(&account) =>
+            {
+                Ok(test(object, wanted))
+            }
+            _ => exec_err!(
+                "only the privileges of the current account can be tested: information_schema.table_privileges lists the grants"
+            ),
+        }
+    };
+    let signature = Signature::one_of(forms.into(), Volatility::Stable);
+    scalar_function(name, signature, Some(DataType::Boolean), move |arguments: &[ArrayRef]| {
+        let rows = (0..arguments[0].len()).map(|row| {
+            let texts = arguments
+                .iter()
+                .map(|it| it.is_valid(row).then(|| it.as_string::<i32>().value(row)));
+            texts.collect::<Option<_>>().map(&result).transpose()
+        });
+        Ok(Arc::new(rows.collect::<Result<BooleanArray>>()?))
+    })
+}
+
+fn names_privilege(list: &str, name: &str) -> bool {
+    list.split(',').any(|word| word.trim().eq_ignore_ascii_case(name))
 }
 
 /// Splits SQL text such as `public."Orders"` into a schema and a name.

@@ -4,15 +4,15 @@ use std::ops::ControlFlow;
 
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{
-    AccessExpr, Expr, Function, FunctionArg, FunctionArguments, Ident, LambdaFunction,
-    LambdaFunctionParameter, LambdaSyntax, ObjectName, ObjectNamePart, OneOrManyWithParens, Query,
-    Select, SelectItem, SetExpr, Statement as Sql, Subscript, TableAlias, TableFactor, Value,
-    VisitorMut,
+    Expr, Function, FunctionArg, FunctionArguments, Ident, LambdaFunction, LambdaFunctionParameter,
+    LambdaSyntax, ObjectName, ObjectNamePart, OneOrManyWithParens, Query, Select, SelectItem,
+    SetExpr, Statement as Sql, TableAlias, TableFactor, Value, VisitorMut,
 };
 use datafusion::sql::sqlparser::dialect::PostgreSqlDialect;
 use datafusion::sql::sqlparser::parser::Parser;
 use datafusion_pg_catalog::pg_catalog::PG_CATALOG_TABLES;
 
+use super::key_vectors::KeyVectors;
 use super::oids::NameObjects;
 use crate::server::query::parse_one;
 use crate::server::session::{REPORTED, parse_command};
@@ -57,15 +57,14 @@ const DJANGO_INDEXES: &str = "SELECT i.relname, CAST(array_agg(a.attname ORDER B
     WHERE c.relname = ";
 
 /// Fragments of the queries of `SQLAlchemy`, Sequelize, psycopg, asyncpg and the JDBC driver, and their equivalents.
-const REPLACEMENTS: [(&str, &str); 12] = [
+const REPLACEMENTS: [(&str, &str); 13] = [
     (
         "pg_catalog.pg_class.reloptions, pg_catalog.pg_class.relam",
         "CAST(string_to_array(pg_index_options(pg_catalog.pg_class.oid), ', ') AS TEXT[]) AS reloptions, pg_catalog.pg_class.relam",
     ),
     // asyncpg expects the bytes of the type `"char"`.
     ("t.typtype     AS kind", "CAST(t.typtype AS BYTEA) AS kind"),
-    // Sequelize parses the text of these two values.
-    ("ix.indkey AS indkey, array_agg", "array_to_string(ix.indkey, ' ') AS indkey, array_agg"),
+    // Sequelize parses the text of this value.
     (
         "array_agg(a.attname) AS column_names",
         "concat('{', array_to_string(array_agg(a.attname), ','), '}') AS column_names",
@@ -85,6 +84,8 @@ const REPLACEMENTS: [(&str, &str); 12] = [
         "result.TABLE_NAME, result.PK_NAME, result.KEY_SEQ",
     ),
     ("(result.KEYS).x", "result.KEYS"),
+    ("information_schema._pg_expandarray(i.indkey) AS keys", "unnest(i.indkey) AS keys"),
+    ("(i.keys).x", "i.keys"),
     // The entries of every index ascend.
     ("tmp.I_INDOPTION[tmp.ORDINAL_POSITION - 1] & 1::smallint", "0"),
     ("pg_catalog.generate_series(1, 32) pos(n)", "(SELECT unnest(range(1, 33)) AS n) pos"),
@@ -211,30 +212,11 @@ fn column_lookup(subquery: &Query) -> Option<Expr> {
 
 /// Rewrites a parsed catalog query.
 pub(super) fn statement(sql: Sql) -> Statement {
-    let mut statement = without_keys(&sql).unwrap_or_else(|| Statement::Statement(Box::new(sql)));
+    let mut statement = Statement::Statement(Box::new(sql));
+    visit(&mut statement, &mut KeyVectors);
     visit(&mut statement, &mut NameObjects::All);
     visit(&mut statement, &mut Rewriter);
     statement
-}
-
-/// Returns an empty result with the same columns for a query that expands keys in a form that [`REPLACEMENTS`] lacks,
-/// which `DataFusion` cannot plan.
-fn without_keys(sql: &Sql) -> Option<Statement> {
-    let text = sql.to_string();
-    let mentions = |words: &[&str]| words.iter().any(|word| text.contains(word));
-    if !mentions(&["pg_constraint", "pg_index"]) || !mentions(&["_pg_expandarray"]) {
-        return None;
-    }
-    let Sql::Query(query) = sql else { return None };
-    let columns = query.body.as_select()?.projection.iter().enumerate().map(|(index, item)| {
-        let name = match item {
-            SelectItem::ExprWithAlias { alias, .. } => Some(alias),
-            SelectItem::UnnamedExpr(expr) => column_name(expr),
-            _ => None,
-        };
-        format!("NULL AS {}", name.map_or_else(|| format!("column{index}"), Ident::to_string))
-    });
-    parse_one(&format!("SELECT {} WHERE false", columns.collect::<Vec<_>>().join(", "))).ok()
 }
 
 struct Rewriter;
@@ -315,7 +297,6 @@ impl VisitorMut for Rewriter {
     }
 
     fn post_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
-        shift_subscript(expr);
         // `DataFusion` rejects these expressions, which the replacements above can produce.
         if matches!(expr, Expr::Function(call) if call.name.to_string() == "array_to_string")
             && ["(NULL,", "(NULL || NULL,"].iter().any(|list| expr.to_string().contains(list))
@@ -355,24 +336,6 @@ fn rewrite_lookup(subquery: &mut Query) -> bool {
         select.projection.clone_from(&aggregate.projection);
     }
     false
-}
-
-/// Shifts a subscript of `indkey` or a similar column, because their elements are numbered from 0.
-fn shift_subscript(expr: &mut Expr) {
-    let Expr::CompoundFieldAccess { root, access_chain } = expr else { return };
-    let (column, index) = match &mut access_chain[..] {
-        [.., AccessExpr::Dot(column), AccessExpr::Subscript(Subscript::Index { index })] => {
-            (&*column, index)
-        }
-        [AccessExpr::Subscript(Subscript::Index { index })] => (&**root, index),
-        _ => return,
-    };
-    if column_name(column)
-        .is_some_and(|it| ["indkey", "indclass"].contains(&&*it.value.to_lowercase()))
-        && let Some(shifted) = expression(&format!("({index}) + 1"))
-    {
-        *index = shifted;
-    }
 }
 
 /// Translates an `ARRAY(SELECT …)` that is known to be empty. The planner rejects the others.
