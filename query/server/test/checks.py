@@ -453,6 +453,11 @@ def check_alembic_sees_no_logs(server: Server) -> None:
     engine.dispose()
 
 
+def check_process_id(server: Server) -> None:
+    with server.connect() as connection:
+        assert connection.execute("SELECT pg_backend_pid()").fetchone() == (connection.info.backend_pid,)
+
+
 def check_psql(server: Server) -> None:
     wrong = []
     for command, expected in [

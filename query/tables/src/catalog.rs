@@ -143,6 +143,9 @@ pub struct Identity {
     pub increment: i64,
     /// Whether statements cannot supply a value.
     pub is_always: bool,
+    /// Whether the column was declared with `GENERATED`, rather than as `serial`. Earlier definitions do not say.
+    #[serde(default)]
+    pub is_declared: bool,
 }
 
 /// The definition of an index.

@@ -158,7 +158,8 @@ impl ColumnType {
     }
 
     /// Returns the name that the type has in `pg_type`.
-    pub(crate) fn internal_name(self) -> &'static str {
+    #[must_use]
+    pub fn internal_name(self) -> &'static str {
         match self.unrounded() {
             Self::Numeric(..) => "numeric",
             Self::Varchar(_) => "varchar",
@@ -227,7 +228,10 @@ impl ColumnType {
     }
 
     /// Returns the type of a column that stores values of an Arrow type.
-    pub(crate) fn from_arrow(data_type: &DataType) -> Result<Self> {
+    ///
+    /// # Errors
+    /// Fails if no column can store them.
+    pub fn from_arrow(data_type: &DataType) -> Result<Self> {
         Ok(match Self::of_values(data_type)? {
             Self::Numeric(precision, _) if precision > NUMERIC_DIGITS_MAX => Self::PlainNumeric,
             other => other,

@@ -27,6 +27,7 @@ use tokio::io::{
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout};
 
+pub(super) use self::statement::cast;
 use super::Shared;
 use super::session::{ConnectionSession, REPORTED, Variables};
 use super::user::User;

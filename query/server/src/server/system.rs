@@ -3,7 +3,9 @@
 //! All logs, materialized views and tables of the connection's database appear in the schema `public`.
 
 mod definitions;
+mod identifiers;
 mod key_vectors;
+mod oid_casts;
 mod oids;
 mod overlay;
 mod privileges;
@@ -33,10 +35,9 @@ use datafusion::sql::sqlparser::ast::{
 use datafusion::sql::sqlparser::tokenizer::Token;
 use datafusion_pg_catalog::pg_catalog::context::EmptyContextProvider;
 use datafusion_pg_catalog::setup_pg_catalog;
-use datafusion_pg_catalog::sql::PostgresCompatibilityParser;
 use datafusion_pg_catalog::sql::rules::{
-    CurrentUserVariableToSessionUserFunctionCall, RewriteRegCastToSubquery,
-    SqlStatementRewriteRule as _, StripCallableQualifier,
+    CurrentUserVariableToSessionUserFunctionCall, SqlStatementRewriteRule as _,
+    StripCallableQualifier,
 };
 use futures_util::stream::{self, StreamExt as _};
 use pyralog_client::{Rights, Scope};
@@ -45,6 +46,7 @@ use pyralog_tables::{DEFAULT_DATABASE, LOG_PREFIX};
 use tokio::time::Instant;
 
 use self::definitions::Definitions;
+use self::oids::Kind;
 use self::privileges::Privileges;
 use super::query::parse_one;
 use super::session::{ConnectionSession, REPORTED, reported};
@@ -54,7 +56,6 @@ use pyralog_engine::bridge::SharedCell;
 use pyralog_engine::failure::{Failure, explain};
 use pyralog_engine::session::{CATALOG, Session};
 use pyralog_engine::settings::Settings;
-use pyralog_engine::walk::walk_mut;
 
 /// The schema in which clients find all tables.
 const SCHEMA: &str = "public";
@@ -62,10 +63,11 @@ const SCHEMA: &str = "public";
 const INFORMATION: &str = "information_schema";
 
 /// Functions with a constant result. Most of them describe objects that do not exist here.
-const CONSTANT_FUNCTIONS: [(&str, Option<&str>); 8] = [
+const CONSTANT_FUNCTIONS: [(&str, Option<&str>); 9] = [
     ("version", Some(concat!("PostgreSQL 15.0 (Pyralog ", env!("CARGO_PKG_VERSION"), ")"))),
     ("pg_advisory_unlock_all", Some("")),
     ("pg_get_viewdef", None),
+    ("pg_get_triggerdef", None),
     ("pg_get_function_result", None),
     ("pg_get_function_arguments", None),
     ("shobj_description", None),
@@ -128,7 +130,6 @@ impl Catalog {
 /// The system catalog. It outlives a statement, because OIDs must stay the same between queries.
 pub(super) struct System {
     context: SessionContext,
-    parser: PostgresCompatibilityParser,
     tables: Arc<Tables>,
 }
 
@@ -156,15 +157,14 @@ impl System {
                 Ok(result.map(str::to_owned))
             }));
         }
-        Ok(Self { context, parser: PostgresCompatibilityParser::new(), tables })
+        Ok(Self { context, tables })
     }
 
     /// Returns the statement to run in the system catalog, or `None` if the text is not a query or may read logs.
     pub(super) fn statement(&self, sql: &str, session: &ConnectionSession) -> Option<Statement> {
         let call = rewrite::selected_call(sql);
         let sql = call.as_deref().unwrap_or(sql);
-        let mut statements = self.parser.parse(&rewrite::text(sql)).ok()?;
-        let statement = statements.pop().filter(|_| statements.is_empty())?;
+        let statement = rewrite::parse(sql)?;
         let with = match &statement {
             Sql::ShowVariable { variable } => return show(variable, session),
             Sql::Query(query) => query.with.as_ref(),
@@ -180,14 +180,14 @@ impl System {
             is_recursive || !has_relation(&table.query, is_own)
         });
         let ctes: Vec<&str> = ctes.map(|table| table.alias.name.value.as_str()).collect();
-        let mut reads_catalog = false;
+        let mut reads_catalog = oid_casts::is_used(&statement);
         let reads_logs = visit_relations(&statement, |relation| {
             let parts = relation.0.iter().filter_map(|part| Some(part.as_ident()?.value.as_str()));
             match parts.collect::<Vec<_>>()[..] {
                 ["pg_catalog" | "information_schema", _] | ["pg_get_keywords" | "pg_indexes"] => {
                     reads_catalog = true;
                 }
-                ["unnest" | "generate_subscripts"] => {}
+                ["unnest" | "generate_subscripts" | "pg_options_to_table" | "string_to_array"] => {}
                 [name] if ctes.contains(&name) || self.context.table_function(name).is_ok() => {}
                 _ => return ControlFlow::Break(()),
             }
@@ -196,8 +196,8 @@ impl System {
         if reads_logs.is_break() {
             return None;
         }
-        // The compatibility parser changes some expressions, so a query without tables is parsed again. That parser also replaces
-        // some catalog queries with a query without tables, so the tables are counted in the original text.
+        // The rules for catalog queries change some expressions, so a query without tables is parsed again. A few catalog queries
+        // are replaced with a query without tables, so the tables are counted in the original text.
         let mut statement = match parse_one(sql) {
             Ok(Statement::Statement(original))
                 if !reads_catalog && !has_relation(&original, |name| name.0.len() > 1) =>
@@ -226,11 +226,11 @@ impl System {
         let mut session = user.session()?;
         let sql = statement.to_string().to_lowercase();
         // Connections share the logs, but each has its own database, functions and time zone.
-        let context = if ["pg_", "information_schema", "current_database", "_privilege"]
+        let context = if ["pg_", "to_reg", "information_schema", "current_database", "_privilege"]
             .iter()
             .any(|it| sql.contains(it))
         {
-            if sql.contains("pg_catalog") || sql.contains("information_schema") {
+            if ["pg_catalog", "information_schema", "regclass"].iter().any(|it| sql.contains(it)) {
                 self.refresh(user, &mut session, &sql).await?;
             }
             Box::pin(self.database_context(user, connection, &sql)).await?
@@ -267,15 +267,13 @@ impl System {
             definitions.add("role_table_grants", row.clone());
             definitions.add("table_privileges", row);
         }
-        let names = definitions.texts.get("pg_class_name").cloned().unwrap_or_default();
-        for (function, objects) in [
-            ("pg_class_name", "SELECT oid, relname::TEXT FROM pg_catalog.pg_class"),
-            ("pg_namespace_name", "SELECT oid, nspname::TEXT FROM pg_catalog.pg_namespace"),
-        ] {
-            if sql.contains(function) {
-                self.add_names(function, objects, &mut definitions)
-                    .await
-                    .map_err(|error| explain(&error))?;
+        let names = definitions.texts.get(Kind::Class.name()).cloned().unwrap_or_default();
+        for kind in Kind::ALL.into_iter().filter(|it| sql.contains(it.name())) {
+            self.add_names(kind, &mut definitions).await.map_err(|error| explain(&error))?;
+        }
+        if sql.contains("columns") {
+            for (name, log) in self.tables.0.read(Clone::clone) {
+                definitions.add_log(&name, &log.schema);
             }
         }
         let context =
@@ -289,18 +287,13 @@ impl System {
         Ok(context)
     }
 
-    /// Adds the OIDs and names that a query on the shared catalog returns to the results of a function.
-    async fn add_names(
-        &self,
-        function: &'static str,
-        objects: &str,
-        definitions: &mut Definitions,
-    ) -> Result<()> {
-        for batch in self.context.sql(objects).await?.collect().await? {
-            let (oids, names) =
-                (batch.column(0).as_primitive::<Int32Type>(), batch.column(1).as_string_view());
-            for (oid, name) in oids.iter().zip(names).filter_map(|(oid, name)| oid.zip(name)) {
-                definitions.add_name(function, oid, name);
+    /// Adds the objects of the shared catalog, for casts such as `::regclass`.
+    async fn add_names(&self, kind: Kind, definitions: &mut Definitions) -> Result<()> {
+        for batch in self.context.sql(kind.query()).await?.collect().await? {
+            let oids = batch.column(0).as_primitive::<Int32Type>();
+            let [schemas, names] = [1, 2].map(|it| batch.column(it).as_string_view());
+            for (row, oid) in oids.values().iter().enumerate() {
+                definitions.add_name(kind, *oid, schemas.value(row), names.value(row));
             }
         }
         Ok(())
@@ -362,11 +355,8 @@ pub(super) async fn session_with_catalog(
     if !reads_catalog {
         return Ok(session);
     }
-    let _flow = walk_mut(&mut **sql, &mut key_vectors::KeyVectors);
-    let _flow = walk_mut(&mut **sql, &mut oids::NameObjects::All);
-    // The other rules of the compatibility parser can change results.
-    **sql =
-        RewriteRegCastToSubquery::new().rewrite(StripCallableQualifier.rewrite((**sql).clone()));
+    // The other rules for catalog queries can change results.
+    **sql = rewrite::with_catalog_types(StripCallableQualifier.rewrite((**sql).clone()));
     let system = Box::pin(user.system()?.session(user, statement, connection)).await?;
     let (from, to) = (system.context(), session.context());
     to.state_ref().write().config_mut().options_mut().catalog.information_schema = false;
@@ -481,21 +471,16 @@ fn name_user_columns(statement: &mut Sql) {
         {
             *expr = pyralog_engine::statement::call("user", Vec::new());
         }
-        if let SelectItem::UnnamedExpr(expr @ Expr::Function(_)) = item
-            && let Some(
-                name @ ("user"
-                | "current_user"
-                | "session_user"
-                | "version"
-                | "pg_get_serial_sequence"),
-            ) = expr.to_string().to_lowercase().split('(').next()
-        {
-            *item = SelectItem::ExprWithAlias {
-                expr: expr.clone(),
-                alias: Ident::with_quote('"', name),
-            };
-        }
     }
+    rewrite::add_aliases(select, |expr| {
+        let Expr::Function(call) = expr else { return None };
+        let name = call.name.to_string().to_lowercase();
+        let is_read = matches!(
+            &*name,
+            "user" | "current_user" | "session_user" | "version" | "pg_get_serial_sequence"
+        );
+        is_read.then(|| Ident::with_quote('"', name))
+    });
 }
 
 /// Returns the columns that `SELECT *` shows for a table. Objects and lists are listed as text.

@@ -203,7 +203,7 @@ impl Ddl<'_> {
             AlterColumnOperation::AddGenerated { generated_as, sequence_options } => {
                 let options = sequence_options.as_deref().unwrap_or_default();
                 table.columns[slot].fill =
-                    self.identity(options, *generated_as == Some(GeneratedAs::Always))?;
+                    self.identity(options, generated_as.or(Some(GeneratedAs::ByDefault)))?;
             }
             SetDataType { .. } => unreachable!("`retype` changes types"),
         }

@@ -153,7 +153,7 @@ impl Ddl<'_> {
             fill: Fill::Null,
         };
         if definition.data_type.to_string().to_lowercase().ends_with("serial") {
-            column.fill = self.identity(&[], false)?;
+            column.fill = self.identity(&[], None)?;
         }
         let (mut constraints, own) =
             (Vec::new(), || vec![IndexColumn::from(definition.name.clone())]);
@@ -170,10 +170,8 @@ impl Ddl<'_> {
                     column.fill = Fill::Generated(stored_text(table, &expr, |it| it));
                 }
                 ColumnOption::Generated { generated_as, sequence_options, .. } => {
-                    column.fill = self.identity(
-                        &sequence_options.unwrap_or_default(),
-                        generated_as == GeneratedAs::Always,
-                    )?;
+                    column.fill =
+                        self.identity(&sequence_options.unwrap_or_default(), Some(generated_as))?;
                 }
                 ColumnOption::PrimaryKey(mut it) => constraints.push({
                     (it.name, it.columns) = (name, own());
@@ -198,9 +196,20 @@ impl Ddl<'_> {
         table.add_column(column).map(|_| constraints)
     }
 
-    pub(super) fn identity(&self, options: &[SequenceOptions], is_always: bool) -> Result<Fill> {
-        let mut identity =
-            Identity { sequence: self.new_id()?, start: 1, restart: None, increment: 1, is_always };
+    /// Returns a new sequence. `generated` is `None` for a `serial` column.
+    pub(super) fn identity(
+        &self,
+        options: &[SequenceOptions],
+        generated: Option<GeneratedAs>,
+    ) -> Result<Fill> {
+        let mut identity = Identity {
+            sequence: self.new_id()?,
+            start: 1,
+            restart: None,
+            increment: 1,
+            is_always: generated == Some(GeneratedAs::Always),
+            is_declared: generated.is_some(),
+        };
         let number = |expr: &Expr| {
             expr.to_string()
                 .parse()

@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use datafusion::sql::sqlparser::ast::GeneratedAs;
 use pyralog_engine::failure::Failure;
 use pyralog_search::Method;
 
@@ -99,7 +100,7 @@ impl Ddl<'_> {
     /// indexes that are no longer needed.
     fn add_internals(&self, table: &mut Table) -> Result<()> {
         if table.primary().slots.is_empty() {
-            let fill = self.identity(&[], true)?;
+            let fill = self.identity(&[], Some(GeneratedAs::Always))?;
             table.indexes[0].slots = vec![table.add_column(Column {
                 name: None,
                 column_type: ColumnType::BigInt,

@@ -78,6 +78,18 @@ pub(crate) fn element_of(array: u32) -> Option<u32> {
     TYPES.iter().find(|(_, oid, _)| *oid == array).map(|(element, ..)| *element)
 }
 
+/// Returns the length of the values of a type, or -1 if that varies.
+pub(crate) fn length(oid: u32) -> i16 {
+    match oid {
+        BOOL => 1,
+        INT2 => 2,
+        INT4 | FLOAT4 | DATE => 4,
+        INT8 | FLOAT8 | TIME | TIMESTAMP | TIMESTAMPTZ => 8,
+        INTERVAL | UUID => 16,
+        _ => -1,
+    }
+}
+
 /// Returns the SQL name of a type.
 pub(crate) fn name(oid: u32) -> String {
     match TYPES.iter().find(|(element, array, _)| [*element, *array].contains(&oid)) {

@@ -272,7 +272,7 @@ pub(super) fn translate(statement: &mut Statement, types: &[u32]) -> Result<(), 
     Ok(())
 }
 
-pub(super) fn cast(value: &mut Expr, data_type: DataType) {
+pub(in crate::server) fn cast(value: &mut Expr, data_type: DataType) {
     let (kind, expr) = (CastKind::Cast, Box::new(value.clone()));
     *value = Expr::Cast { kind, expr, data_type, array: false, format: None };
 }

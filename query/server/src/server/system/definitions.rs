@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use datafusion::arrow::datatypes::Schema;
 use pyralog_tables::ColumnType;
 use pyralog_tables::catalog::{
     Catalog, Fill, ForeignKey, Index, ReferentialAction, SearchIndex, Table,
@@ -9,6 +10,8 @@ use pyralog_tables::catalog::{
 use serde_json::{Value, json};
 
 use super::SCHEMA;
+use super::identifiers::quote;
+use super::oids::Kind;
 use crate::output::postgres::oid;
 
 /// The OIDs of database objects have this bit, which separates them from the counted OIDs of logs.
@@ -36,6 +39,8 @@ pub(super) struct Definitions {
     pub(super) namespace: i32,
     oids: BTreeMap<String, i32>,
     used_oids: BTreeSet<i32>,
+    /// The OID for each schema and name.
+    objects: BTreeMap<(Kind, String, String), i32>,
 }
 
 impl Definitions {
@@ -141,9 +146,14 @@ impl Definitions {
         self.texts.entry(function).or_default().insert((oid.into(), position), text);
     }
 
-    /// Adds an object to the results of `pg_class_name` or `pg_namespace_name`.
-    pub(super) fn add_name(&mut self, function: &'static str, oid: i32, name: &str) {
-        self.add_text(function, (oid, 0), quote(name));
+    /// Adds an object for casts such as `::regclass`. Of two objects with one name, the first is found.
+    pub(super) fn add_name(&mut self, kind: Kind, oid: i32, schema: &str, name: &str) {
+        self.objects.entry((kind, schema.to_owned(), name.to_owned())).or_insert(oid);
+        self.add_text(kind.name(), (oid, 0), quote(name));
+    }
+
+    pub(super) fn oid_named(&self, kind: Kind, schema: &str, name: &str) -> Option<i32> {
+        self.objects.get(&(kind, schema.to_owned(), name.to_owned())).copied()
     }
 
     fn add_class(&mut self, name: &str, oid: i32, mut row: Value) {
@@ -153,7 +163,7 @@ impl Definitions {
         });
         extend(&mut row, shared);
         self.add("pg_class", row);
-        self.add_name("pg_class_name", oid, name);
+        self.add_name(Kind::Class, oid, SCHEMA, name);
     }
 
     fn add_table(&mut self, table: &Table, catalog: &Catalog) {
@@ -170,7 +180,7 @@ impl Definitions {
         self.add_class(name, oid, class);
         self.add(
             "pg_tables",
-            json!({ "tablename": name, "hasindexes": has_index, "hasindex": has_index }),
+            json!({ "tablename": name, "hasindexes": has_index, "hasindex": has_index, "hastriggers": has_triggers }),
         );
         self.add("tables", json!({ "table_name": name, "table_type": "BASE TABLE" }));
     }
@@ -185,8 +195,9 @@ impl Definitions {
                 generated = "s";
                 Some(sql.clone())
             }
-            // The definition does not distinguish `SERIAL` from the identity column that behaves like it.
-            Fill::Identity(it) if !it.is_always && (it.start, it.increment) == (1, 1) => {
+            Fill::Identity(it)
+                if !it.is_declared && !it.is_always && (it.start, it.increment) == (1, 1) =>
+            {
                 let sequence = quote(&table.sequence_name(slot)).replace('\'', "''");
                 Some(format!("nextval('{sequence}'::regclass)"))
             }
@@ -202,19 +213,6 @@ impl Definitions {
             }
             Fill::Null | Fill::Version | Fill::Dropped => None,
         };
-        let type_name = column.column_type.to_string();
-        let (length, precision, scale) = match column.column_type {
-            ColumnType::Varchar(length) | ColumnType::Char(length) if length < u32::MAX => {
-                (Some(length), None, None)
-            }
-            ColumnType::Numeric(precision, scale) => (None, Some(precision), Some(scale)),
-            ColumnType::SmallInt => (None, Some(16), Some(0)),
-            ColumnType::Integer => (None, Some(32), Some(0)),
-            ColumnType::BigInt => (None, Some(64), Some(0)),
-            ColumnType::Real => (None, Some(24), None),
-            ColumnType::Double => (None, Some(53), None),
-            _ => (None, None, None),
-        };
         let attribute = json!({
             "attname": name, "attnotnull": column.is_required, "atthasdef": expression.is_some(),
             "attidentity": identity, "attgenerated": generated,
@@ -222,13 +220,14 @@ impl Definitions {
         self.add_attribute((relation, number), column.column_type, attribute);
         let (default, generation) =
             if generated.is_empty() { (&expression, &None) } else { (&None, &expression) };
-        let row = json!({
+        let mut row = json!({
             "table_name": table.name, "column_name": name, "ordinal_position": number, "column_default": default,
-            "is_nullable": yes_or_no(!column.is_required), "data_type": oid::without_modifier(&type_name),
-            "character_maximum_length": length, "numeric_precision": precision, "numeric_scale": scale,
+            "is_nullable": yes_or_no(!column.is_required),
+            "identity_generation": match identity { "a" => Some("ALWAYS"), "d" => Some("BY DEFAULT"), _ => None },
             "is_identity": yes_or_no(!identity.is_empty()), "generation_expression": generation,
             "is_generated": if generated.is_empty() { "NEVER" } else { "ALWAYS" },
         });
+        extend(&mut row, type_columns(column.column_type));
         self.add("columns", row);
         if let Some(sql) = expression {
             let oid = self.oid("default", &format!("{}\0{name}", table.name));
@@ -237,6 +236,22 @@ impl Definitions {
                 json!({ "oid": oid, "adrelid": relation, "adnum": number, "adbin": sql }),
             );
             self.add_text("pg_column_default", (relation, number), sql);
+        }
+    }
+
+    /// Adds the columns of a log to `information_schema.columns`, unless a table hides the log.
+    pub(super) fn add_log(&mut self, name: &str, schema: &Schema) {
+        if self.table_names.iter().any(|it| it == name) {
+            return;
+        }
+        for (at, field) in schema.fields().iter().enumerate() {
+            let mut row = json!({
+                "table_name": name, "column_name": field.name(), "ordinal_position": at + 1,
+                "is_nullable": yes_or_no(field.is_nullable()), "is_identity": "NO", "is_generated": "NEVER",
+            });
+            let column_type = ColumnType::from_arrow(field.data_type());
+            extend(&mut row, type_columns(column_type.unwrap_or(ColumnType::Text)));
+            self.add("columns", row);
         }
     }
 
@@ -260,9 +275,10 @@ impl Definitions {
             _ => -1,
         };
         let other = if matches!(column_type, ColumnType::Tensor(_)) { oid::JSON } else { oid::XML };
+        let type_oid = oid::type_named(&column_type.to_string()).unwrap_or(other);
         let shared = json!({
-            "attrelid": relation, "attnum": number, "atttypmod": modifier, "attlen": -1, "attislocal": true,
-            "atttypid": oid::type_named(&column_type.to_string()).unwrap_or(other), "attstorage": "p",
+            "attrelid": relation, "attnum": number, "atttypmod": modifier, "attlen": oid::length(type_oid),
+            "attislocal": true, "atttypid": type_oid, "attstorage": "p",
         });
         extend(&mut row, shared);
         self.add("pg_attribute", row);
@@ -342,7 +358,10 @@ impl Definitions {
             (self.index_oid(table, name), self.oid("table", &table.name), slots.len());
         let method = if using == "btree" { BTREE } else { self.oid("method", using) };
         self.add_class(name, oid, json!({ "relkind": "i", "relam": method, "relnatts": count }));
+        let computed = slots.iter().filter(|slot| table.columns[**slot].name.is_none());
+        let expressions: Vec<_> = computed.map(|slot| table.label(*slot)).collect();
         let mut row = json!({
+            "indexprs": Some(expressions.join(", ")).filter(|it| !it.is_empty()),
             "indexrelid": oid, "indrelid": relation, "indnatts": count, "indnkeyatts": count, "indkey": numbers(table, slots),
             "indisunique": false, "indisprimary": false, "indclass": vec![0; count],
             "indoption": vec!["0"; count].join(" "), "indimmediate": true, "indisvalid": true,
@@ -429,14 +448,44 @@ impl Definitions {
     }
 
     fn add_usage(&mut self, view: &'static str, constraint: &str, table: &Table, slots: &[usize]) {
+        // A foreign key is stored in the order of the key that it refers to.
+        let is_foreign = table.foreign_keys.iter().any(|it| it.name == constraint);
         for (at, slot) in slots.iter().enumerate() {
             let row = json!({
                 "constraint_name": constraint, "table_name": table.name, "column_name": table.label(*slot),
-                "ordinal_position": at + 1,
+                "ordinal_position": at + 1, "position_in_unique_constraint": is_foreign.then_some(at + 1),
             });
             self.add(view, row);
         }
     }
+}
+
+/// Describes a type in the columns of `information_schema.columns`.
+fn type_columns(column_type: ColumnType) -> Value {
+    let name = oid::without_modifier(&column_type.to_string());
+    let number = |precision: u8, radix: u8, scale: Option<i8>| json!({ "numeric_precision": precision, "numeric_precision_radix": radix, "numeric_scale": scale });
+    let mut row = match column_type {
+        ColumnType::Varchar(length) | ColumnType::Char(length) if length < u32::MAX => {
+            json!({ "character_maximum_length": length })
+        }
+        ColumnType::Numeric(precision, scale) => number(precision, 10, Some(scale)),
+        ColumnType::SmallInt => number(16, 2, Some(0)),
+        ColumnType::Integer => number(32, 2, Some(0)),
+        ColumnType::BigInt => number(64, 2, Some(0)),
+        ColumnType::Real => number(24, 2, None),
+        ColumnType::Double => number(53, 2, None),
+        ColumnType::Date => json!({ "datetime_precision": 0 }),
+        ColumnType::Rounded(_, places) => json!({ "datetime_precision": places }),
+        ColumnType::Time
+        | ColumnType::Timestamp
+        | ColumnType::TimestampTz
+        | ColumnType::Interval => {
+            json!({ "datetime_precision": 6 })
+        }
+        _ => json!({}),
+    };
+    extend(&mut row, json!({ "udt_name": column_type.internal_name(), "data_type": name }));
+    row
 }
 
 fn extend(row: &mut Value, more: Value) {
@@ -462,12 +511,6 @@ fn element(table: &Table, slot: usize) -> String {
 fn column_list(table: &Table, slots: &[usize]) -> String {
     let elements: Vec<_> = slots.iter().map(|slot| element(table, *slot)).collect();
     format!("({})", elements.join(", "))
-}
-
-fn quote(name: &str) -> String {
-    let is_plain = !name.starts_with(|it: char| it.is_ascii_digit())
-        && name.chars().all(|it| matches!(it, 'a'..='z' | '0'..='9' | '_'));
-    if is_plain { name.to_owned() } else { format!("\"{}\"", name.replace('"', "\"\"")) }
 }
 
 /// Returns the code of an action in `pg_constraint`, and its SQL.

@@ -1,106 +1,111 @@
-//! Gives casts such as `conrelid::regclass` the name of their object where `PostgreSQL` shows it. Elsewhere they are numbers.
+//! The types `regclass`, `regnamespace` and `regtype`. A value is an OID, which is read from a name and shown as one.
 
-use std::ops::ControlFlow::{self, Continue};
+use std::sync::Arc;
 
-use datafusion::sql::sqlparser::ast::{
-    BinaryOperator, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArguments, Ident, Select,
-    SelectItem, SetExpr, Statement as Sql, VisitorMut,
-};
-use pyralog_engine::statement::dotted;
+use datafusion::arrow::array::{ArrayRef, AsArray as _, Int32Array, StringArray};
+use datafusion::arrow::compute::cast;
+use datafusion::arrow::datatypes::{DataType, Int64Type};
+use datafusion::common::{Result, plan_err};
+use datafusion::execution::FunctionRegistry as _;
+use datafusion::logical_expr::{Signature, Volatility};
+use datafusion::prelude::SessionContext;
+use pyralog_engine::scalar_function;
 
-use super::rewrite::{column_name, expression};
+use super::definitions::Definitions;
+use super::identifiers::{folded, split_name};
+use super::type_names::type_oid;
 
-/// The casts to rewrite.
-#[derive(Clone, Copy, PartialEq)]
-pub(super) enum NameObjects {
-    /// Those of literals and parameters, which the compatibility parser turns into subqueries. It must see other casts unchanged,
-    /// because it recognizes some queries by their text.
-    OfValues,
-    All,
+/// One of the types.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Kind {
+    Class,
+    Namespace,
+    Type,
 }
 
-impl NameObjects {
-    fn name(self, expr: &mut Expr) {
-        let (operand, data_type) = match expr {
-            Expr::Nested(inner) => return self.name(inner),
-            Expr::Cast { expr: operand, data_type, .. } => {
-                (operand, data_type.to_string().to_lowercase())
-            }
-            _ => return,
-        };
-        if self == Self::OfValues && !matches!(**operand, Expr::Value(_)) {
-            return;
+impl Kind {
+    pub(super) const ALL: [Self; 3] = [Self::Class, Self::Namespace, Self::Type];
+
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Self::Class => "regclass",
+            Self::Namespace => "regnamespace",
+            Self::Type => "regtype",
         }
-        let name = match data_type.trim_start_matches("pg_catalog.") {
-            "regclass" => format!("coalesce(pg_class_name({expr}), CAST(({expr}) + 0 AS TEXT))"),
-            "regnamespace" => format!("pg_namespace_name({expr})"),
-            "regtype" => format!("format_type({expr}, -1)"),
-            _ => return,
-        };
-        if let Some(name) = expression(&name) {
-            *expr = name;
+    }
+
+    /// Returns the query for the OID, the schema and the name of each object in the shared catalog.
+    pub(super) fn query(self) -> &'static str {
+        match self {
+            Self::Class => {
+                "SELECT c.oid, nspname::TEXT, relname::TEXT
+                 FROM pg_catalog.pg_class c JOIN pg_catalog.pg_namespace n ON n.oid = relnamespace"
+            }
+            Self::Namespace => {
+                "SELECT oid, 'public'::TEXT, nspname::TEXT FROM pg_catalog.pg_namespace"
+            }
+            Self::Type => "SELECT oid, 'pg_catalog'::TEXT, typname::TEXT FROM pg_catalog.pg_type",
+        }
+    }
+
+    fn find(self, text: &str, definitions: &Definitions) -> Option<i32> {
+        let text = folded(text.trim());
+        if let Some(oid) = type_oid(&text).filter(|_| self == Self::Type) {
+            return Some(oid.cast_signed());
+        }
+        let (schema, name) = split_name(&text);
+        [schema, "pg_catalog"].into_iter().find_map(|it| definitions.oid_named(self, it, &name))
+    }
+
+    fn cast(self, text: &str, definitions: &Definitions) -> Result<Option<i32>> {
+        match text.parse().ok().or_else(|| self.find(text, definitions)) {
+            Some(oid) => Ok(Some(oid)),
+            // Sequences and some system tables exist in `PostgreSQL`, but are not listed here.
+            None if text.contains("pg_") || text.trim_end_matches('"').ends_with("_seq") => {
+                Ok(None)
+            }
+            None if self == Self::Class => plan_err!("table '{text}' not found"),
+            None => plan_err!("'{text}' is not the name of a {}", self.name()),
         }
     }
 }
 
-impl VisitorMut for NameObjects {
-    type Break = ();
-
-    fn post_visit_statement(&mut self, sql: &mut Sql) -> ControlFlow<()> {
-        let Sql::Query(query) = sql else { return Continue(()) };
-        let SetExpr::Select(select) = &mut *query.body else { return Continue(()) };
-        for item in &mut select.projection {
-            if let SelectItem::UnnamedExpr(cast @ Expr::Cast { expr: operand, data_type, .. }) =
-                &*item
-            {
-                let (mut expr, alias) = (cast.clone(), column_name(operand).cloned());
-                self.name(&mut expr);
-                if expr != *cast {
-                    let alias = alias.unwrap_or_else(|| {
-                        Ident::with_quote('"', data_type.to_string().to_lowercase())
-                    });
-                    *item = SelectItem::ExprWithAlias { expr, alias };
-                }
-            }
-        }
-        Continue(())
+/// Adds `to_regclass`, the cast `pg_regclass`, its inverse `pg_regclass_name`, and these functions for the other types.
+pub(super) fn register(context: &SessionContext, definitions: &Arc<Definitions>) {
+    for kind in Kind::ALL {
+        let add = |name: String, result, body: fn(Kind, &ArrayRef, &Definitions) -> _| {
+            let (signature, known) =
+                (Signature::any(1, Volatility::Stable), Arc::clone(definitions));
+            let body = move |arguments: &[ArrayRef]| body(kind, &arguments[0], &known);
+            context.register_udf(scalar_function(&name, signature, Some(result), body));
+        };
+        add(format!("to_{}", kind.name()), DataType::Int32, |kind, texts, known| {
+            oids(texts, |text| Ok(kind.find(text, known)))
+        });
+        add(format!("pg_{}", kind.name()), DataType::Int32, |kind, texts, known| {
+            oids(texts, |text| kind.cast(text, known))
+        });
+        add(format!("pg_{}_name", kind.name()), DataType::Utf8, names);
     }
-
-    fn post_visit_select(&mut self, select: &mut Select) -> ControlFlow<()> {
-        for item in &mut select.projection {
-            if let SelectItem::ExprWithAlias { expr, .. } = item {
-                self.name(expr);
-            }
-        }
-        Continue(())
+    // No table is a partition, so it is its only ancestor.
+    if let Ok(cast) = context.udf("pg_regclass") {
+        context.register_udf(cast.as_ref().clone().with_aliases(["pg_partition_ancestors"]));
     }
+}
 
-    fn post_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
-        match expr {
-            Expr::Cast { expr, data_type, .. } => {
-                let to = data_type.to_string().to_lowercase();
-                if ["text", "varchar", "name"].iter().any(|it| to.ends_with(it)) {
-                    self.name(expr);
-                }
-            }
-            Expr::BinaryOp { left, op: BinaryOperator::StringConcat, right } => {
-                self.name(left);
-                self.name(right);
-            }
-            Expr::Function(Function { name, args: FunctionArguments::List(list), .. })
-                if matches!(
-                    &*dotted(name).to_lowercase(),
-                    "array_agg" | "concat" | "concat_ws"
-                ) =>
-            {
-                for argument in &mut list.args {
-                    if let FunctionArg::Unnamed(FunctionArgExpr::Expr(value)) = argument {
-                        self.name(value);
-                    }
-                }
-            }
-            _ => {}
-        }
-        Continue(())
-    }
+fn oids(texts: &ArrayRef, oid: impl Fn(&str) -> Result<Option<i32>>) -> Result<ArrayRef> {
+    let texts = cast(texts, &DataType::Utf8)?;
+    let oids = texts.as_string::<i32>().iter().map(|text| text.map_or(Ok(None), &oid));
+    Ok(Arc::new(oids.collect::<Result<Int32Array>>()?))
+}
+
+fn names(kind: Kind, oids: &ArrayRef, definitions: &Definitions) -> Result<ArrayRef> {
+    let (oids, known) = (cast(oids, &DataType::Int64)?, definitions.texts.get(kind.name()));
+    let name = |oid: i64| match known.and_then(|it| it.get(&(oid, 0))) {
+        Some(name) => name.clone(),
+        None if oid == 0 => "-".to_owned(),
+        None => oid.to_string(),
+    };
+    let names = oids.as_primitive::<Int64Type>().iter().map(|oid| oid.map(name));
+    Ok(Arc::new(names.collect::<StringArray>()))
 }

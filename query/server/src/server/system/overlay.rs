@@ -26,14 +26,14 @@ use super::SCHEMA;
 use super::definitions::Definitions;
 
 /// The catalog tables that describe definitions, each with the columns that the catalog of logs lacks or types differently.
-/// A column is text, unless it ends in `#` for an integer or `[]` for a list of integers.
+/// A column is text, unless it ends in `?` for a boolean, `#` for an integer or `[]` for a list of integers.
 const TABLES: [(&str, &str, &str); 21] = [
     ("pg_catalog", "pg_class", ""),
     ("pg_catalog", "pg_attribute", ""),
     ("pg_catalog", "pg_type", ""),
     ("pg_catalog", "pg_am", ""),
     ("pg_catalog", "pg_opclass", ""),
-    ("pg_catalog", "pg_tables", ""),
+    ("pg_catalog", "pg_tables", "hasindexes?"),
     ("pg_catalog", "pg_attrdef", ""),
     ("pg_catalog", "pg_database", ""),
     ("pg_catalog", "pg_index", "indkey[] indclass[]"),
@@ -42,7 +42,12 @@ const TABLES: [(&str, &str, &str); 21] = [
     ("information_schema", "tables", ""),
     // All sequences belong to identity columns, which `PostgreSQL` omits here.
     ("information_schema", "sequences", "sequence_catalog sequence_schema sequence_name data_type"),
-    ("information_schema", "columns", "is_identity is_generated generation_expression"),
+    (
+        "information_schema",
+        "columns",
+        "ordinal_position# character_maximum_length# numeric_precision# numeric_precision_radix# numeric_scale#
+         datetime_precision# udt_name is_identity identity_generation is_generated generation_expression",
+    ),
     (
         "information_schema",
         "table_constraints",
@@ -53,7 +58,7 @@ const TABLES: [(&str, &str, &str); 21] = [
         "information_schema",
         "key_column_usage",
         "constraint_catalog constraint_schema constraint_name table_catalog table_schema table_name
-         column_name ordinal_position#",
+         column_name ordinal_position# position_in_unique_constraint#",
     ),
     (
         "information_schema",
@@ -78,12 +83,10 @@ const GRANT_COLUMNS: &str =
     "grantor grantee table_catalog table_schema table_name privilege_type is_grantable";
 
 /// The functions that return a text of [`Definitions`] for an OID and an optional position.
-const LOOKUPS: [&str; 8] = [
+const LOOKUPS: [&str; 6] = [
     "pg_get_constraintdef",
     "pg_get_indexdef",
     "pg_index_options",
-    "pg_class_name",
-    "pg_namespace_name",
     "pg_column_default",
     "pg_identity_start",
     "pg_identity_increment",
@@ -122,6 +125,7 @@ pub(super) fn context(shared: &SessionContext, definitions: Definitions) -> Resu
     for name in LOOKUPS {
         context.register_udf(lookup(name, Arc::clone(&definitions)));
     }
+    super::oids::register(&context, &definitions);
     // `pg_attrdef` holds expressions as SQL already.
     context.register_udf(text_function("pg_get_expr", |arguments| {
         Ok(cast(&arguments[0], &DataType::Utf8)?)
@@ -150,7 +154,7 @@ impl Overlay {
         let name_column = match name {
             "pg_class" => "relname",
             "pg_tables" => "tablename",
-            "tables" | "columns" => "table_name",
+            "tables" => "table_name",
             "pg_attribute" | "pg_type" | "pg_am" | "pg_opclass" => return rows.collect().await,
             _ => return Ok(Vec::new()),
         };
@@ -163,7 +167,6 @@ impl Overlay {
         };
         match name {
             _ if !self.definitions.has_foreign_logs() => Ok(rows),
-            "columns" => Ok(rows),
             "pg_tables" => rows.filter(!is_log),
             _ => rows.with_column(kind, when(is_log, lit(foreign)).otherwise(col(kind))?),
         }?
@@ -229,8 +232,9 @@ impl SchemaProvider for Overlay {
 
 /// Parses a column of [`TABLES`].
 fn field(column: &str) -> Field {
-    let name = column.trim_end_matches(['#', '[', ']']);
+    let name = column.trim_end_matches(['?', '#', '[', ']']);
     let data_type = match &column[name.len()..] {
+        "?" => DataType::Boolean,
         "#" => DataType::Int32,
         "[]" => DataType::new_list(DataType::Int16, true),
         _ => DataType::Utf8,

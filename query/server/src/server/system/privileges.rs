@@ -13,6 +13,7 @@ use pyralog_tables::catalog::{Catalog, Privilege, grantees};
 use serde_json::{Value, json};
 
 use super::definitions::Texts;
+use super::identifiers::split_name;
 
 /// The privileges of one account in one database.
 pub(super) struct Privileges {
@@ -122,13 +123,4 @@ fn function(
 
 fn names_privilege(list: &str, name: &str) -> bool {
     list.split(',').any(|word| word.trim().eq_ignore_ascii_case(name))
-}
-
-/// Splits SQL text such as `public."Orders"` into a schema and a name.
-fn split_name(text: &str) -> (&str, String) {
-    let is_schema = |it: &str| matches!(it, super::SCHEMA | "pg_catalog" | "information_schema");
-    let qualified = text.split_once('.').map(|(schema, name)| (schema.trim_matches('"'), name));
-    let (schema, name) = qualified.filter(|it| is_schema(it.0)).unwrap_or((super::SCHEMA, text));
-    let quoted = name.strip_prefix('"').and_then(|it| it.strip_suffix('"'));
-    (schema, quoted.map_or_else(|| name.to_lowercase(), |it| it.replace("\"\"", "\"")))
 }

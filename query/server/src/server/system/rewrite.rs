@@ -11,12 +11,14 @@ use datafusion::sql::sqlparser::ast::{
 use datafusion::sql::sqlparser::dialect::PostgreSqlDialect;
 use datafusion::sql::sqlparser::parser::Parser;
 use datafusion_pg_catalog::pg_catalog::PG_CATALOG_TABLES;
+use datafusion_pg_catalog::sql::rules::{self, SqlStatementRewriteRule};
 
 use super::key_vectors::KeyVectors;
-use super::oids::NameObjects;
+use super::oid_casts;
 use crate::server::query::parse_one;
-use crate::server::session::{REPORTED, parse_command};
+use crate::server::session::REPORTED;
 use pyralog_engine::statement::{call, visit};
+use pyralog_engine::walk::walk_mut;
 
 /// Replaces the recursive query with which asyncpg looks up array types. asyncpg knows their elements.
 const ASYNCPG_TYPES: &str = "SELECT t.oid, 'pg_catalog' AS ns, t.typname AS name,
@@ -32,10 +34,17 @@ const MISSING_COLUMNS: [&str; 2] = ["reloptions", "relacl"];
 const PGBENCH_PARTITIONS: &str = "SELECT 2 AS n, NULL AS partstrat, 0 AS count
     FROM pg_catalog.pg_class WHERE relname = 'pgbench_accounts'";
 
-/// Replaces the correlated subquery with which psql finds the triggers that a partition inherits.
-const PSQL_TRIGGERS: &str =
-    "SELECT tgname, NULL AS definition, tgenabled, tgisinternal, NULL AS parent
-    FROM pg_catalog.pg_trigger";
+/// The beginnings of the queries with which psql finds the triggers, statistics, publications and server of a table, and their
+/// replacements. Only the last has a row, because psql requires a server for a foreign table.
+const PSQL_QUERIES: [(&str, &str); 4] = [
+    (
+        "SELECT t.tgname, pg_catalog.pg_get_triggerdef(",
+        "SELECT tgname, NULL AS definition, tgenabled, tgisinternal, NULL AS parent FROM pg_catalog.pg_trigger",
+    ),
+    ("SELECT oid, stxrelid::pg_catalog.regclass,", "SELECT * FROM pg_catalog.pg_statistic_ext"),
+    ("SELECT pubname\n     , NULL", "SELECT * FROM pg_catalog.pg_publication"),
+    ("SELECT s.srvname,\n  pg_catalog.array_to_string(", "SELECT 'logs' AS srvname, '' AS options"),
+];
 
 /// Replace the queries with which Django reads the constraints and the indexes of a table, up to the name of the table.
 const DJANGO_CONSTRAINTS: &str = "SELECT c.conname, CAST(k.names AS TEXT[]) AS names, c.contype,
@@ -95,7 +104,7 @@ const REPLACEMENTS: [(&str, &str); 13] = [
 const EMPTY_FOR_COLUMNS: [&str; 2] = ["pg_sequence", "pg_collation"];
 
 /// Fragments of the subqueries with which psql lists labels, privileges and other objects that do not exist here.
-const EMPTY_LISTS: [&str; 8] = [
+const EMPTY_LISTS: [&str; 9] = [
     "WHERE e.enumtypid = t.oid",
     "AND attacl IS NOT NULL",
     "polroles",
@@ -104,6 +113,7 @@ const EMPTY_LISTS: [&str; 8] = [
     "unnest(evttags)",
     "WHERE mm.mapcfg = m.mapcfg",
     "pr.prattrs",
+    "pg_options_to_table(attfdwoptions)",
 ];
 
 /// Translates `SELECT * FROM f()` for the functions that describe the connection, which `TypeORM` calls in this form.
@@ -114,16 +124,36 @@ pub(super) fn selected_call(sql: &str) -> Option<String> {
     Some(format!("SELECT {name}() AS \"{name}\""))
 }
 
+/// Parses one statement as a catalog query.
+///
+/// The library's `PostgresCompatibilityParser` applies these rules too, but it also replaces subqueries with null, and some whole
+/// queries with empty results.
+pub(super) fn parse(sql: &str) -> Option<Sql> {
+    let rules: [&dyn SqlStatementRewriteRule; 9] = [
+        &rules::AliasDuplicatedProjectionRewrite,
+        &rules::ResolveUnqualifiedIdentifier,
+        &rules::RewriteArrayAnyAllOperation,
+        &rules::PrependUnqualifiedPgTableName,
+        &rules::StripCallableQualifier,
+        &rules::FixArrayLiteral,
+        &rules::CurrentUserVariableToSessionUserFunctionCall,
+        &rules::StripCollate,
+        &rules::FixVersionColumnName,
+    ];
+    let [statement] = Parser::parse_sql(&PostgreSqlDialect {}, &text(sql)).ok()?.try_into().ok()?;
+    Some(rules.iter().fold(statement, |statement, rule| rule.rewrite(statement)))
+}
+
 /// Rewrites the text of a catalog query before it is parsed.
-pub(super) fn text(sql: &str) -> String {
+fn text(sql: &str) -> String {
     if sql.contains("WITH RECURSIVE typeinfo_tree") {
         return ASYNCPG_TYPES.to_owned();
     }
     if sql.starts_with("select o.n, p.partstrat") && sql.contains("'pgbench_accounts'") {
         return PGBENCH_PARTITIONS.to_owned();
     }
-    if sql.starts_with("SELECT t.tgname, pg_catalog.pg_get_triggerdef(") {
-        return PSQL_TRIGGERS.to_owned();
+    if let Some((_, query)) = PSQL_QUERIES.iter().find(|(start, _)| sql.starts_with(start)) {
+        return (*query).to_owned();
     }
     let filter = sql
         .split_once(".relname = ")
@@ -140,7 +170,6 @@ pub(super) fn text(sql: &str) -> String {
         _ => {}
     }
     let sql = &REPLACEMENTS.iter().fold(sql.to_owned(), |sql, (from, to)| sql.replace(from, to));
-    let sql = &protected(sql).unwrap_or_else(|| sql.to_owned());
     // The parser gives `OPERATOR(pg_catalog.=)` neither the meaning nor the precedence of `=`.
     let mut parts = sql.split("OPERATOR(pg_catalog.");
     let mut text = parts.next().unwrap_or_default().to_owned();
@@ -152,45 +181,16 @@ pub(super) fn text(sql: &str) -> String {
     text.replace("'pg_catalog.array_in'::regproc", "'array_in'")
 }
 
-/// Returns the text of a statement in which the compatibility parser loses nothing, if that differs.
-fn protected(sql: &str) -> Option<String> {
-    let lower = sql.to_ascii_lowercase();
-    (lower.contains("reg") || lower.matches("select").nth(1).is_some()).then_some(())?;
-    let original = Statement::Statement(Box::new(parse_command(sql)?));
-    let mut statement = original.clone();
-    visit(&mut statement, &mut KeepSubqueries);
-    visit(&mut statement, &mut NameObjects::OfValues);
-    (statement != original).then(|| statement.to_string())
-}
-
-/// Keeps the subqueries of select lists, which the compatibility parser would replace with null unless they are in parentheses.
-/// Replaces those that look up the default or the sequence of a column with function calls.
-struct KeepSubqueries;
-
-impl VisitorMut for KeepSubqueries {
-    type Break = ();
-
-    fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
-        if let Expr::Subquery(subquery) = expr
-            && let Some(call) = column_lookup(subquery)
-        {
-            *expr = call;
-        }
-        ControlFlow::Continue(())
-    }
-
-    fn post_visit_select(&mut self, select: &mut Select) -> ControlFlow<()> {
-        for item in &mut select.projection {
-            if let SelectItem::UnnamedExpr(expr) | SelectItem::ExprWithAlias { expr, .. } = item
-                && matches!(expr, Expr::Subquery(_))
-            {
-                *expr = Expr::Nested(Box::new(expr.clone()));
-            }
-        }
-        ControlFlow::Continue(())
+/// Replaces the subquery with which Grafana lists the schemas of the search path.
+fn search_path(subquery: &mut Box<Query>) {
+    if subquery.to_string().contains("array_lower(string_to_array(current_setting('search_path')")
+        && let Some(schemas) = query("SELECT 'public'")
+    {
+        *subquery = schemas;
     }
 }
 
+/// Translates a subquery that looks up the default or the sequence of a column to a function call.
 fn column_lookup(subquery: &Query) -> Option<Expr> {
     let select = subquery.body.as_select()?;
     let (table, filter) =
@@ -212,11 +212,17 @@ fn column_lookup(subquery: &Query) -> Option<Expr> {
 
 /// Rewrites a parsed catalog query.
 pub(super) fn statement(sql: Sql) -> Statement {
-    let mut statement = Statement::Statement(Box::new(sql));
-    visit(&mut statement, &mut KeyVectors);
-    visit(&mut statement, &mut NameObjects::All);
+    let mut statement = Statement::Statement(Box::new(with_catalog_types(sql)));
     visit(&mut statement, &mut Rewriter);
     statement
+}
+
+/// Translates the types that only the catalog has.
+pub(super) fn with_catalog_types(mut sql: Sql) -> Sql {
+    let _flow = walk_mut(&mut sql, &mut KeyVectors);
+    oid_casts::translate(&mut sql);
+    // Only `regproc` is left for this rule.
+    rules::RewriteRegCastToSubquery::new().rewrite(sql)
 }
 
 struct Rewriter;
@@ -225,22 +231,16 @@ impl VisitorMut for Rewriter {
     type Break = ();
 
     fn pre_visit_select(&mut self, select: &mut Select) -> ControlFlow<()> {
-        for (index, item) in select.projection.iter_mut().enumerate() {
-            // `DataFusion` rejects two columns with the same name.
-            if let SelectItem::UnnamedExpr(expr @ Expr::Value(_)) = item
-                && index > 0
-            {
+        // `DataFusion` rejects two columns with the same name.
+        for (index, item) in select.projection.iter_mut().enumerate().skip(1) {
+            if let SelectItem::UnnamedExpr(expr @ Expr::Value(_)) = item {
                 *item = SelectItem::ExprWithAlias {
                     expr: expr.clone(),
                     alias: Ident::new(format!("column{index}")),
                 };
             }
-            if let SelectItem::UnnamedExpr(expr) = item
-                && let Some(alias) = column_name(expr).filter(|name| is_missing(name)).cloned()
-            {
-                *item = SelectItem::ExprWithAlias { expr: expr.clone(), alias };
-            }
         }
+        add_aliases(select, |expr| column_name(expr).filter(|name| is_missing(name)).cloned());
         ControlFlow::Continue(())
     }
 
@@ -282,6 +282,11 @@ impl VisitorMut for Rewriter {
         {
             *expr = list;
         }
+        match expr {
+            Expr::Subquery(subquery) if let Some(call) = column_lookup(subquery) => *expr = call,
+            Expr::InSubquery { subquery, .. } => search_path(subquery),
+            _ => {}
+        }
         let is_null = match expr {
             // psql appends this list to a missing column.
             Expr::Function(Function { args: FunctionArguments::Subquery(query), .. }) => {
@@ -304,6 +309,26 @@ impl VisitorMut for Rewriter {
             *expr = Expr::value(Value::Null);
         }
         ControlFlow::Continue(())
+    }
+}
+
+/// Gives aliases to the items that lack one. A repeated name gets its position as a suffix, because `DataFusion` rejects it.
+pub(super) fn add_aliases(select: &mut Select, mut name: impl FnMut(&Expr) -> Option<Ident>) {
+    let mut used = Vec::new();
+    for (index, item) in select.projection.iter_mut().enumerate() {
+        if let SelectItem::UnnamedExpr(expr) = item
+            && let Some(mut alias) = name(expr)
+        {
+            if used.contains(&alias.value) {
+                alias.value = format!("{}_{}", alias.value, index + 1);
+            }
+            *item = SelectItem::ExprWithAlias { expr: expr.clone(), alias };
+        }
+        used.extend(match item {
+            SelectItem::ExprWithAlias { alias, .. } => Some(alias.value.clone()),
+            SelectItem::UnnamedExpr(expr) => column_name(expr).map(|it| it.value.clone()),
+            _ => None,
+        });
     }
 }
 

@@ -15,7 +15,13 @@ pub(super) fn register(context: &SessionContext) {
         let signature = Signature::variadic_any(Volatility::Stable);
         context.register_udf(scalar_function(name, signature, Some(result), body));
     };
-    for name in ["pg_relation_size", "pg_table_size", "pg_total_relation_size"] {
+    for name in [
+        "pg_database_size",
+        "pg_indexes_size",
+        "pg_relation_size",
+        "pg_table_size",
+        "pg_total_relation_size",
+    ] {
         function(name, DataType::Int64, |all| Ok(new_null_array(&DataType::Int64, all[0].len())));
     }
     function("pg_size_pretty", DataType::Utf8, |all| {

@@ -1,8 +1,8 @@
-//! The catalog functions that translate between the names and the OIDs of types, including those of pgvector.
+//! The catalog functions for identifiers, and for the names of types, including those of pgvector.
 
 use std::sync::Arc;
 
-use datafusion::arrow::array::{ArrayRef, AsArray as _, Int32Array, StringArray};
+use datafusion::arrow::array::{ArrayRef, AsArray as _, StringArray};
 use datafusion::arrow::compute::cast;
 use datafusion::arrow::datatypes::{DataType, Int64Type};
 use datafusion::common::Result;
@@ -11,23 +11,20 @@ use datafusion::logical_expr::{ScalarUDF, Signature, Volatility};
 use datafusion::prelude::SessionContext;
 use pyralog_engine::{invoke, scalar_function};
 
+use super::identifiers::{folded, quote};
 use crate::output::postgres::oid;
 
-/// No column has the type `bit`, but pgvector's client for psycopg fails unless it finds this OID.
-const BIT: u32 = 1560;
-
-/// Adds `to_regtype`, and extends the catalog's `format_type` and `parse_ident`.
+/// Corrects the catalog's `format_type`, `parse_ident` and `quote_ident`.
 pub(super) fn register(context: &SessionContext) -> Result<()> {
     let signature = |count| Signature::any(count, Volatility::Stable);
     context.register_udf(scalar_function(
-        "to_regtype",
+        "quote_ident",
         signature(1),
-        Some(DataType::Int32),
-        |names| {
-            let names = cast(&names[0], &DataType::Utf8)?;
-            let oids =
-                names.as_string::<i32>().iter().map(|it| type_oid(it?).map(u32::cast_signed));
-            Ok(Arc::new(oids.collect::<Int32Array>()))
+        Some(DataType::Utf8),
+        |all| {
+            let names = cast(&all[0], &DataType::Utf8)?;
+            let quoted = names.as_string::<i32>().iter().map(|it| it.map(quote));
+            Ok(Arc::new(quoted.collect::<StringArray>()))
         },
     ));
     let built_in = context.udf("format_type")?;
@@ -52,17 +49,8 @@ pub(super) fn register(context: &SessionContext) -> Result<()> {
     Ok(())
 }
 
-/// Converts the parts of a name that have no quotes to lower case.
-fn folded(name: &str) -> String {
-    let parts = name.split('"').enumerate();
-    let parts =
-        parts.map(|(at, it)| if at % 2 == 0 { it.to_ascii_lowercase() } else { it.to_owned() });
-    parts.collect::<Vec<_>>().join("\"")
-}
-
-fn type_oid(name: &str) -> Option<u32> {
+pub(super) fn type_oid(name: &str) -> Option<u32> {
     match name.trim_start_matches("public.") {
-        "bit" => Some(BIT),
         name if let Some(element) = name.strip_prefix('_') => {
             oid::array_of(oid::type_named(element)?)
         }
