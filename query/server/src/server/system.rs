@@ -267,7 +267,8 @@ impl System {
             definitions.add("role_table_grants", row.clone());
             definitions.add("table_privileges", row);
         }
-        let names = definitions.texts.get(Kind::Class.name()).cloned().unwrap_or_default();
+        let [tables, databases] = [Kind::Class.name(), "database"]
+            .map(|it| definitions.texts.get(it).cloned().unwrap_or_default());
         for kind in Kind::ALL.into_iter().filter(|it| sql.contains(it.name())) {
             self.add_names(kind, &mut definitions).await.map_err(|error| explain(&error))?;
         }
@@ -279,7 +280,8 @@ impl System {
         let context =
             overlay::context(&self.context, definitions).map_err(|error| explain(&error))?;
         context.register_udf(privileges.schema_function());
-        context.register_udf(privileges.table_function(names));
+        context.register_udf(privileges.database_function(databases));
+        context.register_udf(privileges.table_function(tables));
         context.register_udf(catalog.serial_sequence_function());
         context.register_udf(function("current_database", Volatility::Stable, move |_| {
             Ok(Some(database.clone()))

@@ -69,6 +69,7 @@ fn objects_are_compared_by_oid_and_shown_by_name() {
             (format!("SELECT first_value(confrelid::regclass) OVER () {key}"), "a"),
             ("SELECT t FROM (VALUES ('a'::regclass)) v (t)".into(), "a"),
             ("SELECT ARRAY['a'::regclass]::text[]".into(), "{a}"),
+            ("SELECT unnest(ARRAY['a'::regclass])".into(), "a"),
             ("SELECT to_regclass('A')".into(), "a"),
             ("SELECT to_regclass('gone') IS NULL".into(), "t"),
             ("SELECT 'pg_class'::regclass".into(), "pg_class"),

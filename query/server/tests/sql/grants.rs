@@ -92,6 +92,8 @@ fn the_catalog_reports_privileges() {
     let schema =
         "SELECT has_schema_privilege('public', 'USAGE'), has_schema_privilege('public', 'CREATE')";
     assert_eq!([ANN, ROOT].map(|who| sql(who, schema).unwrap()), ["t f ", "t t "]);
+    let database = "SELECT has_database_privilege(datname, 'CONNECT'), has_database_privilege(oid, 'CREATE') FROM pg_database";
+    assert_eq!([ANN, ROOT].map(|who| sql(who, database).unwrap()), ["t f ", "t t "]);
     let grants =
         "SELECT grantee, privilege_type FROM information_schema.table_privileges ORDER BY 1, 2";
     assert_eq!(sql(ANN, grants).unwrap(), "ann SELECT ann UPDATE ");

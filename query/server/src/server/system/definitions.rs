@@ -91,8 +91,10 @@ impl Definitions {
     }
 
     pub(super) fn add_database(&mut self, name: &str) {
+        let oid = self.oid("database", name);
+        self.add_text("database", (oid, 0), name.to_owned());
         let row = json!({
-            "oid": self.oid("database", name), "datname": name, "datdba": 10, "encoding": 6,
+            "oid": oid, "datname": name, "datdba": 10, "encoding": 6,
             "datlocprovider": "c", "datcollate": "C", "datctype": "C", "datallowconn": true, "datconnlimit": -1,
         });
         self.add("pg_database", row);

@@ -18,9 +18,8 @@ use super::oids::Kind;
 use super::rewrite::{add_aliases, column_name};
 use crate::server::postgres::cast;
 
-/// The functions that return one of their arguments.
-const CHOICES: &str =
-    "any_value coalesce first_value greatest lag last_value lead least max min nth_value nullif";
+/// The functions that return one of their arguments, or its elements.
+const CHOICES: &str = "any_value coalesce first_value greatest lag last_value lead least max min nth_value nullif unnest";
 
 /// The functions whose results contain the texts of their arguments.
 const FORMATTERS: &str =
@@ -67,6 +66,7 @@ impl Namer {
                 self.column_kind(Some(table), name)
             }
             Expr::Nested(inner) => self.kind(inner),
+            Expr::Array(array) => array.elem.iter().find_map(|it| self.kind(it)),
             Expr::Subquery(query) => self.columns(query).first()?.1,
             Expr::Case { conditions, else_result, .. } => {
                 let mut results =
@@ -167,10 +167,10 @@ impl Namer {
     }
 
     fn show(&mut self, expr: &mut Expr) {
-        if let Some(kind) = self.kind(expr) {
-            *expr = named(kind, take(expr));
-        } else if let Expr::Array(array) = expr {
+        if let Expr::Array(array) = expr {
             array.elem.iter_mut().for_each(|it| self.show(it));
+        } else if let Some(kind) = self.kind(expr) {
+            *expr = named(kind, take(expr));
         } else if let Expr::Identifier(name) = expr
             && let Some((_, columns)) = self.scopes.iter().flatten().rfind(|it| it.0 == key(name))
             && columns.iter().any(|it| it.1.is_some())

@@ -100,6 +100,9 @@ fn oids(texts: &ArrayRef, oid: impl Fn(&str) -> Result<Option<i32>>) -> Result<A
 }
 
 fn names(kind: Kind, oids: &ArrayRef, definitions: &Definitions) -> Result<ArrayRef> {
+    if oids.data_type().is_nested() {
+        return plan_err!("a list of {} cannot be shown: select its elements", kind.name());
+    }
     let (oids, known) = (cast(oids, &DataType::Int64)?, definitions.texts.get(kind.name()));
     let name = |oid: i64| match known.and_then(|it| it.get(&(oid, 0))) {
         Some(name) => name.clone(),

@@ -1,4 +1,4 @@
-//! `has_table_privilege`, `has_schema_privilege`, and the rows of `information_schema.table_privileges`.
+//! `has_table_privilege` and similar functions, and the rows of `information_schema.table_privileges`.
 
 use std::sync::Arc;
 
@@ -60,7 +60,20 @@ impl Privileges {
     pub(super) fn schema_function(&self) -> ScalarUDF {
         let may_create = self.rights.allow(Permission::Manage, Scope::Log, &self.log);
         function("has_schema_privilege", self.rights.clone(), move |_, wanted| {
-            may_create || names_privilege(wanted, "USAGE")
+            names_privilege(wanted, "USAGE") || may_create && names_privilege(wanted, "CREATE")
+        })
+    }
+
+    /// Returns `has_database_privilege([account,] database, privileges)`. `names` has the names of the databases by OID.
+    ///
+    /// Every account can connect, and none can create temporary tables.
+    pub(super) fn database_function(&self, names: Texts) -> ScalarUDF {
+        let rights = self.rights.clone();
+        function("has_database_privilege", rights.clone(), move |database, wanted| {
+            let name = database.parse().ok().and_then(|oid| names.get(&(oid, 0)));
+            let log = format!("{LOG_PREFIX}{}", name.map_or(database, String::as_str));
+            let may_create = rights.allow(Permission::Manage, Scope::Log, &log);
+            names_privilege(wanted, "CONNECT") || may_create && names_privilege(wanted, "CREATE")
         })
     }
 
