@@ -273,9 +273,7 @@ impl System {
             self.add_names(kind, &mut definitions).await.map_err(|error| explain(&error))?;
         }
         if sql.contains("columns") {
-            for (name, log) in self.tables.0.read(Clone::clone) {
-                definitions.add_log(&name, &log.schema);
-            }
+            self.add_columns(&mut definitions).await.map_err(|error| explain(&error))?;
         }
         let context =
             overlay::context(&self.context, definitions).map_err(|error| explain(&error))?;
@@ -296,6 +294,22 @@ impl System {
             let [schemas, names] = [1, 2].map(|it| batch.column(it).as_string_view());
             for (row, oid) in oids.values().iter().enumerate() {
                 definitions.add_name(kind, *oid, schemas.value(row), names.value(row));
+            }
+        }
+        Ok(())
+    }
+
+    /// Adds the columns of logs and of system tables.
+    async fn add_columns(&self, definitions: &mut Definitions) -> Result<()> {
+        for schema in [SCHEMA, "pg_catalog"] {
+            let Some(tables) = self.context.catalog(CATALOG).and_then(|it| it.schema(schema))
+            else {
+                continue;
+            };
+            for name in tables.table_names() {
+                if let Some(table) = tables.table(&name).await? {
+                    definitions.add_shared_columns(schema, &name, &table.schema());
+                }
             }
         }
         Ok(())

@@ -94,6 +94,7 @@ fn information_schema_describes_columns_as_postgresql_does() {
         client.batch_execute(table).await.unwrap();
         for (column, expected) in [
             ("n", "bigint int8 NO"),
+            ("relhasindex", "boolean bool NO"),
             ("s", "integer int4 NO"),
             ("i", "integer int4 YES BY DEFAULT"),
             ("at", "timestamp without time zone timestamp NO 3"),

@@ -137,7 +137,10 @@ impl Definitions {
     pub(super) fn add(&mut self, table: &'static str, mut row: Value) {
         for prefix in ["table", "constraint", "unique_constraint"] {
             row[format!("{prefix}_catalog")] = json!(self.database);
-            row[format!("{prefix}_schema")] = json!(SCHEMA);
+            let schema = &mut row[format!("{prefix}_schema")];
+            if schema.is_null() {
+                *schema = json!(SCHEMA);
+            }
         }
         row["schemaname"] = json!(SCHEMA);
         self.rows.entry(table).or_default().push(row);
@@ -241,14 +244,14 @@ impl Definitions {
         }
     }
 
-    /// Adds the columns of a log to `information_schema.columns`, unless a table hides the log.
-    pub(super) fn add_log(&mut self, name: &str, schema: &Schema) {
-        if self.table_names.iter().any(|it| it == name) {
+    /// Adds a log or a system table to `information_schema.columns`, unless a table hides it.
+    pub(super) fn add_shared_columns(&mut self, schema: &str, name: &str, columns: &Schema) {
+        if schema == SCHEMA && self.table_names.iter().any(|it| it == name) {
             return;
         }
-        for (at, field) in schema.fields().iter().enumerate() {
+        for (at, field) in columns.fields().iter().enumerate() {
             let mut row = json!({
-                "table_name": name, "column_name": field.name(), "ordinal_position": at + 1,
+                "table_schema": schema, "table_name": name, "column_name": field.name(), "ordinal_position": at + 1,
                 "is_nullable": yes_or_no(field.is_nullable()), "is_identity": "NO", "is_generated": "NEVER",
             });
             let column_type = ColumnType::from_arrow(field.data_type());
