@@ -460,7 +460,7 @@ fn start_clock(floor_ms: u64, trust: ClockTrust) -> Result<(DisciplinedClock, u6
 
 /// Returns the milliseconds since the Unix epoch, or zero for an earlier time.
 fn wall_unix_ms() -> u64 {
-    u64::try_from(time::unix_us() / 1000).unwrap_or(0)
+    u64::try_from(time::system_unix_us() / 1000).unwrap_or(0)
 }
 
 /// The keeper task: extends the mark until the `IdGenerator` is closed or the file is poisoned.

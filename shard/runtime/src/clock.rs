@@ -1,11 +1,21 @@
 //! The only module that reads clocks, whether real or simulated.
 
-use crate::sim;
+mod steady;
+
+use std::cell::Cell;
 use std::sync::OnceLock;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
+pub(crate) use steady::SteadyClock;
+
+use crate::sim;
+
 /// The origin of this process's monotonic clock.
 static ORIGIN: OnceLock<Instant> = OnceLock::new();
+
+thread_local! {
+    static STEADY: Cell<SteadyClock> = Cell::default();
+}
 
 /// Returns the time since the first call in this process.
 #[expect(clippy::disallowed_methods, reason = "this is the only module that may read the clock")]
@@ -24,4 +34,15 @@ pub(crate) fn wall() -> Duration {
         return now;
     }
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
+}
+
+/// Returns [`wall`] without its brief steps.
+pub(crate) fn steady_wall() -> Duration {
+    let read = |state: &Cell<SteadyClock>| {
+        let mut clock = state.get();
+        let time = clock.read(wall(), monotonic());
+        state.set(clock);
+        time
+    };
+    sim::with_steady_clock(read).unwrap_or_else(|| STEADY.with(read))
 }

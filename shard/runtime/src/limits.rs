@@ -11,6 +11,14 @@ pub const ALIGNMENT_BYTES: usize = 4096;
 /// with one slot each. No available host has more than a few hundred hardware threads.
 pub const SHARDS_MAX: usize = 1024;
 
+/// The smallest change of the system clock that counts as a step. NTP slews smaller errors, and steps from 128 ms on.
+/// Following a step of less than a second at once does no harm, because no lifetime of stored data is that exact.
+pub const CLOCK_STEP_MIN: Duration = Duration::from_secs(1);
+
+/// The time for which a step of the system clock must last before [`unix_us`](crate::time::unix_us) follows it. It is
+/// also the time for which timestamps stay wrong after a correction of the clock, so it is short.
+pub const CLOCK_STEP_HOLD: Duration = Duration::from_secs(30);
+
 /// Time after which the reactor processes I/O and timers although tasks are still runnable. Only tasks that keep waking
 /// each other reach this limit, because [`RUN_TIME_MAX`] bounds the run of a single task.
 pub const TURN_TIME_MAX: Duration = Duration::from_millis(10);

@@ -43,4 +43,6 @@ pub use trace::{NodeId, TraceEvent, TraceKind};
 
 pub(crate) use backend::{Core, DirectFile, End, Handle, Listener, ReadBytes, Stream, Timer};
 pub(crate) use backend::{blocking, yield_to_reactor};
-pub(crate) use state::{entropy, is_simulated, monotonic, report_task_panic, wall};
+pub(crate) use state::{
+    entropy, is_simulated, monotonic, report_task_panic, wall, with_steady_clock,
+};

@@ -89,10 +89,16 @@ pub fn now() -> Monotonic {
     Monotonic(nanos(clock::monotonic()))
 }
 
-/// Returns the wall clock time in microseconds since the Unix epoch. It may jump forwards or backwards. Works on any
-/// thread.
+/// Returns the wall clock time in microseconds since the Unix epoch. It may jump forwards or backwards, but follows a
+/// step of the system clock only after [`CLOCK_STEP_HOLD`](crate::limits::CLOCK_STEP_HOLD). Works on any thread.
 #[must_use]
 pub fn unix_us() -> i64 {
+    i64::try_from(clock::steady_wall().as_micros()).unwrap_or(i64::MAX)
+}
+
+/// Returns the system clock in microseconds since the Unix epoch, with all its steps. Works on any thread.
+#[must_use]
+pub fn system_unix_us() -> i64 {
     i64::try_from(clock::wall().as_micros()).unwrap_or(i64::MAX)
 }
 

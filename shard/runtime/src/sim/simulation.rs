@@ -151,6 +151,7 @@ impl Simulation {
         let incarnation = state.incarnation.get() + 1;
         state.incarnation.set(incarnation);
         state.booted_at.set(self.state.now.get());
+        state.steady_clock.take();
         self.state.net.borrow_mut().up(node);
         self.state.trace(Some(node.0), TraceKind::Boot { shards: config.shards });
         let seed = config.seed.unwrap_or_else(|| self.state.rng.borrow_mut().next_u64());

@@ -20,6 +20,7 @@ use crossbeam_queue::SegQueue;
 use super::disk::{Crash, Disk};
 use super::net::Network;
 use super::trace::{NodeId, TraceEvent, TraceHash, TraceKind};
+use crate::clock::SteadyClock;
 use crate::core_context::{self, CoreContext};
 use crate::rng::{Rng, mix};
 
@@ -77,6 +78,7 @@ pub(super) struct Node {
     pub(super) wall_offset_us: Cell<i64>,
     /// Drift of the wall clock in parts per million.
     pub(super) wall_drift_ppm: Cell<i64>,
+    pub(super) steady_clock: Cell<SteadyClock>,
     /// The contexts of the running cores.
     pub(super) cores: RefCell<Vec<Rc<CoreContext>>>,
     /// The incarnation number, incremented by every boot and shutdown. Work that belongs to an older incarnation has no
@@ -175,6 +177,12 @@ pub(crate) fn wall() -> Option<Duration> {
     let start = i64::try_from(WALL_START.as_micros()).unwrap_or(i64::MAX);
     let us = start + true_us + true_us / 1_000_000 * drift + offset;
     Some(Duration::from_micros(us.try_into().unwrap_or(0)))
+}
+
+/// Calls `read` with the steady clock of the current node, or with a new one between nodes.
+pub(crate) fn with_steady_clock<T>(read: impl FnOnce(&Cell<SteadyClock>) -> T) -> Option<T> {
+    let node = try_current()?.current_node();
+    Some(read(node.as_ref().map_or(&Cell::default(), |node| &node.steady_clock)))
 }
 
 /// Returns a random number derived from the simulation's seed, or `None` outside a simulation.
@@ -556,6 +564,7 @@ impl SimulationState {
             disk: RefCell::new(Disk::new(seed)),
             wall_offset_us: Cell::new(0),
             wall_drift_ppm: Cell::new(0),
+            steady_clock: Cell::default(),
             cores: RefCell::default(),
             incarnation: Cell::new(0),
             booted_at: Cell::new(0),

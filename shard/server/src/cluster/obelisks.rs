@@ -76,7 +76,7 @@ impl Cluster {
     /// Returns the renewals that are due. The lease of an unresponsive node runs out, which frees its slots sooner.
     fn due_renewals(&self) -> Vec<ChangePart> {
         let members = self.shard.directory().members();
-        let now = u64::try_from(time::unix_us() / 1000).unwrap_or_default();
+        let now = u64::try_from(time::system_unix_us() / 1000).unwrap_or_default();
         let duration_ms = self.shard.config.cluster.id_lease.as_millis();
         let duration_ms = u64::try_from(duration_ms).expect("the setting was validated");
         let nodes = members.obelisks().map(|(node, _)| node);
