@@ -35,6 +35,10 @@ const VERSION_WITHOUT_COUNT: u32 = 1;
 /// The compaction settings of a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CompactionPolicy {
+    /// The latest time that the caller believes. If the wall clock is later, ages are measured from this time.
+    pub now_max: Timestamp,
+    /// Tombstones and transaction markers at or after this offset are kept, because another replica may still need them.
+    pub erasable_end: Offset,
     /// The minimum age of a record, counted from its append, before it can be compacted.
     pub lag: Duration,
     /// The minimum time for which a tombstone is retained after it is appended. The first compaction run after this
@@ -50,6 +54,8 @@ pub struct CompactionPolicy {
 impl Default for CompactionPolicy {
     fn default() -> Self {
         Self {
+            now_max: Timestamp::MAX,
+            erasable_end: Offset::MAX,
             lag: Duration::ZERO,
             tombstones: Duration::from_hours(24),
             dirty_percent: COMPACTION_DIRTY_PERCENT_DEFAULT,

@@ -9,6 +9,7 @@
 use hashbrown::HashSet;
 
 use super::map::{KeyHash, OffsetMap};
+use super::plan::TombstoneExpiry;
 use crate::batch::{BatchHeader, RecordView, Rows};
 use crate::ids::{Offset, Timestamp};
 use crate::limits::COMPACTION_LINGERING_MAX;
@@ -19,8 +20,7 @@ pub(crate) struct CompactionFilter<'a> {
     map: &'a OffsetMap,
     /// The map has no information about this offset and later offsets.
     end: Offset,
-    /// Tombstones that were appended before this time may be removed.
-    expires: Timestamp,
+    expiry: TombstoneExpiry,
     /// The base offsets of the batches in the deduplication windows of producer sessions. Compaction must keep at least
     /// one record of each of these batches.
     session_batches: &'a HashSet<Offset>,
@@ -79,13 +79,13 @@ impl<'a> CompactionFilter<'a> {
     pub(crate) fn new(
         map: &'a OffsetMap,
         end: Offset,
-        expires: Timestamp,
+        expiry: TombstoneExpiry,
         session_batches: &'a HashSet<Offset>,
         transactions: &'a Transactions,
     ) -> Self {
         let (lingering, counts) = (LingeringKeys::default(), CompactionPassCounts::default());
         let keep = Vec::new();
-        Self { map, end, expires, session_batches, transactions, lingering, keep, counts }
+        Self { map, end, expiry, session_batches, transactions, lingering, keep, counts }
     }
 
     /// Returns the audience of a batch's records: clients, the log itself, or nobody.
@@ -106,8 +106,7 @@ impl<'a> CompactionFilter<'a> {
             self.keep_whole_batch(header, rows);
             return RetainedRows::Whole;
         }
-        if header.outcome().is_some() && header.owner.append_time >= self.expires {
-            // Keep the transaction marker, because a replica that was offline may not have received it yet.
+        if header.outcome().is_some() && !self.expiry.covers(header) {
             self.note_tombstone(header);
             return RetainedRows::Whole;
         }
@@ -160,7 +159,7 @@ impl<'a> CompactionFilter<'a> {
         }
         let goes = row.value.is_none()
             && newest == Some(row.offset)
-            && header.owner.append_time < self.expires
+            && self.expiry.covers(header)
             && !self.lingering.has(hash);
         if goes {
             self.counts.tombstones += 1;

@@ -5,6 +5,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use super::CompactionPolicy;
+use crate::batch::BatchHeader;
 use crate::ids::{Offset, Timestamp};
 use crate::partition::ClosedSegment;
 
@@ -59,8 +60,23 @@ pub(crate) struct CompactionPlan {
     pub(crate) dirty: Range<Offset>,
     /// Whether tombstones before the dirty part may also be removed.
     pub(crate) clears_tombstones: bool,
-    /// Tombstones that were appended before this time may be removed.
-    pub(crate) expires: Timestamp,
+    pub(crate) expiry: TombstoneExpiry,
+}
+
+/// Selects the tombstones and transaction markers that may be removed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct TombstoneExpiry {
+    /// Those that were appended at or after this time are kept.
+    pub(crate) time: Timestamp,
+    /// Those at or after this offset are kept.
+    pub(crate) end: Offset,
+}
+
+impl TombstoneExpiry {
+    /// Returns whether the tombstones or the marker in a batch may be removed.
+    pub(crate) fn covers(self, header: &BatchHeader) -> bool {
+        header.owner.append_time < self.time && header.next_offset() <= self.end
+    }
 }
 
 impl CompactionPlan {
@@ -70,8 +86,8 @@ impl CompactionPlan {
         &self,
         session_batches: impl IntoIterator<Item = &'a Offset>,
     ) -> Option<(Vec<ClosedSegment>, usize)> {
-        let is_timeless = self.expires == Timestamp::MIN
-            || self.segments.iter().all(|closed| closed.append_max < self.expires);
+        let is_timeless = self.expiry.time == Timestamp::MIN
+            || self.segments.iter().all(|closed| closed.append_max < self.expiry.time);
         let retained = session_batches.into_iter().filter(|base| **base < self.dirty.end);
         (self.dirty.is_empty() && is_timeless).then(|| (self.segments.clone(), retained.count()))
     }
@@ -133,7 +149,8 @@ pub(crate) fn plan(
     // in those segments.
     let expires = if facts.from > Offset::ZERO { Timestamp::MIN } else { expires };
     let (segments, dirty) = (segments.to_vec(), start..last.end);
-    Some(CompactionPlan { segments, dirty, clears_tombstones, expires })
+    let expiry = TombstoneExpiry { time: expires, end: policy.erasable_end.min(last.end) };
+    Some(CompactionPlan { segments, dirty, clears_tombstones, expiry })
 }
 
 /// Groups adjacent segments whose combined size is at most `segment_bytes`. Returns each group as a range of indexes.
@@ -184,7 +201,7 @@ mod tests {
             lag: Duration::ZERO,
             tombstones: Duration::from_secs(1),
             dirty_percent: 50,
-            memory_bytes: 0,
+            ..CompactionPolicy::default()
         }
     }
 
@@ -233,7 +250,7 @@ mod tests {
         let stored =
             plan(&policy(), &CompactionInputs { from: Offset::new(20), ..facts(&closed) }).unwrap();
         assert_eq!(
-            (stored.dirty, stored.expires),
+            (stored.dirty, stored.expiry.time),
             (Offset::new(20)..Offset::new(40), Timestamp::MIN)
         );
     }

@@ -108,7 +108,7 @@ pub(super) struct CompactionState {
     /// The number of stop requests that compaction has received.
     stop_requests: u64,
     /// The inputs of the last pass, if that pass depended on nothing else. Repeating it would remove nothing.
-    last_inputs: Option<(Vec<ClosedSegment>, usize)>,
+    last_inputs: Option<((Vec<ClosedSegment>, usize), Offset)>,
 }
 
 impl CompactionState {
@@ -236,6 +236,7 @@ impl CompactionRun<'_> {
         while let Some(plan) = self.plan(progress, is_first) {
             is_first = false;
             let inputs = plan.fixed_inputs(&self.shell.machine.borrow().sessions().batches());
+            let inputs = inputs.map(|inputs| (inputs, plan.expiry.end));
             if inputs.is_some() && inputs == self.shell.compaction.borrow().last_inputs {
                 return Ok(());
             }
@@ -263,7 +264,7 @@ impl CompactionRun<'_> {
             from: manifest.remote.last().map_or(Offset::ZERO, |remote| remote.end),
             until: machine.settled().min(damaged.unwrap_or(Offset::MAX)),
             progress,
-            now: Timestamp::new(time::unix_us()),
+            now: Timestamp::new(time::unix_us()).min(self.policy.now_max),
         };
         let policy = if is_first {
             *self.policy
@@ -292,7 +293,7 @@ impl CompactionRun<'_> {
         }
         let remembered = self.shell.machine.borrow().sessions().batches();
         let transactions = self.shell.machine.borrow().transactions().clone();
-        let mut sift = CompactionFilter::new(&map, end, plan.expires, &remembered, &transactions);
+        let mut sift = CompactionFilter::new(&map, end, plan.expiry, &remembered, &transactions);
         let known = plan.segments.partition_point(|closed| closed.base < end);
         let low = self.shell.machine.borrow().watermarks().low;
         self.kept_records = 0;
@@ -354,7 +355,7 @@ impl CompactionRun<'_> {
                     for row in rows.iter() {
                         let Some(key) = row.key else { continue };
                         if is_clean(row.offset) {
-                            let is_due = header.owner.append_time < plan.expires;
+                            let is_due = plan.expiry.covers(header);
                             if row.value.is_none() && is_due && map.len() < map.len_max() / 2 {
                                 map.insert(map.hash(key), row.offset);
                             }

@@ -76,6 +76,18 @@ impl Partition {
         self.reached(Durability::Memory) >= self.shell.complete_from.get()
     }
 
+    /// Returns whether this replica has led or followed an epoch, according to its manifest.
+    #[must_use]
+    pub fn has_epochs(&self) -> bool {
+        let Some((manifest, _)) = self.shell.replica_state() else { return false };
+        manifest.get().replica.as_ref().is_some_and(|replica| !replica.epochs.is_empty())
+    }
+
+    /// Notes that this replica may lack records that it has acknowledged, until it has caught up with a leader.
+    pub fn suspect_missing_records(&self) {
+        self.shell.complete_from.set(Offset::MAX);
+    }
+
     /// Returns whether this replica takes part in an epoch after `epoch`, or may be elected to lead one.
     #[must_use]
     pub fn is_beyond(&self, epoch: Epoch) -> bool {

@@ -74,6 +74,12 @@ impl Partition {
         self.until_proven(offset).await
     }
 
+    /// Returns the append time of the newest record, unless the partition never had one.
+    #[must_use]
+    pub fn last_append_time(&self) -> Option<Timestamp> {
+        Some(self.shell.machine.borrow().append_time()).filter(|time| *time > Timestamp::ZERO)
+    }
+
     /// Closes the active segment if its first record is older than [`SegmentLifecycle::roll_age`], so that retention
     /// and compaction can process it. Resolves when the roll has completed or been abandoned. An empty segment is never
     /// closed.

@@ -4,8 +4,21 @@ use pyralog_runtime::{IoError, file};
 
 use crate::compaction::plan::CompactionProgress;
 use crate::compaction::{self, PROGRESS_NAME};
+use crate::ids::Offset;
 use crate::limits::SMALL_FILE_BYTES_MAX;
-use crate::partition_file::{PartitionFiles, PartitionShell};
+use crate::partition_file::{Partition, PartitionFiles, PartitionShell};
+
+impl Partition {
+    /// Returns the offset below which compaction has removed the superseded records and applied the transaction markers.
+    /// Deleted records count as compacted.
+    pub async fn compacted_until(&self) -> Offset {
+        let clean = match &self.shell.files {
+            Some(files) => self.shell.read_progress(files).await.clean,
+            None => Offset::ZERO,
+        };
+        clean.min(self.committed()).max(self.watermarks().low)
+    }
+}
 
 impl PartitionShell {
     /// Reads the compaction progress, so that the statistics include it even while compaction is off.

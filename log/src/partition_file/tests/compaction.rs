@@ -161,7 +161,7 @@ pub(super) const fn unpaced() -> BackgroundRateLimiter {
 /// Returns a policy that compacts everything immediately, with memory for `keys` keys.
 pub(super) fn policy(keys: usize, tombstones: Duration) -> CompactionPolicy {
     let memory_bytes = keys * 32;
-    CompactionPolicy { lag: Duration::ZERO, tombstones, dirty_percent: 0, memory_bytes }
+    CompactionPolicy { tombstones, dirty_percent: 0, memory_bytes, ..CompactionPolicy::default() }
 }
 
 /// One step of a generated test.

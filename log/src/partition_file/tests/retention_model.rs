@@ -295,7 +295,7 @@ impl Process {
         let model = &mut self.model;
         let base = model.end();
         let bytes = unsealed(base, 300 + usize::from(size) * 1000, records, None);
-        let (now_us, end) = (time::unix_us(), base + u64::from(records));
+        let (now_us, end) = (time::system_unix_us(), base + u64::from(records));
         let appended = self.bench.append(partition, &bytes, Durability::Synced).await.unwrap();
         assert_eq!((appended.base_offset.get(), appended.next_offset.get()), (base, end));
         let append_us = appended.append_time.get();
@@ -306,7 +306,7 @@ impl Process {
     }
 
     async fn housekeep(&mut self, partition: &Partition) {
-        let now_us = time::unix_us();
+        let now_us = time::system_unix_us();
         let rolls = self.model.rolls(now_us);
         let head = self.model.head;
         partition.roll_if_older(Timestamp::new(now_us)).await;

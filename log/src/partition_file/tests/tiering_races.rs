@@ -97,12 +97,10 @@ fn a_swap_that_meets_an_upload_leaves_no_object_of_a_segment_that_is_no_more() {
         let turn = files.removing.take().await;
         let compacting = partition.clone();
         let compacting = pyralog_runtime::spawn(async move {
-            let memory_bytes = crate::limits::COMPACTION_MEMORY_BYTES_DEFAULT;
             let policy = CompactionPolicy {
-                lag: Duration::ZERO,
                 tombstones: Duration::ZERO,
                 dirty_percent: 0,
-                memory_bytes,
+                ..CompactionPolicy::default()
             };
             compacting.compact(&policy, &BackgroundRateLimiter::new(1 << 40)).await
         });

@@ -6,6 +6,7 @@
 //! I/O is throttled by the core's [`BackgroundRateLimiter`]. After each round the tasks sleep for
 //! `housekeeping.interval`, or until a log is altered.
 
+use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -14,13 +15,11 @@ use pyralog_log::compaction::CompactionPolicy;
 use pyralog_log::ids::Timestamp;
 use pyralog_log::partition::TruncateError;
 use pyralog_log::partition_file::Partition;
-use pyralog_log::rate_limit::BackgroundRateLimiter;
 use pyralog_runtime::channel::Listener;
-use pyralog_runtime::time::{self, Monotonic};
-use pyralog_runtime::{Class, spawn_into};
+use pyralog_runtime::{Class, spawn_into, time};
 
+use super::aging::AgingClock;
 use crate::groups::transactions;
-use crate::limits::CLOCK_LEAP_MAX;
 use crate::metrics::Counter;
 use crate::partitions::OwnedPartition;
 use crate::shard::{Phase, Shard};
@@ -28,19 +27,20 @@ use crate::stripes;
 
 /// Starts the housekeeping tasks, which run until the core stops serving.
 pub(crate) fn start(shard: &Rc<Shard>) {
+    let newest = opened_partitions(shard).filter_map(|(_, it)| it.last_append_time()).max();
+    let clock = Rc::new(RefCell::new(AgingClock::new(shard.wall(), time::now(), newest)));
     // Both tasks end when the core is quiesced.
-    spawn_into(Class::Background, run_retention(Rc::clone(shard))).detach();
-    spawn_into(Class::Background, compact_all(Rc::clone(shard))).detach();
+    spawn_into(Class::Background, run_retention(Rc::clone(shard), Rc::clone(&clock))).detach();
+    spawn_into(Class::Background, compact_all(Rc::clone(shard), clock)).detach();
 }
 
 /// Rolls segments and enforces retention on all partitions, round after round.
-async fn run_retention(shard: Rc<Shard>) {
-    let mut clock = AgingClock::new(shard.wall(), time::now());
+async fn run_retention(shard: Rc<Shard>, clock: Rc<RefCell<AgingClock>>) {
     while shard.phase() < Phase::Quiesced {
         let due = shard.housekeeping_due.listen();
         for (owned, partition) in opened_partitions(&shard) {
             owned.sample_growth();
-            let now = clock.now(shard.wall(), time::now());
+            let now = clock.borrow_mut().now(shard.wall(), time::now());
             partition.roll_if_older(now).await;
             retain(&owned, &partition, now).await;
             stripes::reclaim::start(&shard, &owned);
@@ -60,12 +60,12 @@ async fn run_retention(shard: Rc<Shard>) {
 }
 
 /// Compacts the partitions of compacted logs.
-async fn compact_all(shard: Rc<Shard>) {
-    let pace = Rc::clone(&shard.limiter);
+async fn compact_all(shard: Rc<Shard>, clock: Rc<RefCell<AgingClock>>) {
     while shard.phase() < Phase::Quiesced {
         let due = shard.housekeeping_due.listen();
         for (owned, partition) in opened_partitions(&shard) {
-            compact(&shard, &owned, &partition, &pace).await;
+            let now = clock.borrow_mut().now(shard.wall(), time::now());
+            compact(&shard, &owned, &partition, now).await;
             pyralog_runtime::yield_if_needed().await;
             if shard.phase() >= Phase::Quiesced {
                 return;
@@ -91,63 +91,22 @@ async fn wait_for_next_round(shard: &Shard, due: Listener) {
     time::timeout(shard.config.housekeeping.interval, woken).await.ok();
 }
 
-/// The clock that determines the age of records. It normally follows the wall clock. If the wall clock jumps forward by
-/// more than [`CLOCK_LEAP_MAX`] while the server runs, this clock ignores the jump. It then advances with the monotonic
-/// clock until the wall clock is corrected or the server restarts. Without this protection, a clock set a year ahead
-/// would irreversibly empty every log that has time-based retention.
-#[derive(Debug)]
-struct AgingClock {
-    /// The last trusted wall clock reading, taken at the monotonic time `at`.
-    last_trusted: Timestamp,
-    at: Monotonic,
-    has_jumped: bool,
-}
-
-impl AgingClock {
-    const fn new(last_trusted: Timestamp, at: Monotonic) -> Self {
-        Self { last_trusted, at, has_jumped: false }
-    }
-
-    fn now(&mut self, wall: Timestamp, now: Monotonic) -> Timestamp {
-        let us = |time: Duration| i64::try_from(time.as_micros()).unwrap_or(i64::MAX);
-        let expected = self.last_trusted.get().saturating_add(us(now.since(self.at)));
-        let ahead = wall.get().saturating_sub(expected);
-        let leaps = ahead > us(CLOCK_LEAP_MAX);
-        if leaps && !self.has_jumped {
-            tracing::error!(
-                ahead_seconds = ahead / 1_000_000,
-                "the system clock jumped forward, and retention ignores the jump: correct the \
-                 clock, or restart the server if the new time is right"
-            );
-        }
-        self.has_jumped = leaps;
-        if leaps {
-            return Timestamp::new(expected);
-        }
-        (self.last_trusted, self.at) = (wall, now);
-        wall
-    }
-}
-
 /// Removes superseded records from a partition of a compacted log, if enough of it is dirty.
-async fn compact(
-    shard: &Shard,
-    owned: &OwnedPartition,
-    partition: &Partition,
-    pace: &BackgroundRateLimiter,
-) {
+async fn compact(shard: &Shard, owned: &OwnedPartition, partition: &Partition, now: Timestamp) {
     let (config, settings) = (owned.config().compaction, shard.config.housekeeping);
     if !config.is_on {
         return;
     }
     let policy = CompactionPolicy {
+        now_max: now,
+        erasable_end: shard.compacted_everywhere(owned, partition).await,
         lag: Duration::from_millis(config.lag_ms),
         tombstones: Duration::from_millis(config.tombstone_ms),
         dirty_percent: settings.compaction_dirty_percent,
         memory_bytes: usize::try_from(settings.compaction_memory_bytes).unwrap_or(usize::MAX),
     };
     let before = partition.compaction_stats();
-    let outcome = Box::pin(partition.compact(&policy, pace)).await;
+    let outcome = Box::pin(partition.compact(&policy, &shard.limiter)).await;
     let after = partition.compaction_stats();
     let (log, number) = (owned.name(), owned.number().get());
     if after.passes > before.passes {
@@ -178,25 +137,5 @@ async fn retain(owned: &OwnedPartition, partition: &Partition, now: Timestamp) {
         Err(error) => {
             tracing::warn!(log = owned.name(), partition = owned.number().get(), %error, "retention failed");
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_clock_that_leaps_ages_nothing_until_it_comes_back_and_small_steps_are_followed() {
-        let hour = 3_600_000_000;
-        let monotonic = |us: i64| Monotonic::ZERO + Duration::from_micros(us.unsigned_abs());
-        let mut clock = AgingClock::new(Timestamp::new(5 * hour), monotonic(0));
-        let mut at = |wall: i64, us: i64| clock.now(Timestamp::new(wall), monotonic(us)).get();
-        assert_eq!(at(6 * hour, hour), 6 * hour);
-        assert_eq!(at(7 * hour + hour / 2, 2 * hour), 7 * hour + hour / 2, "half an hour ahead");
-        let year = 8766 * hour;
-        assert_eq!(at(year, 3 * hour), 8 * hour + hour / 2, "a year ahead");
-        assert_eq!(at(year + hour, 4 * hour), 9 * hour + hour / 2, "time goes on");
-        assert_eq!(at(9 * hour, 5 * hour), 9 * hour, "it came back");
-        assert_eq!(at(hour, 6 * hour), hour, "going back ages nothing");
     }
 }

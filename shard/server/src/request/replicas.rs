@@ -42,6 +42,10 @@ use crate::shard::Shard;
 /// The number of bytes to request from another replica at a time during a repair. It equals the size of a file read.
 const REPAIR_READ_BYTES: u32 = 1 << 20;
 
+/// The error with which a replica that has lost state responds after it has sealed an epoch. It reports no log, so
+/// that no coordinator can count it.
+pub(crate) const LOST_REPLICA: ErrorCode = ErrorCode::DataDamaged;
+
 /// Seals epochs on this core's replicas, a few at a time. Returns the results in request order.
 pub(crate) async fn seal(
     shard: &Rc<Shard>,
@@ -54,10 +58,13 @@ pub(crate) async fn seal(
             return Err(busy("the node is switching to the Raft groups of partitions"));
         }
         let owned = shard.partitions.get(wanted.log, wanted.partition);
-        let partition =
-            shard.replica(&*owned.ok_or_else(|| busy("the replica is being opened"))?)?;
+        let owned = owned.ok_or_else(|| busy("the replica is being opened"))?;
+        let partition = shard.replica(&owned)?;
         let sealed = follower::seal(&partition, wanted.epoch).await;
         let History { epochs, low, end, .. } = sealed.map_err(|error| replica_error(&error))?;
+        if shard.has_lost_state(&owned) {
+            return Err(ErrorReply::new(LOST_REPLICA, "the replica has lost state"));
+        }
         let epochs = epochs.into_iter().map(|it| EpochBegan { epoch: it.epoch, start: it.start });
         let has_all = partition.has_all_acknowledged_records();
         Ok(SealedReplica { epochs: epochs.collect(), low, end, has_all })
@@ -99,11 +106,18 @@ pub(super) async fn follow(
     let key = PartitionKey { log: owned.log(), partition: owned.number() };
     let sessions = async |end| read_sessions(shard, key, epoch, end).await;
     let followed = follower::follow(&partition, epoch, &leader, sessions).await;
+    if let Err(FollowError::Refused(_)) = followed {
+        shard.discard_records_without_epochs(owned, &partition).await;
+    }
     let (partition, position) = followed.map_err(|error| {
         owned.note_failure(&error.to_string());
         follow_error(&error)
     })?;
     shard.replace(owned, partition).await?;
+    if shard.note_epoch_joined(owned) {
+        // A core whose Raft log has failed still stores records as far as it can.
+        shard.sync_evidence().await.ok();
+    }
     Ok(Response::FollowLeader(position_of(position)))
 }
 
@@ -231,6 +245,12 @@ pub(super) async fn read(
         ReplicaPart::Sessions => {
             let sessions = Bytes::from(partition.sessions_until(from));
             (until, Payload::Bytes(vec![sessions]), None)
+        }
+        ReplicaPart::Compacted => {
+            let compacted = partition.compacted_until().await;
+            let epoch = partition.history().epochs.last().map_or(Epoch::ZERO, |it| it.epoch);
+            let epoch = Bytes::copy_from_slice(&epoch.get().to_le_bytes());
+            (compacted, Payload::Bytes(vec![epoch]), None)
         }
         ReplicaPart::Batches => {
             let mut hold = pending.reserve_response_budget(bytes_max.max(1)).await?;
