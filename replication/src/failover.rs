@@ -22,6 +22,7 @@ use pyralog_runtime::time::Monotonic;
 
 use self::backoff::ElectionBackoff;
 use crate::epochs::{self, Leadership};
+use crate::evidence::ReplicaCondition;
 use crate::ids::{NodeId, PartitionKey};
 use crate::quorum::Quorum;
 
@@ -110,7 +111,7 @@ pub struct SealResponse {
     /// The replica's [`History::rank`](pyralog_log::partition::History::rank).
     pub rank: (Epoch, Offset),
     /// Whether the replica still has every record that it ever acknowledged to a leader.
-    pub has_all_acked: bool,
+    pub condition: ReplicaCondition,
     /// The leader's low watermark.
     pub low: Offset,
 }

@@ -7,6 +7,7 @@
 pub mod chain;
 pub mod counters;
 pub mod epochs;
+pub mod evidence;
 pub mod failover;
 pub mod follower;
 pub mod gossip;

@@ -32,7 +32,10 @@ pub use removal::RemoveNodeError;
 /// The newest feature level of the replicated state that this release supports. A release raises this level when it
 /// adds a command or a field to a Raft group's state. The new command or field must not be used until
 /// [`Members::level`] has reached the new level. Members on an older release could not apply it and would have to stop.
-pub const FEATURE_LEVEL: u32 = 9;
+pub const FEATURE_LEVEL: u32 = 10;
+
+/// The first feature level with [`Command::FixReplicas`].
+const FIXED_REPLICAS_LEVEL: u32 = 10;
 
 /// The description that a node gave of itself at its most recent start.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -183,6 +186,11 @@ pub enum Command {
         /// The end of the lease, in milliseconds since 1970.
         until: u64,
     },
+    /// Records that a user has chosen the replica count of a log, which then does not follow the size of the cluster.
+    FixReplicas {
+        /// The id of the log.
+        log: LogId,
+    },
 }
 
 /// The membership and placement state. It is identical on all nodes that have applied the same commands.
@@ -211,6 +219,8 @@ pub struct Members {
     limits: NodeLimits,
     groups: PartitionGroups,
     obelisks: BTreeMap<NodeId, Obelisk>,
+    /// The logs whose replica count a user has chosen.
+    fixed_replicas: BTreeSet<LogId>,
 }
 
 impl Command {
@@ -269,7 +279,9 @@ impl Members {
             Command::RemovePlacement { log } => {
                 self.placements.remove(&log);
                 self.groups.forget(log);
+                self.fixed_replicas.remove(&log);
             }
+            Command::FixReplicas { log } => drop(self.fixed_replicas.insert(log)),
             Command::JoinObelisk { node, info } => self.join_obelisk(node, info),
             Command::LeaseIds { node, until } => self.extend_id_lease(node, until),
             Command::Imported { node } => self.groups.imported(node),
@@ -331,6 +343,11 @@ impl Members {
         let before = self.level;
         self.level = before.max(lowest.unwrap_or_default());
         self.groups.update(before..=self.level, &self.nodes);
+        if before < FIXED_REPLICAS_LEVEL && self.records_fixed_replicas() {
+            // Stored placements do not show whether a user has chosen their size. Below three nodes, it is the default.
+            let placed = self.placements.keys().filter(|_| self.nodes.len() >= 3);
+            self.fixed_replicas.extend(placed);
+        }
         self.limits = limits.unwrap_or_default();
     }
 
@@ -373,6 +390,18 @@ impl Members {
     #[must_use]
     pub const fn level(&self) -> u32 {
         self.level
+    }
+
+    /// Returns whether all members support [`Command::FixReplicas`].
+    #[must_use]
+    pub const fn records_fixed_replicas(&self) -> bool {
+        self.level >= FIXED_REPLICAS_LEVEL
+    }
+
+    /// Returns whether a user has, or may have, chosen the replica count of a log.
+    #[must_use]
+    pub fn has_fixed_replicas(&self, log: LogId) -> bool {
+        !self.records_fixed_replicas() || self.fixed_replicas.contains(&log)
     }
 
     /// Returns the limits that all members support.

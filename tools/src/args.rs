@@ -294,6 +294,7 @@ impl Command {
                 command,
                 UserCommand::Add(_) | UserCommand::Password(_) | UserCommand::Recover(_)
             ),
+            Self::Partition(PartitionCommand::Recover(_)) => false,
             Self::Partition(PartitionCommand::Move(it)) => it.no_wait,
             Self::Partition(PartitionCommand::Transfer(it)) => it.to.is_none(),
             Self::Status(_)

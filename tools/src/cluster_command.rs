@@ -178,7 +178,7 @@ fn join(session: &Session, args: &ClusterJoinArgs) -> Result<(), Failure> {
     output.line(&format!("Start the node:  pyralog serve --data-dir {data}{flag}"))
 }
 
-fn data_dir(session: &Session, given: Option<&PathBuf>) -> Result<PathBuf, Failure> {
+pub(crate) fn data_dir(session: &Session, given: Option<&PathBuf>) -> Result<PathBuf, Failure> {
     match (given, session.settings()?.server.data) {
         (Some(data), _) => Ok(data.clone()),
         (None, DataConfig::Dir(data)) => Ok(data),

@@ -1,9 +1,11 @@
-//! `pyralog cluster recover`: recovers a cluster from its last node, and reports what may be lost.
+//! `pyralog cluster recover` and `pyralog partition recover`: the recoveries that may lose records, with their reports.
 
 use std::path::Path;
 
 use pyralog_log::ids::Offset;
-use pyralog_shard::data_dir::offline::recover::{RecoveryMode, RecoveryReport, recover};
+use pyralog_shard::data_dir::offline::recover::{
+    RecoveryMode, RecoveryReport, recover, recover_replicas,
+};
 use pyralog_text::exit::Failure;
 use serde_json::json;
 
@@ -60,6 +62,45 @@ pub(crate) fn run(output: Output, data: &Path, mode: RecoveryMode) -> Result<(),
     } else {
         output.line(&format!("Nothing has changed. If {removed} will never run again, repeat the command with --force."))
     }
+}
+
+/// Runs `partition recover` on the data directory `data`.
+///
+/// # Errors
+/// Like [`run`].
+pub(crate) fn replicas(output: Output, data: &Path, mode: RecoveryMode) -> Result<(), Failure> {
+    let run = |mode| {
+        let lost = recover_replicas(data, mode);
+        lost.map_err(|error| error.to_string()).flatten().map_err(Failure::failed)
+    };
+    let (mut rows, mut documents) = (Vec::new(), Vec::new());
+    for lost in run(RecoveryMode::DryRun)? {
+        let (partition, had) = (lost.partition.get(), lost.committed.get());
+        let end = end_on_disk(&lost.directory)?.get();
+        documents
+            .push(json!({ "log": lost.log, "partition": partition, "committed": had, "end": end }));
+        rows.push(vec![lost.log, partition.to_string(), had.to_string(), end.to_string()]);
+    }
+    let is_forced = mode == RecoveryMode::Force;
+    if is_forced {
+        run(mode)?;
+    }
+    if output.json() {
+        return output.document(&json!({ "recovered": is_forced, "replicas": documents }));
+    }
+    if rows.is_empty() {
+        return output.line("No replica on this node had lost state when the node last ran.");
+    }
+    output.table(&["LOG", "PARTITION", "HAD AT LEAST", "ENDS AT"], &rows)?;
+    output.line(
+        "\nEach partition continues from the end of the replica with the newest history. Later \
+         records are lost, even if they were acknowledged, and their offsets are reused.",
+    )?;
+    output.line(if is_forced {
+        "The loss is accepted. Start the node; a partition resumes when all its replicas respond."
+    } else {
+        "Nothing has changed. If no other node has the records, repeat the command with --force."
+    })
 }
 
 fn partition_ends(report: &RecoveryReport) -> Result<Vec<PartitionEnd<'_>>, Failure> {

@@ -6,6 +6,7 @@ use pyralog_client::{
     ReplicaDescription,
 };
 use pyralog_formats::quantity::counted;
+use pyralog_shard::data_dir::offline::recover::RecoveryMode;
 use pyralog_text::exit::Failure;
 use serde_json::{Value, json};
 
@@ -15,6 +16,7 @@ use crate::connect::{connect, explain};
 use crate::moves::Mover;
 use crate::output::{Output, TextStyle};
 use crate::session::Session;
+use crate::{cluster_command, cluster_recover};
 
 /// Runs one of the `partition` commands.
 ///
@@ -31,6 +33,11 @@ pub(crate) fn run(session: &Session, command: &PartitionCommand) -> Result<(), F
         }
         PartitionCommand::Transfer(args) => transfer(session, args),
         PartitionCommand::Move(args) => Mover::connect(session, &args.client)?.move_partition(args),
+        PartitionCommand::Recover(args) => {
+            let mode = if args.force { RecoveryMode::Force } else { RecoveryMode::DryRun };
+            let data = cluster_command::data_dir(session, args.data_dir.as_ref())?;
+            cluster_recover::replicas(session.output, &data, mode)
+        }
     }
 }
 

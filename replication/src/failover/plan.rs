@@ -5,12 +5,13 @@ use super::{
     PartitionFailover, Plan, Reply, SealResponse,
 };
 use crate::epochs::{self, Leaders, Leadership};
+use crate::evidence::ReplicaCondition;
 use crate::ids::NodeId;
 use crate::limits::QUORUM_SETS_MAX;
 use crate::quorum::Quorum;
 use pyralog_log::ids::{Epoch, Offset};
 use pyralog_runtime::time::Monotonic;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 impl<'a> Plan<'a> {
     pub(super) fn new(now: Monotonic, view: &'a CoordinatorView<'a>) -> Self {
@@ -162,8 +163,25 @@ impl<'a> Plan<'a> {
             )
         };
         let is_alive = |node: &NodeId| self.incarnation_of(*node).is_some();
-        let has_finals =
-            |own: &SealResponse| has_committed_records(own.rank, sets, &answers, self.view.removed);
+        // A leader that has not restarted has every record of its epoch, whatever the other replicas have lost.
+        let has_witness = partition.current.is_some_and(|current| {
+            round.incarnations.get(&current.leader) == Some(&current.incarnation)
+                && answers.get(&current.leader).is_some_and(|it| {
+                    it.condition == ReplicaCondition::Complete && it.rank.0 == current.epoch
+                })
+        });
+        // If no further replica can ever respond, nothing more can be learned, so the highest-ranked replica may lead.
+        // If it lacks a committed record, a whole write quorum has lost that record. The log's durability level accepts
+        // this risk for unsynced records, but only an operator can accept it for a replica that has lost synced state.
+        let is_settled = sets.iter().flat_map(|set| &set.replicas).all(|node| {
+            let counts = |it: &SealResponse| it.condition != ReplicaCondition::Lost || has_witness;
+            answers.get(node).is_some_and(counts) || self.view.removed.contains(node)
+        });
+        let has_finals = |own: &SealResponse| {
+            let is_highest = || answers.values().all(|other| other.rank <= own.rank);
+            own.condition != ReplicaCondition::Lost
+                && (has_committed_records(own.rank, sets, &answers) || is_settled && is_highest())
+        };
         let may_lead = |node| sets.is_empty() || answers.get(node).is_some_and(has_finals);
         let candidates =
             answers.keys().chain(order).filter(|node| is_alive(node) && may_lead(node));
@@ -198,24 +216,19 @@ impl<'a> Plan<'a> {
 ///
 /// A committed record was stored on a write quorum of some set. Call a replica *suspect* if it may have had a record
 /// that the candidate lacks: it has a higher rank, has not responded, or has lost records. The candidate may lead if no
-/// write quorum consists only of suspect replicas. If no further replica can ever respond, nothing more can be learned,
-/// so the highest-ranked replica may lead. If that replica lacks a committed record, a whole write quorum has lost the
-/// record. A rank includes corrupt records, because corruption never proves that a record is uncommitted.
+/// write quorum consists only of suspect replicas. A rank includes corrupt records, because corruption never proves that
+/// a record is uncommitted.
 fn has_committed_records(
     rank: (Epoch, Offset),
     sets: &[Quorum],
     answers: &BTreeMap<NodeId, SealResponse>,
-    removed: &BTreeSet<NodeId>,
 ) -> bool {
     let may_hide = |node| {
-        answers
-            .get(&node)
-            .is_none_or(|other: &SealResponse| !other.has_all_acked || other.rank > rank)
+        answers.get(&node).is_none_or(|other: &SealResponse| {
+            other.condition != ReplicaCondition::Complete || other.rank > rank
+        })
     };
-    let mut replicas = sets.iter().flat_map(|set| &set.replicas);
     sets.iter().all(|set| !set.is_met(may_hide))
-        || replicas.all(|node| answers.contains_key(node) || removed.contains(node))
-            && answers.values().all(|other| other.rank <= rank)
 }
 
 /// Returns the highest low watermark of the replicas, or zero if the next leader has no records below that offset. The

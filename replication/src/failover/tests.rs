@@ -21,6 +21,8 @@ struct Group {
     now: Monotonic,
     /// The log end offset of each node. The default is zero.
     ends: BTreeMap<NodeId, u64>,
+    /// The condition of each node's replicas. The default is complete.
+    conditions: BTreeMap<NodeId, ReplicaCondition>,
 }
 
 fn node(id: u64) -> NodeId {
@@ -56,6 +58,7 @@ impl Group {
             balances_leaders: true,
             now: Monotonic::from_nanos(1),
             ends: BTreeMap::new(),
+            conditions: BTreeMap::new(),
         };
         assert_eq!(group.settle(), 1, "new partitions have nothing to seal");
         group.wait(2 * STABLE_AFTER);
@@ -99,7 +102,8 @@ impl Group {
                         let end = Offset::new(self.ends.get(&node).copied().unwrap_or_default());
                         for (key, epoch) in partitions {
                             let (rank, low) = ((epoch, end), Offset::ZERO);
-                            let sealed = SealResponse { rank, has_all_acked: true, low };
+                            let condition = self.conditions.get(&node).copied().unwrap_or_default();
+                            let sealed = SealResponse { rank, condition, low };
                             self.failover.record_seal(self.now, node, (key, epoch), Some(sealed));
                         }
                     }
@@ -134,6 +138,27 @@ fn all_partitions_of_a_dead_node_go_to_others_together() {
 }
 
 #[test]
+fn a_write_quorum_that_has_lost_state_stops_the_election_unless_the_leader_still_runs() {
+    use ReplicaCondition::{Incomplete, Lost};
+    let restarted = Health::Alive { life: 2 };
+    for (leader, others, is_elected) in [
+        (ALIVE, [Lost, Lost], true),
+        (restarted, [Lost, Lost], false),
+        (restarted, [Lost, Incomplete], false),
+        (restarted, [Incomplete, Incomplete], true),
+    ] {
+        let mut group = Group::new(1);
+        group.health.insert(node(1), leader);
+        group.conditions.extend([node(2), node(3)].into_iter().zip(others));
+        group.failover.move_leader(key(0), Some(node(2)));
+        group.settle();
+        let epoch = group.epochs.get(key(0)).unwrap().epoch;
+        assert_eq!(epoch > Epoch::new(1), is_elected, "{leader:?} {others:?}");
+        assert!(others[0] != Lost || group.leader(0) == node(1), "a lost replica leads");
+    }
+}
+
+#[test]
 fn a_node_that_was_restarted_does_not_lead_its_old_epochs() {
     let mut group = Group::new(3);
     group.health.insert(node(1), Health::Alive { life: 2 });
@@ -148,7 +173,8 @@ fn a_node_that_restarts_after_its_seal_does_not_lead_on_the_log_that_it_reported
     group.health.insert(node(1), Health::Gone);
     assert_eq!(group.plan().len(), 2, "two seal requests are sent");
     let (epoch, low) = (Epoch::new(1), Offset::ZERO);
-    let sealed = SealResponse { rank: (epoch, Offset::new(9)), has_all_acked: true, low };
+    let sealed =
+        SealResponse { rank: (epoch, Offset::new(9)), condition: ReplicaCondition::Complete, low };
     for id in [2, 3] {
         group.failover.record_seal(group.now, node(id), (key(0), epoch), Some(sealed));
     }
@@ -285,7 +311,7 @@ fn a_leader_that_was_sealed_for_other_replicas_goes_on() {
     assert_eq!(seals.len(), 3);
     group.failover.given_up(key(0), Epoch::new(1));
     let (rank, low) = ((Epoch::new(1), Offset::ZERO), Offset::ZERO);
-    let sealed = SealResponse { rank, has_all_acked: true, low };
+    let sealed = SealResponse { rank, condition: ReplicaCondition::Complete, low };
     for id in [1, 2, 3] {
         group.failover.record_seal(group.now, node(id), (key(0), Epoch::new(1)), Some(sealed));
     }

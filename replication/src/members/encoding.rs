@@ -24,7 +24,8 @@ encode_variants!(Command {
     7 => Ids { until },
     8 => Imported { node },
     16 => JoinObelisk { node, info },
-    17 => LeaseIds { node, until }
+    17 => LeaseIds { node, until },
+    18 => FixReplicas { log }
 });
 
 impl Encoded for (String, u16) {
@@ -55,7 +56,7 @@ impl Encoded for MemberState {
     }
 }
 
-/// The fields of feature level 8 are omitted from the end while they are empty, so that earlier releases can read the
+/// The fields of feature levels 8 and 10 are omitted from the end while they are empty, so that earlier releases can read the
 /// state until the cluster has reached that level.
 impl Encoded for Members {
     fn put(&self, bytes: &mut Vec<u8>) {
@@ -70,11 +71,16 @@ impl Encoded for Members {
         self.first.put(bytes);
         self.level.put(bytes);
         self.limits.put(bytes);
-        if self.groups != PartitionGroups::default() || !self.obelisks.is_empty() {
+        let has_fixed = !self.fixed_replicas.is_empty();
+        let has_obelisks = has_fixed || !self.obelisks.is_empty();
+        if has_obelisks || self.groups != PartitionGroups::default() {
             self.groups.put(bytes);
         }
-        if !self.obelisks.is_empty() {
+        if has_obelisks {
             self.obelisks.put(bytes);
+        }
+        if has_fixed {
+            self.fixed_replicas.put(bytes);
         }
     }
 
@@ -93,6 +99,7 @@ impl Encoded for Members {
             limits: Encoded::read(bytes)?,
             groups: read_or_default(bytes)?,
             obelisks: read_or_default(bytes)?,
+            fixed_replicas: read_or_default(bytes)?,
         })
     }
 }

@@ -8,6 +8,7 @@ use pyralog_log::manifest::RemoteSegment;
 use pyralog_runtime::rng::Rng;
 
 use super::*;
+use crate::evidence::ReplicaCondition;
 use crate::failover::Health;
 use crate::members::{self, FEATURE_LEVEL, NodeInfo};
 
@@ -171,8 +172,11 @@ impl Model {
         }
         self.send(at, out.requests);
         for (to, partitions) in out.seals {
-            let sealed =
-                SealResponse { rank: Default::default(), has_all_acked: true, low: Offset::ZERO };
+            let sealed = SealResponse {
+                rank: Default::default(),
+                condition: ReplicaCondition::Complete,
+                low: Offset::ZERO,
+            };
             let sealed = self.nodes[index(to)].is_up.then_some(sealed);
             for partition in partitions {
                 self.nodes[at].raft.sealed(self.now, to, partition, sealed);

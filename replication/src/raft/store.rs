@@ -3,6 +3,7 @@
 //! All Raft groups share one log and its fsyncs, so an idle group costs only memory. A group that openraft runs also has
 //! a small file with its latest snapshot. The entries since that snapshot are kept in memory too.
 
+mod end_mark;
 mod group_state;
 mod log;
 mod partitions;
@@ -23,6 +24,7 @@ use pyralog_runtime::IoError;
 
 use super::encoding::Malformed;
 use super::type_config::Types;
+use crate::evidence::ReplicaEvidence;
 use crate::ids::{GroupId, PartitionKey};
 use crate::limits::SENT_ENTRIES_BYTES;
 use crate::multiraft::DurableState;
@@ -152,6 +154,23 @@ impl RaftStore {
     /// Fails if the store has failed or is closed.
     pub fn save_partition(&self, key: PartitionKey, state: Option<DurableState>) -> io::Result<()> {
         self.log.save_partition(key, state)
+    }
+
+    /// Returns the evidence of a replica, unless the replica has never taken part in an epoch.
+    #[must_use]
+    pub fn evidence_of(&self, key: PartitionKey) -> Option<ReplicaEvidence> {
+        self.log.evidence().get(&key).copied()
+    }
+
+    /// Returns the evidence of all replicas, in key order.
+    #[must_use]
+    pub fn evidence(&self) -> Vec<(PartitionKey, ReplicaEvidence)> {
+        self.log.evidence().iter().map(|(key, evidence)| (*key, *evidence)).collect()
+    }
+
+    /// Queues the evidence of a replica, or its removal. [`flushed`](Self::flushed) writes the change.
+    pub fn save_evidence(&self, key: PartitionKey, evidence: Option<ReplicaEvidence>) {
+        self.log.save_evidence(key, evidence);
     }
 
     /// Resolves when all changes so far, including commit indexes, are on stable storage.

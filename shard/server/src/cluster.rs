@@ -21,7 +21,6 @@ pub(crate) mod endpoints;
 mod global_state;
 mod gossip;
 mod health;
-mod internal_logs;
 mod isolated;
 mod leading;
 mod logs_of_stripes;
@@ -30,7 +29,8 @@ mod moves;
 mod obelisks;
 mod objects;
 mod partition_groups;
-mod raft_logs;
+pub(crate) mod raft_logs;
+mod replica_counts;
 mod requests;
 pub(crate) mod restored;
 mod retirement;
@@ -241,7 +241,7 @@ impl Cluster {
             Box::pin(Rc::clone(self).watch_health()),
             Box::pin(Rc::clone(self).probe_disk()),
             Box::pin(Rc::clone(self).reconcile_voters()),
-            Box::pin(Rc::clone(self).grow_internal_logs()),
+            Box::pin(Rc::clone(self).grow_logs()),
             Box::pin(Rc::clone(self).report()),
             Box::pin(Rc::clone(self).switch_to_partition_groups()),
             Box::pin(Rc::clone(self).publish_global_leader()),

@@ -4,8 +4,11 @@
 //! Requests for that partition fail with the cause, and the node reports that it is not ready. All other partitions are
 //! still served.
 
+mod aging;
+mod compaction_horizon;
 pub(crate) mod deleted_logs;
 pub(crate) mod disk_space;
+pub(crate) mod evidence;
 pub(crate) mod growth;
 pub(crate) mod housekeeping;
 mod leaving;
@@ -25,7 +28,7 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::stream;
 use hashbrown::HashMap;
-use pyralog_log::ids::{LogId, PartitionId};
+use pyralog_log::ids::{LogId, Offset, PartitionId};
 use pyralog_log::partition::{
     AppendError, PartitionConfig, PartitionConfigChanges, Storage, Tiering,
 };
@@ -47,7 +50,6 @@ use crate::partitions::disk_space::DiskSpaceMonitor;
 use crate::partitions::growth::{GrowthRate, GrowthSample};
 use crate::request::replica_reads::ConfirmedWatermark;
 use crate::service::leader_wait::LeaderWaitQueue;
-use crate::shard::in_flight::ShardCompletions;
 use crate::shard::{Shard, shard_number};
 use crate::stripes::{Striping, has_stripes};
 pub(crate) use memory_replicas::{check_first_replicas, require_memory_replicas};
@@ -96,6 +98,8 @@ pub(crate) struct OwnedPartition {
     pub(crate) repair_backoff: Cell<(Monotonic, Duration)>,
     /// The newest high watermark that the leader has confirmed to this replica, for bounded reads.
     pub(crate) confirmed: Cell<Option<ConfirmedWatermark>>,
+    /// All replicas are known to be compacted below this offset.
+    compacted_everywhere: Cell<Offset>,
 }
 
 #[derive(Debug, Clone)]
@@ -108,6 +112,10 @@ enum State {
 impl OwnedPartition {
     pub(crate) const fn log(&self) -> LogId {
         self.log
+    }
+
+    pub(crate) const fn key(&self) -> PartitionKey {
+        PartitionKey { log: self.log, partition: self.partition }
     }
 
     /// Samples the amount appended so far, to compute the append rate.
@@ -387,6 +395,7 @@ impl Shard {
             reopen_after: Cell::default(),
             repair_backoff: Cell::default(),
             confirmed: Cell::default(),
+            compacted_everywhere: Cell::default(),
         });
         if let Some(owned) = self.partitions.get(entry.id, partition) {
             self.update_leadership(&owned);
@@ -415,12 +424,10 @@ impl Shard {
             let key = self.key_of(entry.id).await?;
             let config =
                 PartitionConfig { tail_bytes, proofs, key, is_replica, replica_dir, ..config };
-            let opened =
-                Partition::open_in(config, Rc::new(ShardCompletions::new(self)), self.tier.clone());
-            opened.await.map_err(|error| error.to_string())
+            self.open_checked(config, entry.config.storage).await
         };
         let place = format!("log {} partition {partition}", entry.name);
-        let (state, line) = match opened.await {
+        let (state, line) = match Box::pin(opened).await {
             Ok((partition, report)) => {
                 self.count_recovery(&report);
                 let line = recovery_line(&report).map(|line| format!("{place}: {line}"));
@@ -569,8 +576,6 @@ const fn tiering(config: &LogConfig) -> Tiering {
 
 #[cfg(test)]
 mod tests {
-    use pyralog_log::ids::Offset;
-
     use super::*;
 
     #[test]

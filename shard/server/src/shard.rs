@@ -496,7 +496,8 @@ impl Shard {
     fn partition_snapshot(&self, owned: &OwnedPartition) -> PartitionSnapshot {
         let is_led = !self.is_replicated(owned.log()) || owned.led_epoch().is_some();
         let is_refilling = self.is_refilling(owned);
-        PartitionSnapshot { is_led, is_refilling, ..owned.snapshot(self.index) }
+        let has_lost_state = self.has_lost_state(owned);
+        PartitionSnapshot { is_led, is_refilling, has_lost_state, ..owned.snapshot(self.index) }
     }
 
     /// Returns the metrics of this core.

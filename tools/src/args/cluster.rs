@@ -207,6 +207,27 @@ pub(crate) enum PartitionCommand {
     Transfer(PartitionTransferArgs),
     /// Move the replicas of a partition to other nodes
     Move(PartitionMoveArgs),
+    /// Accept the loss of records when no complete replica of a partition is left
+    Recover(PartitionRecoverArgs),
+}
+
+/// Arguments of `partition recover`.
+#[derive(Args, Debug)]
+#[command(after_help = "\
+A replica that has lost state copies it from the other replicas. If too many have lost state, the
+partition waits. Run this command on each of those nodes while it is stopped. Without --force it only
+reports what may be lost. With --force the partition continues from its longest replica.
+
+Examples:
+  pyralog partition recover --data-dir /var/lib/pyralog
+  pyralog partition recover --data-dir /var/lib/pyralog --force")]
+pub(crate) struct PartitionRecoverArgs {
+    /// The data directory of the stopped node [setting server.data_dir]
+    #[arg(long, value_name = "DIR")]
+    pub(crate) data_dir: Option<PathBuf>,
+    /// Accept the loss; this cannot be undone
+    #[arg(long)]
+    pub(crate) force: bool,
 }
 
 /// Arguments of `partition list`.

@@ -1,5 +1,6 @@
 //! Tests of cluster administration: join tokens, removing members, and describing partitions.
 
+mod lost_state;
 mod modes;
 mod moves;
 mod ring;

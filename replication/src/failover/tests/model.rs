@@ -252,9 +252,11 @@ impl FailoverModel {
             replica.stop();
             replica.synced = replica.log.len();
         }
-        let has_all_acked = self.is_synced || replica.lacks.is_none();
+        let is_complete = self.is_synced || replica.lacks.is_none();
+        let condition =
+            if is_complete { ReplicaCondition::Complete } else { ReplicaCondition::Incomplete };
         let low = Offset::new(replica.low as u64);
-        let sealed = SealResponse { rank: replica.history().rank(), has_all_acked, low };
+        let sealed = SealResponse { rank: replica.history().rank(), condition, low };
         let failover = &mut self.coordinators[at].failover;
         if seals {
             failover.record_seal(self.now, node, (KEY, epoch), Some(sealed));

@@ -28,11 +28,12 @@ use pyralog_log::partition::{
 use pyralog_log::partition_file::Partition;
 use pyralog_log::reserve;
 use pyralog_runtime::channel::{Event, Gate, GateGuard, OnceSender, oneshot};
-use pyralog_runtime::{spawn_durable, time, yield_if_needed};
+use pyralog_runtime::{spawn, spawn_durable, time, yield_if_needed};
 
-use super::StoreError;
 use super::group_state::{Change, GroupState, apply};
 use super::partitions::{self, PartitionRecord, PartitionStates};
+use super::{StoreError, end_mark};
+use crate::evidence::ReplicaEvidence;
 use crate::ids::{GroupId, PartitionKey};
 use crate::limits::{RAFT_LOG_GROWTH_BYTES, RAFT_SEGMENT_BYTES};
 use crate::multiraft::DurableState;
@@ -47,6 +48,9 @@ const REPLAY_BYTES: usize = 1 << 20;
 
 /// The interval between write attempts while the disk is full.
 const DISK_FULL_RETRY: Duration = Duration::from_millis(200);
+
+/// The pause between two updates of the [end mark](end_mark). It keeps a burst of votes from doubling the syncs.
+const END_MARK_PAUSE: Duration = Duration::from_millis(50);
 
 /// The batch size and the rewrite threshold. Tests use smaller values than production.
 #[derive(Clone, Copy, Debug)]
@@ -73,6 +77,8 @@ pub(super) struct Log {
     queue: RefCell<Queue>,
     /// Wakes the writer task.
     work: Event,
+    /// Wakes the task that updates the end mark.
+    written: Event,
     /// A gate that the writer task keeps entered until the log is closed.
     open: Gate,
     /// The error that stopped all writes, if any.
@@ -157,6 +163,11 @@ impl Log {
         if let Some(damage) = report.corrupt_ranges.first() {
             return Err(StoreError::damaged(dir, damage));
         }
+        let marked = end_mark::read(dir).await?;
+        if report.end < marked {
+            let what = format!("the log ends at record {}, but {marked} were synced", report.end);
+            return Err(StoreError::damaged(dir, &what));
+        }
         let (groups, partitions) = replay(&partition, dir).await?;
         let log = Rc::new(Self {
             partition,
@@ -167,12 +178,15 @@ impl Log {
             partitions: RefCell::new(partitions),
             queue: RefCell::new(Queue::new(sizes.batch_bytes_max)),
             work: Event::new(),
+            written: Event::new(),
             open: Gate::new(),
             failed: Cell::new(None),
         });
         let pass = log.open.enter().expect("a new gate is open");
         // The task runs until the log is closed. A core that stops without closing the log counts as a crash.
         spawn_durable("raft log", Rc::clone(&log).run(pass)).detach();
+        let pass = log.open.enter().expect("a new gate is open");
+        spawn(Rc::clone(&log).mark_end(dir.to_owned(), marked, pass)).detach(); // Ends with the writer task.
         Ok(log)
     }
 
@@ -225,6 +239,19 @@ impl Log {
         Ok(())
     }
 
+    pub(super) fn evidence(&self) -> Ref<'_, BTreeMap<PartitionKey, ReplicaEvidence>> {
+        Ref::map(self.partitions.borrow(), |it| &it.evidence)
+    }
+
+    /// Applies a change of a replica's evidence, and queues it unless the log has failed.
+    pub(super) fn save_evidence(&self, key: PartitionKey, evidence: Option<ReplicaEvidence>) {
+        let record = PartitionRecord::Evidence { key, evidence };
+        self.partitions.borrow_mut().replay(record.clone());
+        if !self.has_failed() {
+            self.queue.borrow_mut().push_partition(vec![record]);
+        }
+    }
+
     /// Starts writing all changes so far. Notifies `done` when they are on stable storage or the write has failed.
     pub(super) fn flush(&self, done: IOFlushed<Types>) {
         if let Some(error) = self.failed.get() {
@@ -263,6 +290,7 @@ impl Log {
             }
             let (batches, waiting) = self.queue.borrow_mut().take();
             let written = self.write(&batches).await;
+            self.written.notify_all();
             for done in waiting {
                 done.io_completed(written.map(drop).map_err(io::Error::other));
             }
@@ -281,9 +309,26 @@ impl Log {
         self.fail(AppendError::Closed);
     }
 
+    /// Keeps the end mark close behind the synced end of the log.
+    async fn mark_end(self: Rc<Self>, dir: PathBuf, mut marked: Offset, _inside: GateGuard) {
+        while !self.has_failed() {
+            let (written, synced) =
+                (self.written.listen(), self.partition.reached(Durability::Synced));
+            if synced <= marked {
+                written.await;
+                continue;
+            }
+            // After an error the mark is stale or corrupt, which proves less but nothing wrong.
+            end_mark::write(&dir, synced).await.ok();
+            marked = synced;
+            time::sleep(END_MARK_PAUSE).await;
+        }
+    }
+
     /// Fails all pending flushes, and rejects all further changes.
     fn fail(&self, error: AppendError) {
         self.failed.set(Some(error));
+        self.written.notify_all();
         let (_, waiting) = self.queue.borrow_mut().take();
         for done in waiting {
             done.io_completed(Err(io::Error::other(error)));
@@ -310,6 +355,10 @@ impl Log {
             }
             yield_if_needed().await;
         }
+        let record =
+            |(key, it): (&_, &_)| PartitionRecord::Evidence { key: *key, evidence: Some(*it) };
+        let records = self.evidence().iter().map(record).collect();
+        self.queue.borrow_mut().push_partition(records);
     }
 
     /// Discards the records before `offset`.

@@ -1,10 +1,11 @@
-//! The records of partition groups in a core's Raft log. This module does no I/O.
+//! The records of partition groups and of the [evidence](crate::evidence) of replicas in a core's Raft log. This module does no I/O.
 //!
 //! Each `State` record holds a member's whole state, and the pieces of a new object list directly precede it. Replay may
 //! start anywhere before the last rewrite of the log, so it skips a record whose pieces are missing.
 
 use std::collections::BTreeMap;
 
+use crate::evidence::ReplicaEvidence;
 use crate::ids::{NodeId, PartitionKey};
 use crate::multiraft::{DurableState, Entry, IncomingObjects, ObjectPiece};
 use crate::raft::encoding::{Encoded, Malformed, encode_variants};
@@ -14,18 +15,21 @@ pub(super) enum PartitionRecord {
     Objects { piece: ObjectPiece },
     State { key: PartitionKey, term: u64, vote: Option<NodeId>, entry: Entry, is_committed: bool },
     Remove { key: PartitionKey },
+    Evidence { key: PartitionKey, evidence: Option<ReplicaEvidence> },
 }
 
 encode_variants!(PartitionRecord {
     0 => Objects { piece },
     1 => State { key, term, vote, entry, is_committed },
-    2 => Remove { key }
+    2 => Remove { key },
+    3 => Evidence { key, evidence }
 });
 
 /// The stored members of partition groups.
 #[derive(Debug, Default)]
 pub(super) struct PartitionStates {
     pub(super) states: BTreeMap<PartitionKey, DurableState>,
+    pub(super) evidence: BTreeMap<PartitionKey, ReplicaEvidence>,
     incoming: IncomingObjects,
 }
 
@@ -41,6 +45,10 @@ impl PartitionStates {
                 }
             }
             PartitionRecord::Remove { key } => drop(self.states.remove(&key)),
+            PartitionRecord::Evidence { key, evidence: Some(evidence) } => {
+                self.evidence.insert(key, evidence);
+            }
+            PartitionRecord::Evidence { key, evidence: None } => drop(self.evidence.remove(&key)),
         }
     }
 

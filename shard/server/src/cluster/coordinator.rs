@@ -8,6 +8,7 @@ use futures_util::future::join_all;
 use pyralog_log::ids::{Epoch, LogId, Offset};
 use pyralog_log::manifest::EpochStart;
 use pyralog_log::partition::History;
+use pyralog_replication::evidence::ReplicaCondition;
 use pyralog_replication::failover::{CoordinatorView, SealResponse};
 use pyralog_replication::ids::{NodeId, PartitionKey};
 use pyralog_replication::members::MemberState;
@@ -50,7 +51,7 @@ impl Shard {
     }
 
     /// Returns whether a log was deleted. A log that this node does not know yet does not count as deleted.
-    pub(super) fn is_deleted(&self, log: LogId) -> bool {
+    pub(crate) fn is_deleted(&self, log: LogId) -> bool {
         let catalog = self.catalog.borrow();
         catalog.has_allocated_id(log) && catalog.get(log).is_none()
     }
@@ -76,7 +77,7 @@ impl Shard {
                 let answer = answer.inspect_err(|error| {
                     tracing::debug!(%node, partition = %partition.0, %error, "a replica did not seal its epoch");
                 });
-                record(*partition, answer.ok().map(sealed)); // The coordinator retries.
+                record(*partition, sealed(answer)); // The coordinator retries.
             }
             if answered.is_empty() {
                 return rest.iter().for_each(|partition| record(*partition, None));
@@ -135,9 +136,18 @@ impl Shard {
     }
 }
 
-fn sealed(replica: SealedReplica) -> SealResponse {
-    let SealedReplica { epochs, low, end, has_all } = replica;
+/// Converts a replica's response. Returns `None` if the replica has not sealed the epoch.
+fn sealed(response: Result<SealedReplica, ErrorReply>) -> Option<SealResponse> {
+    let SealedReplica { epochs, low, end, has_all } = match response {
+        Ok(replica) => replica,
+        Err(error) => {
+            let (rank, low) = Default::default();
+            let lost = SealResponse { rank, condition: ReplicaCondition::Lost, low };
+            return error.is(replicas::LOST_REPLICA).then_some(lost);
+        }
+    };
     let epochs = epochs.into_iter().map(|it| EpochStart { epoch: it.epoch, start: it.start });
     let history = History { epochs: epochs.collect(), low, end, stored: Offset::ZERO };
-    SealResponse { rank: history.rank(), has_all_acked: has_all, low }
+    let condition = if has_all { ReplicaCondition::Complete } else { ReplicaCondition::Incomplete };
+    Some(SealResponse { rank: history.rank(), condition, low })
 }

@@ -150,6 +150,7 @@ impl Shard {
     /// Wakes the requests that are waiting for the leader of a partition.
     fn wake_leader_waiters(&self, key: PartitionKey) {
         if let Some(owned) = self.partitions.get(key.log, key.partition) {
+            self.note_epoch_joined(&owned);
             owned.waiting.notify_leader_change();
         }
         self.notify_capacity_released();

@@ -34,7 +34,7 @@ use crate::shard::message::ShardRequest;
 use crate::stripes::{has_stripes, log_of_stripes};
 
 /// The default number of replicas of a new log.
-const REPLICAS_DEFAULT: u32 = 3;
+pub(super) const REPLICAS_DEFAULT: u32 = 3;
 /// The backoff before a node retries announcing its address or changing the voters.
 pub(super) const MEMBERSHIP_RETRY_BACKOFF: Duration = Duration::from_millis(500);
 
@@ -443,6 +443,11 @@ impl Cluster {
                 .map(|change| ChangePart::Members(change.encode())),
         );
         let applied = self.commit_admin_change(&parts).await?.ok_or(ErrorCode::Internal)?;
+        if let (Applied::Created(entry), Request::CreateReplicatedSpace(_)) = (&applied, request)
+            && let Some(fix) = self.fix_replicas(entry.id)
+        {
+            self.commit_change(&[ChangePart::Members(fix.encode())]).await?;
+        }
         drop(turn);
         if let Applied::Created(entry) | Applied::Extended(entry) = &applied {
             let directory = self.shard.directory();
@@ -499,7 +504,9 @@ impl Cluster {
         let members = self.shard.directory().members();
         Ok(match part {
             ChangePart::Log(catalog::Command::Delete { id }) => {
-                members.placement_of(*id).map(|_| Command::RemovePlacement { log: *id })
+                let is_known =
+                    members.records_fixed_replicas() || members.placement_of(*id).is_some();
+                is_known.then_some(Command::RemovePlacement { log: *id })
             }
             ChangePart::Log(catalog::Command::AddPartitions { id, partitions }) => {
                 let Some(place) = members.placement_of(*id) else { return Ok(None) };

@@ -48,6 +48,17 @@ impl PartitionGroups {
         self.store.get().expect("a core opens its Raft log before it serves requests")
     }
 
+    /// Returns the core's Raft log, or `None` on a standalone node.
+    pub(crate) fn raft_log(&self) -> Option<&RaftStore> {
+        self.store.get()
+    }
+
+    /// Starts a sync of the core's Raft log.
+    pub(crate) fn request_sync(&self) {
+        self.needs_sync.set(true);
+        self.sync_due.notify_all();
+    }
+
     /// Calls the state machine, and schedules a step.
     fn update<T>(&self, call: impl FnOnce(&mut MultiRaft, &mut Effects) -> T) -> T {
         self.step_due.notify_all();
@@ -72,6 +83,15 @@ impl Shard {
         };
         let (own, moved): (Vec<_>, Vec<_>) =
             store.partitions().into_iter().partition(|it| owner(it.0, self.shards) == self.index);
+        let mut copies = store.evidence();
+        copies.retain(|it| owner(it.0, self.shards) != self.index);
+        // A further change of the number of cores must not find the copies, because they are about to become stale.
+        if !copies.is_empty() {
+            for (key, _) in copies {
+                store.save_evidence(key, None);
+            }
+            store.flushed().await.map_err(|error| error.to_string())?;
+        }
         self.partition_groups.store.get_or_init(|| store);
         self.partition_groups.update(|raft, out| {
             *raft = MultiRaft::new(own);
@@ -238,8 +258,7 @@ impl Shard {
         }
         let Effects { saves, objects, leaders, requests, replies, seals, .. } = effects;
         if !saves.is_empty() || !replies.is_empty() {
-            groups.needs_sync.set(true);
-            groups.sync_due.notify_all();
+            groups.request_sync();
         }
         for (key, state) in saves {
             // After an error, the next sync fails too, and no reply is sent.

@@ -24,8 +24,15 @@ fn directory(data: &Path, core: usize) -> PathBuf {
 }
 
 /// Opens the Raft log of a core, or creates an empty one.
-pub(super) async fn open(data: &Path, core: usize) -> Result<RaftStore, String> {
+pub(crate) async fn open(data: &Path, core: usize) -> Result<RaftStore, String> {
     RaftStore::open(&directory(data, core), &recycle_directory(data)).await.map_err(text)
+}
+
+/// Returns the cores above 0 that have a Raft log.
+pub(crate) async fn other_cores(data: &Path) -> Result<Vec<usize>, String> {
+    let core = |name: &str| name.strip_prefix(DIRECTORY_PREFIX)?.parse().ok();
+    let found = file::list_dir(directory(data, 0)).await.map_err(text)?;
+    Ok(found.iter().filter_map(|entry| core(&entry.name)).collect())
 }
 
 /// Makes sure that each of the `shards` cores finds all its groups in its own log. `first` is the log of core 0, and
@@ -45,9 +52,7 @@ pub(super) async fn distribute(
             return Err(lost(directory(data, core)));
         }
     }
-    let surplus = |name: &str| name.strip_prefix(DIRECTORY_PREFIX)?.parse::<usize>().ok();
-    let found = file::list_dir(directory(data, 0)).await.map_err(text)?;
-    let found: Vec<usize> = found.iter().filter_map(|entry| surplus(&entry.name)).collect();
+    let found = other_cores(data).await?;
     if before != Some(shards) {
         // Without the file, any log that exists may hold groups.
         let old = before.unwrap_or_else(|| found.iter().max().map_or(1, |last| last + 1));
@@ -82,6 +87,12 @@ async fn copy_to_owners(stores: &[RaftStore], shards: usize) -> std::io::Result<
             let owner = ownership::owner(key.log, key.partition, shards);
             if owner != core {
                 stores[owner].save_partition(key, Some(state))?;
+            }
+        }
+        for (key, evidence) in store.evidence() {
+            let owner = ownership::owner(key.log, key.partition, shards);
+            if owner != core {
+                stores[owner].save_evidence(key, Some(evidence));
             }
         }
     }

@@ -298,20 +298,15 @@ impl Cluster {
             crate::partitions::check_first_replicas(&self.shard, &entry)?;
         }
         let turn = self.placement_lock.take().await;
-        let place = {
-            let members = self.shard.directory().members();
-            if replicas == 1 && members.placement_of(entry.id).is_none() {
-                None
-            } else {
-                let counts = (replicas, quorum);
-                Some(self.choose_placement(Some(entry.id), entry.config.partitions, counts)?)
-            }
-        };
-        if let Some(place) = place {
-            let change = Command::SetPlacement { log: entry.id, place };
-            let changes =
-                [change].into_iter().chain(self.set_stripes(entry.id, (replicas, quorum))?);
-            let parts: Vec<_> = changes.map(|it| ChangePart::Members(it.encode())).collect();
+        let mut changes = Vec::from_iter(self.fix_replicas(entry.id));
+        if replicas > 1 || self.shard.is_replicated(entry.id) {
+            let counts = (replicas, quorum);
+            let place = self.choose_placement(Some(entry.id), entry.config.partitions, counts)?;
+            changes.push(Command::SetPlacement { log: entry.id, place });
+            changes.extend(self.set_stripes(entry.id, counts)?);
+        }
+        if !changes.is_empty() {
+            let parts: Vec<_> = changes.iter().map(|it| ChangePart::Members(it.encode())).collect();
             self.commit_admin_change(&parts).await?;
         }
         drop(turn);

@@ -106,6 +106,8 @@ pub struct PartitionSnapshot {
     pub is_led: bool,
     /// Whether this is an in-memory replica that is copying the records that it has lost in a restart.
     pub is_refilling: bool,
+    /// Whether this is a replica that has lost synced state, and has not caught up with a leader since.
+    pub has_lost_state: bool,
 }
 
 /// The lag of a consumer group on one log.
@@ -203,6 +205,13 @@ impl NodeSnapshot {
             if let Some(cause) = &partition.failed {
                 problems.push(format!(
                     "log {} partition {} accepts no appends: {cause}; repair the cause, then restart the server",
+                    partition.name, partition.partition
+                ));
+            }
+            if partition.has_lost_state {
+                problems.push(format!(
+                    "log {} partition {} has lost state on this node, and must copy it from another replica: start \
+                     all other nodes, or run `pyralog partition recover` if none has the records",
                     partition.name, partition.partition
                 ));
             }

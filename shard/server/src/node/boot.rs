@@ -274,6 +274,7 @@ pub(crate) fn serve(shard: &Rc<Shard>, listening: AdvertisedAddresses) {
     }
     spawn(watchdog::run(Rc::clone(shard))).detach(); // Ends with the core.
     spawn(disk_space::watch(Rc::clone(shard))).detach(); // Ends when the core is quiesced.
+    spawn(crate::partitions::evidence::keep_evidence(Rc::clone(shard))).detach(); // Ends when the core is quiesced.
     spaces::tick(shard);
     housekeeping::start(shard);
     scrubber::start(shard);

@@ -111,9 +111,12 @@ impl Shard {
                 return;
             }
             partition.close().await;
-            if let DataConfig::Dir(data) = &shard.config.data
-                && let Err(error) = delete_replica(data, log, number).await
-            {
+            let deleting = async {
+                shard.forget_evidence(owned.key()).await?;
+                let Some(data) = shard.config.data.path() else { return Ok(()) };
+                delete_replica(data, log, number).await.map_err(|error| error.to_string())
+            };
+            if let Err(error) = deleting.await {
                 tracing::warn!(%log, partition = %number, %error, "cannot remove the files of a replica that moved to another node");
             }
             tracing::info!(%log, partition = %number, "this node no longer has a replica of the partition");
@@ -129,7 +132,11 @@ impl Shard {
 }
 
 /// Deletes the files of a closed replica. After a crash or an error, the replica is either complete or absent.
-async fn delete_replica(data: &Path, log: LogId, number: PartitionId) -> Result<(), OpenError> {
+pub(super) async fn delete_replica(
+    data: &Path,
+    log: LogId,
+    number: PartitionId,
+) -> Result<(), OpenError> {
     let folder = log_directory(data, log);
     // An earlier deletion may have failed.
     delete_renamed(data, log, number).await?;

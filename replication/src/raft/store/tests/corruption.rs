@@ -64,8 +64,17 @@ fn a_store_that_may_have_forgotten_something_does_not_open() {
     let cut_snapshot = async || change("snapshots/3", |file| file.truncate(3)).await;
     let remove_snapshot =
         async || file::remove_file(Path::new(ROOT).join("snapshots/3")).await.unwrap();
-    let remove_log = async || file::remove_dir_all(Path::new(ROOT).join("log")).await.unwrap();
-    let cases: [(&str, &dyn Fn() -> LocalBoxFuture<'static, ()>); 5] = [
+    let remove_log = async || {
+        file::remove_dir_all(Path::new(ROOT).join("log")).await.unwrap();
+        file::remove_file(Path::new(ROOT).join("log.end")).await.unwrap();
+    };
+    // Without its checkpoint, the partition cannot tell that its only segment had records.
+    let shorten_log = async || {
+        change(SEGMENT, |file| file.truncate(4096)).await;
+        file::remove_file(Path::new(ROOT).join("log/checkpoint")).await.unwrap();
+    };
+    let cases: [(&str, &dyn Fn() -> LocalBoxFuture<'static, ()>); 6] = [
+        ("the log ends at record 0", &|| Box::pin(shorten_log())),
         ("log is damaged", &|| Box::pin(spoil_vote())),
         ("snapshots/3 is damaged: its checksum", &|| Box::pin(spoil_snapshot())),
         ("snapshots/3 is damaged: its checksum", &|| Box::pin(cut_snapshot())),

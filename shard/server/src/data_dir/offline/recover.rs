@@ -1,17 +1,20 @@
-//! Turns the last node of a cluster into a single-node cluster after the other nodes were lost permanently.
+//! The recoveries that may lose acknowledged writes, which only an operator starts: of replicas that have lost state,
+//! and of a cluster of which one node is left.
 //!
-//! Recovery replays the global Raft group, removes all other nodes from its state, and stores the result as a snapshot
+//! The recovery of a cluster replays the global Raft group, removes all other nodes from its state, and stores the result as a snapshot
 //! with a single voter. It does the same for any Raft groups of copysets. The groups of the partitions recover by
 //! themselves at the next start, because their other voters were removed. The partition replicas are not modified.
 //! The other nodes count as removed,
 //! so if one of them does come back, it stops when it contacts this node.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use std::path::{Path, PathBuf};
 
-use pyralog_log::ids::PartitionId;
+use futures_util::future::LocalBoxFuture;
+use pyralog_log::ids::{Offset, PartitionId};
 use pyralog_replication::epochs::Epochs;
+use pyralog_replication::evidence::{ReplicaCondition, ReplicaEvidence};
 use pyralog_replication::ids::{GroupId, NodeId, PartitionKey};
 use pyralog_replication::raft::RaftStore;
 use pyralog_runtime::file;
@@ -20,18 +23,17 @@ use pyralog_wire::name::is_internal;
 
 use super::{OfflineError, on_a_core, partition_directory};
 use crate::catalog::LogEntry;
-use crate::cluster::GlobalState;
 use crate::cluster::restored::{self, ReplicaCount};
+use crate::cluster::{GlobalState, raft_logs};
 use crate::data_dir::membership;
 use crate::data_dir::{DataDir, DataDirError};
-use crate::partitions::recycle_directory;
 
 /// Whether a recovery changes the data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RecoveryMode {
     /// Only reports what the recovery would do.
     DryRun,
-    /// Removes the other nodes. This cannot be undone.
+    /// Accepts the loss. This cannot be undone.
     Force,
 }
 
@@ -57,6 +59,19 @@ pub struct RecoveredLog {
     pub partitions: Vec<Option<PathBuf>>,
 }
 
+/// A replica that has lost state.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LostReplica {
+    /// The name of the log.
+    pub log: String,
+    /// The partition.
+    pub partition: PartitionId,
+    /// The replica had all records below this offset, and they were committed.
+    pub committed: Offset,
+    /// The directory of the replica.
+    pub directory: PathBuf,
+}
+
 /// Recovers the cluster from the stopped node at `data`.
 ///
 /// # Errors
@@ -66,6 +81,43 @@ pub fn recover(
     data: &Path,
     mode: RecoveryMode,
 ) -> Result<Result<RecoveryReport, String>, OfflineError> {
+    with_raft_log(data, move |store, data, node| Box::pin(recover_groups(store, data, node, mode)))
+}
+
+/// Returns the replicas of the stopped node at `data` that have lost state. With [`RecoveryMode::Force`], also accepts
+/// the loss, so that each partition continues from its longest replica once all its replicas respond.
+///
+/// # Errors
+/// Like [`recover`].
+pub fn recover_replicas(
+    data: &Path,
+    mode: RecoveryMode,
+) -> Result<Result<Vec<LostReplica>, String>, OfflineError> {
+    with_raft_log(data, move |store, data, _| {
+        Box::pin(async move {
+            let catalog = global_state(store)?.catalog;
+            let describe = |(key, evidence): (PartitionKey, ReplicaEvidence)| {
+                Some(LostReplica {
+                    log: catalog.get(key.log)?.name.clone(),
+                    partition: key.partition,
+                    committed: evidence.committed,
+                    directory: partition_directory(data, key.log, key.partition),
+                })
+            };
+            Ok(lost_replicas(store, data, mode).await?.into_iter().filter_map(describe).collect())
+        })
+    })
+}
+
+/// Locks the data directory of a member, and calls `work` with the Raft log of core 0 and the node's id.
+fn with_raft_log<T: Send + 'static>(
+    data: &Path,
+    work: impl for<'a> Fn(&'a RaftStore, &'a Path, NodeId) -> LocalBoxFuture<'a, Result<T, String>>
+    + Copy
+    + Send
+    + Sync
+    + 'static,
+) -> Result<Result<T, String>, OfflineError> {
     let directory = DataDir::open_existing(data)?;
     if !directory.is_member() {
         return Err(DataDirError::NotMember { path: data.into() }.into());
@@ -73,19 +125,50 @@ pub fn recover(
     if membership::read(data)?.was_removed {
         return Err(DataDirError::Removed { path: data.into() }.into());
     }
-    let (data, survivor) = (data.to_owned(), NodeId::new(directory.identity().node_id));
+    let (data, node) = (data.to_owned(), NodeId::new(directory.identity().node_id));
     on_a_core("recover", move || {
         let data = data.clone();
         async move {
-            let store =
-                RaftStore::open(&membership::raft_directory(&data), &recycle_directory(&data))
-                    .await
-                    .map_err(text)?;
-            let recovered = recover_groups(&store, &data, survivor, mode).await;
+            let store = raft_logs::open(&data, 0).await?;
+            let result = work(&store, &data, node).await;
             store.close().await;
-            recovered
+            result
         }
     })
+}
+
+fn global_state(store: &RaftStore) -> Result<GlobalState, String> {
+    let snapshot = store.snapshot(GroupId::GLOBAL);
+    let mut global =
+        snapshot.map(|it| GlobalState::restore(&it.state)).transpose()?.unwrap_or_default();
+    for command in store.commands_after_snapshot(GroupId::GLOBAL) {
+        global.apply(&command)?;
+    }
+    Ok(global)
+}
+
+/// Returns the lost replicas in the Raft logs of all cores, and accepts their loss if `mode` says so.
+async fn lost_replicas(
+    first: &RaftStore,
+    data: &Path,
+    mode: RecoveryMode,
+) -> Result<BTreeMap<PartitionKey, ReplicaEvidence>, String> {
+    let of_core = async |store: &RaftStore| {
+        let mut lost = store.evidence();
+        lost.retain(|(_, evidence)| evidence.condition == ReplicaCondition::Lost);
+        for (key, _) in lost.iter().filter(|_| mode == RecoveryMode::Force) {
+            store.save_evidence(*key, Some(ReplicaEvidence::LOSS_ACCEPTED));
+        }
+        store.flushed().await.map(|()| lost).map_err(text)
+    };
+    let mut all = BTreeMap::from_iter(of_core(first).await?);
+    for core in raft_logs::other_cores(data).await? {
+        let store = raft_logs::open(data, core).await?;
+        let lost = of_core(&store).await;
+        store.close().await;
+        all.extend(lost?);
+    }
+    Ok(all)
 }
 
 async fn recover_groups(
@@ -94,12 +177,7 @@ async fn recover_groups(
     survivor: NodeId,
     mode: RecoveryMode,
 ) -> Result<RecoveryReport, String> {
-    let snapshot = store.snapshot(GroupId::GLOBAL);
-    let mut global =
-        snapshot.map(|it| GlobalState::restore(&it.state)).transpose()?.unwrap_or_default();
-    for command in store.commands_after_snapshot(GroupId::GLOBAL) {
-        global.apply(&command)?;
-    }
+    let mut global = global_state(store)?;
     if global.members.get(survivor).is_none() {
         return Err(
             "this node has never received the state of its cluster: restore a backup".to_owned()
@@ -127,6 +205,7 @@ async fn recover_groups(
         epochs.keep_only(survivor, global.members.desired_replication(group).into_keys());
         store.force_single_member(group, survivor, epochs.save()).await.map_err(text)?;
     }
+    lost_replicas(store, data, mode).await?;
     remember_replica_counts(&global, data).await?;
     global.members.keep_only(survivor);
     global.counters.mark_behind();

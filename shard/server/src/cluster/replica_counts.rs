@@ -1,8 +1,7 @@
-//! Keeps the number of replicas of the internal logs in step with the size of the cluster.
+//! Keeps the number of replicas of a log in step with the size of the cluster, unless a user has chosen it.
 //!
-//! An internal log is created when a client first needs it, often before the server is part of a cluster, and operators
-//! cannot alter it. Its replica count is therefore managed automatically: the leader of the global Raft group adds
-//! replicas when nodes join, and drops surplus replicas when a node is removed.
+//! A log is often created before the cluster has all its nodes. The leader of the global Raft group therefore adds
+//! replicas when nodes join. Internal logs grow to five replicas, and lose surplus replicas when a node is removed.
 
 use std::rc::Rc;
 
@@ -12,16 +11,20 @@ use pyralog_replication::ids::{NodeId, PartitionKey};
 use pyralog_replication::members::{Command, LogPlacement, RemoveNodeError};
 use pyralog_replication::placement::{internal_replicas, shrink_internal};
 use pyralog_runtime::time;
+use pyralog_wire::LogStorage;
 use pyralog_wire::name::{is_internal, is_of_stripes};
 
 use super::Cluster;
-use super::members::{MEMBERSHIP_RETRY_BACKOFF, can_have_replicas};
+use super::members::{MEMBERSHIP_RETRY_BACKOFF, REPLICAS_DEFAULT, can_have_replicas};
 use crate::catalog::LogEntry;
 use crate::catalog::changes::part::ChangePart;
 
+/// The maximum number of logs that grow in one command. The placements of this many of the largest logs take 1 MiB.
+const LOGS_PER_CHANGE: usize = 16;
+
 impl Cluster {
-    /// Adds the missing replicas of internal logs, and maintains the logs of stripes, whenever this node leads the global Raft group.
-    pub(super) async fn grow_internal_logs(self: Rc<Self>) {
+    /// Adds the missing replicas of logs, and maintains the logs of stripes, whenever this node leads the global Raft group.
+    pub(super) async fn grow_logs(self: Rc<Self>) {
         loop {
             let wakes = [self.changed.listen(), self.global.changed(), self.links.health_changed()];
             if self.leader() != Some(self.host.node) || self.due_changes().is_empty() {
@@ -34,7 +37,7 @@ impl Cluster {
             let parts = self.due_changes();
             if !parts.is_empty() {
                 let is_agreed = self.commit_change(&parts).await.is_ok();
-                tracing::info!(changes = parts.len(), is_agreed, "updating internal logs");
+                tracing::info!(changes = parts.len(), is_agreed, "updating the replicas of logs");
             }
             drop(turn);
             time::sleep(MEMBERSHIP_RETRY_BACKOFF).await;
@@ -45,31 +48,48 @@ impl Cluster {
         self.next_stripes_change().unwrap_or_else(|| self.missing_replicas())
     }
 
-    /// Returns new placements for the internal logs that have fewer replicas than the available nodes allow.
+    /// Returns new placements for the logs that have fewer replicas than the available nodes allow.
     fn missing_replicas(&self) -> Vec<ChangePart> {
         let (members, unavailable) = (self.shard.directory().members(), self.unavailable());
-        // Wait until the cluster has three nodes. With two replicas, the loss of either node would stop all consumer
-        // groups and transactions. With three replicas, one node may be unavailable.
+        // Wait until the cluster has three nodes. With two replicas, the loss of either node would stop the log.
+        // With three replicas, one node may be unavailable.
         let (nodes, available) =
             (members.by_slot().len(), members.by_slot().len() - unavailable.len());
         if nodes < 3 || available < 2 {
             return Vec::new();
         }
-        let replicas = internal_replicas(available.max(3));
         // A log without a placement is stored only on the first node.
         let can_be_copied = members.first().is_some_and(|first| !unavailable.contains(&first));
-        let grow = |entry: LogEntry| {
+        let grow = |entry: &LogEntry| {
+            let replicas = if is_internal(&entry.name) {
+                internal_replicas(available.max(3))
+            } else if entry.config.storage == LogStorage::Durable
+                && !members.has_fixed_replicas(entry.id)
+            {
+                REPLICAS_DEFAULT
+            } else {
+                return None;
+            };
             let present = members.placement_of(entry.id).map_or(1, LogPlacement::replicas);
             if present >= replicas || present == 1 && !can_be_copied {
                 return None;
             }
-            let place =
-                self.choose_placement(Some(entry.id), entry.config.partitions, (replicas, 0));
-            Some(ChangePart::Members(
-                Command::SetPlacement { log: entry.id, place: place.ok()? }.encode(),
-            ))
+            let (log, counts) = (entry.id, (replicas, 0));
+            let place = self.choose_placement(Some(log), entry.config.partitions, counts).ok()?;
+            let stripes = self.set_stripes(log, counts).ok()?;
+            Some([Command::SetPlacement { log, place }].into_iter().chain(stripes))
         };
-        self.internal_logs().into_iter().filter_map(grow).collect()
+        let catalog = self.shard.catalog.borrow();
+        let logs =
+            catalog.iter().filter(|it| !is_of_stripes(&it.name) && can_have_replicas(&it.config));
+        let changes = logs.filter_map(grow).take(LOGS_PER_CHANGE).flatten();
+        changes.map(|change| ChangePart::Members(change.encode())).collect()
+    }
+
+    /// Returns the command which records that a user has chosen the replica count of a log, if one is needed.
+    pub(super) fn fix_replicas(&self, log: LogId) -> Option<Command> {
+        let is_fixed = self.shard.directory().members().has_fixed_replicas(log);
+        (!is_fixed).then_some(Command::FixReplicas { log })
     }
 
     /// Returns the commands that remove a node. Internal logs lose a replica if the remaining cluster needs fewer. All
