@@ -37,7 +37,7 @@ pub struct FileClass {
 
 /// The file classes, with their guarantees under silent faults. Every class must survive crashes and visible faults:
 /// errors, short transfers, and full or slow disks. A file belongs to the first class that matches.
-pub const CLASSES: [FileClass; 16] = [
+pub const CLASSES: [FileClass; 17] = [
     FileClass {
         name: "index",
         matches: |path| has_extension(path, "idx"),
@@ -124,6 +124,12 @@ pub const CLASSES: [FileClass; 16] = [
         matches: |path| has_extension(path, "obelisk"),
         silent_corruption: FaultGuarantee::Survive,
         rationale: "has no content that could change; its sidecar detects a shortened file",
+    },
+    FileClass {
+        name: "end mark of a Raft log",
+        matches: |path| named(path, "log.end"),
+        silent_corruption: FaultGuarantee::Survive,
+        rationale: "protected by its own checksum; an invalid mark is ignored",
     },
     FileClass {
         name: "lock",

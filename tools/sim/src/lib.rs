@@ -33,5 +33,5 @@ pub mod server;
 pub mod shrink;
 pub mod steps;
 pub mod store;
-mod stored;
+pub mod stored;
 pub mod workload;

@@ -6,11 +6,11 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::time::Duration;
 
-use pyralog_log::batch::{ALIGNMENT, BatchHeader, verify_header};
+use pyralog_log::batch::{ALIGNMENT, BatchHeader, MARK_BYTES, verify_header};
 use pyralog_log::segment::BLOCK_BYTES;
 use pyralog_runtime::rng::Rng;
 use pyralog_runtime::sim::{
-    Crash, DiskFault, DiskFaults, MisdirectedWrite, NetFaults, NodeId, Simulation,
+    Crash, DiskFault, DiskFaults, MisdirectedWrite, NetFaults, NodeId, Simulation, note,
 };
 
 use crate::files::{self, FaultGuarantee, class};
@@ -19,11 +19,17 @@ use crate::scenario::{Fault, Scenario, Topology, below};
 use crate::server::{Server, State, record};
 use crate::steps::Step;
 use crate::store::StoreFaults;
-use crate::stored;
+use crate::stored::{self, StateLoss};
 
 const MS: u64 = 1_000_000;
 /// The maximum time for which a server is paused.
 pub(crate) const PAUSE_MAX: Duration = Duration::from_secs(3);
+
+/// The size and the duration of a [`Fault::ClockGlitch`].
+const GLITCH_US: i64 = 400 * 86_400 * 1_000_000;
+const GLITCH_TIME: Duration = Duration::from_secs(2);
+/// The duration of a [`Fault::LongOutage`]: several tombstone retentions and compaction runs.
+const OUTAGE_TIME: Duration = Duration::from_secs(3);
 
 /// The fault injector of a run.
 pub struct Nemesis {
@@ -38,9 +44,11 @@ pub struct Nemesis {
     down_links: Vec<(NodeId, NodeId, Duration)>,
     full_until: BTreeMap<NodeId, Duration>,
     limited_until: BTreeMap<NodeId, Duration>,
+    /// The node whose clock is briefly wrong, the error in microseconds, and the time at which it is corrected.
+    glitch: Option<(NodeId, i64, Duration)>,
     /// Whether a node of the cluster has been lost permanently.
     has_lost: bool,
-    /// The only node of a cluster whose files suffer bit rot. The other nodes keep intact copies.
+    /// The only node of a cluster whose files suffer bit rot or are lost. The other nodes keep intact copies.
     rot_node: Option<usize>,
 }
 
@@ -63,6 +71,7 @@ impl Nemesis {
             down_links: Vec::new(),
             full_until: BTreeMap::new(),
             limited_until: BTreeMap::new(),
+            glitch: None,
             has_lost: false,
             rot_node: (scenario.world == Topology::Cluster)
                 .then(|| below(&mut Rng::with_seed(scenario.seed), servers.len())),
@@ -140,7 +149,10 @@ impl Nemesis {
         }
         let fault = faults[self.index(faults.len())];
         let server = if servers.len() > 1 { self.index(servers.len()) } else { 0 };
-        let server = self.rot_node.filter(|_| fault == Fault::BitRot).unwrap_or(server);
+        let server = self
+            .rot_node
+            .filter(|_| matches!(fault, Fault::BitRot | Fault::LoseState))
+            .unwrap_or(server);
         self.inject_fault(now, fault, &mut servers[server]);
         // Simulate a correlated failure: the nodes of a cluster may be in the same building.
         let is_wide = matches!(fault, Fault::Kill | Fault::PowerLoss);
@@ -154,6 +166,9 @@ impl Nemesis {
     }
 
     fn end_expired_faults(&mut self, now: Duration) {
+        if self.glitch.is_some_and(|(_, _, until)| until <= now) {
+            self.end_glitch();
+        }
         let over: Vec<_> = self.down_links.iter().copied().filter(|cut| cut.2 <= now).collect();
         self.down_links.retain(|cut| cut.2 > now);
         for (from, to, _) in over {
@@ -169,11 +184,18 @@ impl Nemesis {
         }
     }
 
+    fn end_glitch(&mut self) {
+        if let Some((node, by_us, _)) = self.glitch.take() {
+            self.sim.jump_clock(node, -by_us);
+        }
+    }
+
     fn restart_if_due(&mut self, now: Duration, server: &mut Server) {
         let rng = &mut self.rng;
         let pause = || now + Duration::from_millis(rng.below(150));
         if now >= *self.boot_at.entry(server.id()).or_insert_with(pause) {
             self.boot_at.remove(&server.id());
+            self.end_glitch(); // A process must trust its first reading of the clock.
             // Corrupt a file while the server is down, so that recovery encounters the corruption first.
             let may_rot = self.rot_node.is_none_or(|rotten| self.servers[rotten] == server.id());
             if self.scenario.has(Fault::BitRot) && may_rot && self.rng.below(3) == 0 {
@@ -266,8 +288,41 @@ impl Nemesis {
             Fault::BitRot if self.rot_node.is_some() || self.rng.below(3) == 0 => self.rot(server),
             Fault::BitRot => {}
             Fault::Misdirected => self.misplace(server),
+            Fault::LoseState | Fault::LongOutage | Fault::ClockGlitch => {
+                self.inject_rare_fault(now, fault, server);
+            }
             _ => unreachable!("{fault} occurs on its own and is not injected by the nemesis"),
         }
+    }
+
+    /// Injects a fault that takes seconds to have an effect, so it must leave the cluster time to work.
+    fn inject_rare_fault(&mut self, now: Duration, fault: Fault, server: &mut Server) {
+        if server.state() != State::Serving || server.is_stopping() || self.rng.below(3) > 0 {
+            return;
+        }
+        if fault == Fault::LoseState {
+            server.kill();
+            self.lose_state(server.id());
+        } else if fault == Fault::LongOutage && self.boot_at.is_empty() {
+            server.stop();
+            self.boot_at.insert(server.id(), now + OUTAGE_TIME);
+        } else if fault == Fault::ClockGlitch && self.glitch.is_none() {
+            let by_us = if self.rng.below(2) == 0 { GLITCH_US } else { -GLITCH_US };
+            self.sim.jump_clock(server.id(), by_us);
+            self.glitch = Some((server.id(), by_us, now + GLITCH_TIME));
+        }
+    }
+
+    fn lose_state(&mut self, node: NodeId) {
+        // Cancel any scheduled crash, which would otherwise interrupt the file operations below.
+        self.sim.crash_after_calls(node, u64::MAX, Crash::Process);
+        let replicas = self.sim.on_node(node, stored::partitions);
+        let Some((_, dir)) = replicas.get(self.index(replicas.len().max(1))) else { return };
+        // The cut is inside the first write group, where it shows even if the evidence of the node is a second old.
+        let cut = StateLoss::SegmentEnd(BLOCK_BYTES + 2 * MARK_BYTES);
+        let loss = [StateLoss::Manifest, StateLoss::Files, cut][self.index(3)];
+        note(format!("{} loses state: {loss:?}", dir.display()));
+        self.sim.on_node(node, || loss.inflict(dir)).expect("the disk has no other fault");
     }
 
     /// Schedules a crash during an operation that consists of several disk calls.
@@ -428,6 +483,7 @@ impl Nemesis {
 
     /// Ends all active faults and stops fault injection.
     pub fn stop(&mut self, servers: &mut [Server]) {
+        self.end_glitch();
         for server in servers {
             // Misplace some batches now. After a clean shutdown, recovery does not scan these batches, so readers are
             // the first to encounter the corruption.

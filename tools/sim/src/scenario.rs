@@ -100,11 +100,19 @@ pub enum Fault {
     PowerLossAfterMessage,
     /// An administrator moves partition leaders, drains nodes and adds replicas. Applies only to clusters.
     Moves,
+    /// A node is killed, and one of its replicas loses its manifest, all its files, or the end of its newest segment.
+    /// Applies only to clusters, and always to the same node.
+    LoseState,
+    /// A node of a cluster with compacted logs is off for longer than their tombstone retention.
+    LongOutage,
+    /// The wall clock of a running cluster node is wrong by 400 days for two seconds. No oracle is told, because
+    /// the fault must change nothing.
+    ClockGlitch,
 }
 
 impl Fault {
     /// All kinds of fault.
-    pub const ALL: [Self; 36] = [
+    pub const ALL: [Self; 39] = [
         Self::Kill,
         Self::PowerLoss,
         Self::PowerLossBetweenCalls,
@@ -141,7 +149,13 @@ impl Fault {
         Self::StoreRots,
         Self::PowerLossAfterMessage,
         Self::Moves,
+        Self::LoseState,
+        Self::LongOutage,
+        Self::ClockGlitch,
     ];
+
+    /// The faults for which a cluster scenario adapts its logs and its other faults.
+    const ADAPTED: [Self; 3] = [Self::LoseState, Self::LongOutage, Self::ClockGlitch];
 
     /// Returns the probability in percent that a scenario with standalone servers includes the fault. Faults that
     /// corrupt stored bytes are rarer, because they weaken all other checks.
@@ -320,7 +334,8 @@ impl Scenario {
         // them.
         if rng.below(8) > 0 {
             let struck = |fault: &Fault| rng.below(100) < fault.chance();
-            scenario.faults = Fault::ALL.iter().copied().filter(struck).collect();
+            let drawn = Fault::ALL.into_iter().filter(|fault| !Fault::ADAPTED.contains(fault));
+            scenario.faults = drawn.filter(struck).collect();
         }
         if memory_only {
             scenario.faults.retain(|fault| !touches_disk(*fault));

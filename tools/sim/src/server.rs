@@ -130,7 +130,7 @@ impl Server {
                 true
             }),
         );
-        let now = Timestamp::new(sim.on_node(id, time::unix_us));
+        let now = Timestamp::new(sim.on_node(id, time::system_unix_us));
         Self {
             store: scenario.store.then(|| Store::new(scenario.seed ^ (number as u64) << 40, now)),
             cluster: 0,

@@ -48,6 +48,42 @@ pub(crate) fn newest_segments() -> BTreeSet<PathBuf> {
     partitions().into_iter().filter_map(newest).collect()
 }
 
+/// A way in which a replica loses state while its node is down.
+#[derive(Clone, Copy, Debug)]
+pub enum StateLoss {
+    /// The manifest is deleted.
+    Manifest,
+    /// All files are deleted.
+    Files,
+    /// The newest segment is truncated to this many bytes.
+    SegmentEnd(usize),
+}
+
+impl StateLoss {
+    /// Damages the replica in `dir`. The damage is durable.
+    ///
+    /// # Errors
+    /// Fails if the directory is missing, or the disk has a fault.
+    pub fn inflict(self, dir: &Path) -> std::io::Result<()> {
+        let entries = blocking::list_dir(dir)?;
+        if let Self::SegmentEnd(len) = self {
+            let newest = entries.iter().filter_map(|entry| parse_segment_name(&entry.name)).max();
+            let Some(path) = newest.map(|base| dir.join(segment_name(base))) else { return Ok(()) };
+            return blocking::write_atomic(
+                &path,
+                "shortened.tmp",
+                &blocking::read_start(&path, len)?,
+            );
+        }
+        for entry in entries.iter().filter(|entry| !entry.is_dir) {
+            if matches!(self, Self::Files) || entry.name == MANIFEST_NAME {
+                blocking::remove_file(&dir.join(&entry.name))?;
+            }
+        }
+        blocking::sync_dir(dir)
+    }
+}
+
 /// Returns the numeric entry names of a directory, in ascending order.
 fn numbers(folder: &Path) -> Vec<u64> {
     let entries = blocking::list_dir(folder).unwrap_or_default().into_iter();

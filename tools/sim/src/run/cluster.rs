@@ -74,7 +74,8 @@ impl Run {
         let ns = u64::try_from(lag.as_nanos()).expect("a lag of a few seconds fits in a u64");
         record(&self.shared[0].history, Kind::MayLag { ns });
         let logs = self.scenario.logs.clone();
-        let may_lose = self.scenario.has(Fault::Wipe) || self.scenario.has(Fault::BitRot);
+        let may_lose =
+            [Fault::Wipe, Fault::BitRot, Fault::LoseState].iter().any(|it| self.scenario.has(*it));
         // In some runs, the logs are created before the other nodes join, and exist only on the first node for a while.
         let has_logs = self.rng.below(2) == 0 && !may_lose;
         if has_logs {

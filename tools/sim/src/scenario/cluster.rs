@@ -9,7 +9,7 @@ use pyralog_log::limits::SEGMENT_BYTES_MIN;
 use pyralog_runtime::rng::Rng;
 use pyralog_shard::limits::SILENCE;
 use pyralog_wire::message::CounterMode;
-use pyralog_wire::{LogConfig, ReplicationMode, Retention};
+use pyralog_wire::{Compaction, LogConfig, ReplicationMode, Retention};
 
 use super::{CounterPlan, Fault, LogPlan, Scenario, Topology, below, draw_counter};
 use crate::protocols::{ProtocolPlan, Workload};
@@ -48,6 +48,10 @@ const POWER_LOSSES: [Fault; 4] = [
     Fault::PowerLossAfterMessage,
     Fault::DeathInStep,
 ];
+
+/// The other faults that can tear or destroy the records of a replica.
+const DAMAGING: [Fault; 5] =
+    [Fault::ShortTransfers, Fault::WriteError, Fault::NoSpace, Fault::Wipe, Fault::BitRot];
 
 impl Scenario {
     /// Returns the scenario for `seed` with a cluster.
@@ -94,7 +98,33 @@ impl Scenario {
         let modes =
             [ReplicationMode::Chain, ReplicationMode::Copysets, ReplicationMode::Coordinator];
         scenario.use_mode(modes.get(below(&mut rare, 6)).copied().unwrap_or_default());
+        let mut rng = Rng::with_seed(seed ^ 0x0061_6461_7074_6564);
+        for fault in Fault::ADAPTED {
+            if chance > 0 && rng.below(5) == 0 {
+                scenario.adapt_to(fault, &mut rng);
+            }
+        }
         scenario
+    }
+
+    /// Adds one of the [`Fault::ADAPTED`], and makes sure that no guarantee is void under it.
+    fn adapt_to(&mut self, fault: Fault, rng: &mut Rng) {
+        self.faults.insert(fault);
+        if fault == Fault::LoseState {
+            // With a second replica that may lack records, a partition would rightly wait for an operator.
+            self.faults.retain(|it| !POWER_LOSSES.contains(it) && !DAMAGING.contains(it));
+            self.logs.iter_mut().for_each(|log| log.config.durability = Durability::Synced);
+            return;
+        }
+        // Bit rot in compacted segments is not repaired.
+        self.faults.remove(&Fault::BitRot);
+        let LogPlan { config, mode, recipe, .. } = &mut self.logs[0];
+        if !config.is_tiered && !mode.has_stripes() {
+            let (lag_ms, tombstone_ms) = (rng.below(2) * rng.below(5_000), 1 + rng.below(500));
+            config.compaction = Compaction { is_on: true, lag_ms, tombstone_ms };
+            (config.segment_age_ms, config.retention) = (200, Retention::default());
+            recipe.keys = 200;
+        }
     }
 
     /// Gives all logs a replication mode, and removes the settings that conflict with it.
@@ -105,6 +135,7 @@ impl Scenario {
                 config.retention =
                     Retention { age_ms: config.retention.age_ms, ..Retention::default() };
                 (config.durability, config.is_tiered) = (Durability::Synced, false);
+                config.compaction = Compaction::default();
             }
         }
     }
@@ -118,8 +149,8 @@ impl Scenario {
         // that from a lost record.
         cluster.faults.retain(|fault| FAULTS.contains(fault));
         for log in &mut cluster.logs {
-            log.config =
-                LogConfig { retention: Retention::default(), is_tiered: false, ..log.config };
+            let (retention, compaction) = Default::default();
+            log.config = LogConfig { retention, compaction, is_tiered: false, ..log.config };
         }
         let all = Workload::value_variants();
         let mut workloads = BTreeSet::from([all[below(&mut rng, all.len() - 1)]]);

@@ -12,7 +12,7 @@ use pyralog_runtime::sim::{Crash, NodeId, Simulation};
 use pyralog_runtime::{MachineConfig, spawn, time};
 use pyralog_seq::pharaoh::Role;
 use pyralog_shard::data_dir::membership::{self, JoiningNode};
-use pyralog_shard::{ClusterConfig, DataConfig, Node, ServerConfig};
+use pyralog_shard::{ClusterConfig, DataConfig, HousekeepingConfig, Node, ServerConfig};
 use pyralog_sim::client::{Identity, SimClient};
 
 const DATA: &str = "/data";
@@ -121,6 +121,10 @@ impl Cluster {
             data: DataConfig::Dir(DATA.into()),
             http: None,
             spin: Duration::ZERO,
+            housekeeping: HousekeepingConfig {
+                interval: Duration::from_secs(1),
+                ..HousekeepingConfig::default()
+            },
             cluster: ClusterConfig {
                 listen: listen(7500),
                 feature_level: self.level,

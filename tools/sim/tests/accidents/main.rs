@@ -7,8 +7,10 @@ mod coordinators;
 mod fencing;
 mod groups;
 mod leases;
+mod lost_state;
 mod memory;
 mod moves;
+mod outages;
 mod read_levels;
 mod ring;
 mod transactions;
@@ -109,7 +111,6 @@ fn internal_logs_follow_the_size_of_the_cluster() {
     assert_eq!(replicas(&cluster), [1, 1], "the loss of the second node must not stop them");
     cluster.grow_to(3);
     assert_eq!(replicas(&cluster), [3, 3]);
-    cluster.run_client(0, async |client| client.set_replicas("a", 3, 0).await).unwrap();
     cluster.grow_to(5);
     cluster.wait(5);
     assert_eq!(replicas(&cluster), [5, 5]);
@@ -129,6 +130,23 @@ fn internal_logs_follow_the_size_of_the_cluster() {
         0,
         "it is read"
     );
+}
+
+#[test]
+fn a_log_follows_the_size_of_the_cluster_unless_a_user_has_chosen_its_replicas() {
+    let mut cluster = Cluster::start(1, 1);
+    let created = cluster.run_client(0, async |client| {
+        client.create_log("default", log(2)).await?;
+        client.create_space(space("space")).await?;
+        client.create_log("chosen", log(1)).await?;
+        client.set_replicas("chosen", 1, 0).await
+    });
+    created.unwrap();
+    cluster.grow_to(2);
+    cluster.run_client(0, async |client| client.create_log("later", log(1)).await).unwrap();
+    cluster.grow_to(4);
+    let replicas = |log| cluster.partitions(1, log)[0].replicas.len();
+    assert_eq!(["default", "space", "later", "chosen"].map(replicas), [3, 3, 3, 1]);
 }
 
 #[test]
