@@ -49,7 +49,7 @@ pub enum Side {
 }
 
 /// Nodes or relationships. Each kind has its own ids.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum EntityKind {
     /// A node.
     Node,

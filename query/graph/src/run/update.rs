@@ -18,6 +18,9 @@ const STORABLE: Type = Type::NUMBER.or(Type::BOOLEAN).or(Type::STRING).or(Type::
 /// The memory that the id of a deleted node or the type of a deleted relationship takes.
 const DELETION_BYTES: usize = 64;
 
+/// The memory that an entry in the set of changed nodes and relationships takes.
+const CHANGED_BYTES: usize = 32;
+
 /// The writer of a sequence of updates.
 pub(crate) struct Updater<'a> {
     state: &'a mut GraphState,
@@ -33,6 +36,13 @@ enum Nulls {
     Omit,
     /// `MERGE` would never find what it has created.
     Reject,
+}
+
+/// An assignment that has been evaluated for one row.
+struct Write<'c> {
+    target: Value,
+    change: &'c Change,
+    value: Value,
 }
 
 impl<'a> Updater<'a> {
@@ -51,22 +61,27 @@ impl<'a> Updater<'a> {
             if !matches!(update, Update::Delete { .. }) {
                 self.delete_nodes()?;
             }
-            for mut row in std::mem::take(rows) {
-                self.scratch.budget.check()?;
-                match update {
-                    Update::Create(creations) => self.create(creations, Nulls::Omit, &mut row)?,
-                    Update::Set(assignments) => self.assign(assignments, &mut row)?,
-                    Update::Delete { targets, is_detach } => {
-                        for target in self.context().evaluate_all(targets, &mut row)? {
+            match update {
+                Update::Create(creations) => {
+                    for row in &mut *rows {
+                        self.scratch.budget.check()?;
+                        self.create(creations, Nulls::Omit, row)?;
+                    }
+                }
+                Update::Set(assignments) => self.assign(assignments, rows)?,
+                Update::Delete { targets, is_detach } => {
+                    for row in &mut *rows {
+                        for target in self.context().evaluate_all(targets, row)? {
                             self.delete(&target, *is_detach)?;
                         }
                     }
-                    Update::Merge(merge) => {
+                }
+                Update::Merge(merge) => {
+                    for row in std::mem::take(rows) {
+                        self.scratch.budget.check()?;
                         rows.append(&mut self.merge(merge, row)?);
-                        continue;
                     }
                 }
-                rows.push(row);
             }
         }
         self.delete_nodes()
@@ -85,9 +100,11 @@ impl<'a> Updater<'a> {
         }))?;
         if matches.is_empty() {
             self.create(&merge.creations, Nulls::Reject, &mut row)?;
-            return self.assign(&merge.on_create, &mut row).map(|()| vec![row]);
+            let mut created = vec![row];
+            self.assign(&merge.on_create, &mut created)?;
+            return Ok(created);
         }
-        matches.iter_mut().try_for_each(|row| self.assign(&merge.on_match, row))?;
+        self.assign(&merge.on_match, &mut matches)?;
         Ok(matches)
     }
 
@@ -132,48 +149,92 @@ impl<'a> Updater<'a> {
         update_properties(&mut properties, entries).map(|()| properties)
     }
 
-    fn assign(&mut self, assignments: &[Assignment<Expr>], row: &mut [Value]) -> Result<()> {
+    /// Applies a `SET` clause, whose expressions read the graph from before the clause.
+    ///
+    /// A row whose target an earlier row has changed is evaluated again. It would otherwise overwrite that change, and
+    /// `SET n.count = n.count + 1` would count only one of the rows.
+    fn assign(&mut self, assignments: &[Assignment<Expr>], rows: &mut [Vec<Value>]) -> Result<()> {
+        let scratch = self.scratch;
+        let mut memory = scratch.budget.lease(rows.len() * size_of::<Vec<Write<'_>>>())?;
+        let mut pending = Vec::with_capacity(rows.len());
+        for row in &mut *rows {
+            let writes = self.evaluate(assignments, row)?;
+            let bytes = |it: &Write<'_>| size_of::<Write<'_>>() + CHANGED_BYTES + it.value.bytes();
+            memory.grow(writes.iter().map(bytes).sum())?;
+            pending.push(writes);
+        }
+        let mut changed = BTreeSet::<(EntityKind, i64)>::new();
+        for (row, mut writes) in rows.iter_mut().zip(pending) {
+            scratch.budget.check()?;
+            if writes.iter().filter_map(Write::entity).any(|it| changed.contains(&it)) {
+                writes = self.evaluate(assignments, row)?;
+            }
+            for write in writes {
+                changed.extend(write.entity());
+                self.write(write)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Evaluates the assignments whose target is not null.
+    fn evaluate<'c>(
+        &self,
+        assignments: &'c [Assignment<Expr>],
+        row: &mut [Value],
+    ) -> Result<Vec<Write<'c>>> {
+        self.scratch.budget.check()?;
+        let context = self.context();
+        let mut writes = Vec::with_capacity(assignments.len());
         for Assignment { target, change, value } in assignments {
-            let context = self.context();
             let target = context.evaluate(target, row)?;
             if target.is_null() {
                 continue;
             }
-            let entries = match (change, context.evaluate(value, row)?) {
-                (Change::Property(key), value) => Properties::from([(Name::clone(key), value)]),
-                (Change::ReplaceProperties | Change::AddProperties, map) => {
-                    context.reader.properties(&map)?
-                }
-                _ => Properties::new(),
+            let value = match (change, context.evaluate(value, row)?) {
+                // The value is only an id, and its properties may change before the write.
+                (
+                    Change::ReplaceProperties | Change::AddProperties,
+                    source @ (Value::Node(_) | Value::Relationship(_)),
+                ) => Value::map(context.reader.properties(&source)?)?,
+                (_, value) => value,
             };
-            let update = |properties: &mut Properties| {
-                properties.retain(|_, _| *change != Change::ReplaceProperties);
-                update_properties(properties, entries)
-            };
-            match (&target, change) {
-                (Value::Node(id), _) => {
-                    let mut node = Rc::unwrap_or_clone(context.reader.node(*id)?);
-                    match change {
-                        Change::AddLabels(labels) => node.add_labels(labels.iter().cloned()),
-                        Change::RemoveLabels(labels) => {
-                            node.labels.retain(|it| !labels.contains(it));
-                        }
-                        _ => update(&mut node.properties)?,
-                    }
-                    self.set_node(*id, Some(&node))?;
-                }
-                (_, Change::AddLabels(_) | Change::RemoveLabels(_)) => {
-                    return Err(target.mismatch(Type::NODE));
-                }
-                (Value::Relationship(id), _) => {
-                    let mut edge = context.reader.edge(*id)?;
-                    update(&mut edge.properties)?;
-                    self.set_edge(*id, Some(&edge))?;
-                }
-                _ => return Err(target.mismatch(Type::ENTITY)),
-            }
+            writes.push(Write { target, change, value });
         }
-        Ok(())
+        Ok(writes)
+    }
+
+    fn write(&mut self, Write { target, change, value }: Write<'_>) -> Result<()> {
+        let context = self.context();
+        let entries = match change {
+            Change::Property(key) => Properties::from([(Name::clone(key), value)]),
+            Change::ReplaceProperties | Change::AddProperties => {
+                context.reader.properties(&value)?
+            }
+            Change::AddLabels(_) | Change::RemoveLabels(_) => Properties::new(),
+        };
+        let update = |properties: &mut Properties| {
+            properties.retain(|_, _| *change != Change::ReplaceProperties);
+            update_properties(properties, entries)
+        };
+        match (&target, change) {
+            (Value::Node(id), _) => {
+                let mut node = Rc::unwrap_or_clone(context.reader.node(*id)?);
+                match change {
+                    Change::AddLabels(labels) => node.add_labels(labels.iter().cloned()),
+                    Change::RemoveLabels(labels) => node.labels.retain(|it| !labels.contains(it)),
+                    _ => update(&mut node.properties)?,
+                }
+                self.set_node(*id, Some(&node))
+            }
+            (_, Change::AddLabels(_) | Change::RemoveLabels(_)) => Err(target.mismatch(Type::NODE)),
+            (Value::Relationship(id), _) => {
+                let mut edge = context.reader.edge(*id)?;
+                update(&mut edge.properties)?;
+                self.set_edge(*id, Some(&edge))
+            }
+            _ => Err(target.mismatch(Type::ENTITY)),
+        }
     }
 
     fn delete(&mut self, target: &Value, is_detach: bool) -> Result<()> {
@@ -240,6 +301,16 @@ impl<'a> Updater<'a> {
     fn set_edge(&mut self, id: i64, edge: Option<&Edge>) -> Result<()> {
         self.state.changes += 1;
         self.state.store.set_edge(id, edge)
+    }
+}
+
+impl Write<'_> {
+    fn entity(&self) -> Option<(EntityKind, i64)> {
+        match self.target {
+            Value::Node(id) => Some((EntityKind::Node, id)),
+            Value::Relationship(id) => Some((EntityKind::Relationship, id)),
+            _ => None,
+        }
     }
 }
 

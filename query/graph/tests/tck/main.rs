@@ -9,6 +9,7 @@ mod graph;
 mod limits;
 mod literal;
 mod searches;
+mod updates;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
