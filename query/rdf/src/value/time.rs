@@ -25,8 +25,20 @@ const CYCLE_DAYS: i128 = 146_097;
 /// The bound of instants and durations, which is 10^12 years.
 const LENGTH_MAX: i128 = 2_500_000_000 * CYCLE_DAYS * DAY;
 
-pub(super) const INSTANTS: [(&str, InstantKind); 3] =
-    [("dateTime", InstantKind::DateTime), ("date", InstantKind::Date), ("time", InstantKind::Time)];
+/// The year of a date that lacks one. It is a leap year, so that `--02-29` is valid.
+const REFERENCE_YEAR: i128 = 1972;
+
+/// The datatypes in the order of [`InstantKind`].
+pub(super) const INSTANTS: [(&str, InstantKind); 8] = [
+    ("dateTime", InstantKind::DateTime),
+    ("date", InstantKind::Date),
+    ("time", InstantKind::Time),
+    ("gYear", InstantKind::Year),
+    ("gYearMonth", InstantKind::YearMonth),
+    ("gMonth", InstantKind::Month),
+    ("gMonthDay", InstantKind::MonthDay),
+    ("gDay", InstantKind::Day),
+];
 
 pub(super) const DURATIONS: [(&str, DurationKind); 3] = [
     ("duration", DurationKind::Any),
@@ -39,6 +51,11 @@ pub(crate) enum InstantKind {
     DateTime,
     Date,
     Time,
+    Year,
+    YearMonth,
+    Month,
+    MonthDay,
+    Day,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -79,6 +96,26 @@ pub(crate) struct Duration {
     time: i128,
 }
 
+impl InstantKind {
+    /// Returns whether the values have a year, a month and a day.
+    fn date_parts(self) -> [bool; 3] {
+        match self {
+            Self::DateTime | Self::Date => [true; 3],
+            Self::Time => [false; 3],
+            Self::Year => [true, false, false],
+            Self::YearMonth => [true, true, false],
+            Self::Month => [false, true, false],
+            Self::MonthDay => [false, true, true],
+            Self::Day => [false, false, true],
+        }
+    }
+
+    /// Returns whether the values are parts of dates, which have no arithmetic.
+    fn is_partial(self) -> bool {
+        !matches!(self, Self::DateTime | Self::Date | Self::Time)
+    }
+}
+
 impl Instant {
     pub(crate) fn from_unix(time_us: i64) -> Self {
         let local = days_before(1970, 1) * DAY + i128::from(time_us) * (SECOND / 1_000_000);
@@ -96,31 +133,42 @@ impl Instant {
             }
             InstantKind::Date => parse_date(text)?,
             InstantKind::Time => parse_time(text)? % DAY,
+            InstantKind::Year => parse_date(&format!("{text}-01-01"))?,
+            InstantKind::YearMonth => parse_date(&format!("{text}-01"))?,
+            InstantKind::Month => parse_yearless(&format!("{text}-01"))?,
+            InstantKind::MonthDay => parse_yearless(text)?,
+            InstantKind::Day => parse_yearless(&format!("--01-{}", text.strip_prefix("---")?))?,
         };
         (name == datatype || offset.is_some()).then_some(Self { kind, local, offset })
     }
 
     pub(crate) fn term(&self) -> Term {
         let ((year, month, day), time) = (self.date(), self.local.rem_euclid(DAY));
-        let date =
-            format!("{}{:04}-{month:02}-{day:02}", if year < 0 { "-" } else { "" }, year.abs());
+        let year = format!("{}{:04}", if year < 0 { "-" } else { "" }, year.abs());
         let (hours, minutes, seconds) = (time / HOUR, time % HOUR / MINUTE, time % MINUTE / SECOND);
         let time = format!("{hours:02}:{minutes:02}:{seconds:02}{}", fraction(time));
-        let zone = self.zone();
-        match self.kind {
-            InstantKind::DateTime => Term::new(&format!("{date}T{time}{zone}"), "xsd:dateTime"),
-            InstantKind::Date => Term::new(&(date + &zone), "xsd:date"),
-            InstantKind::Time => Term::new(&(time + &zone), "xsd:time"),
-        }
+        let text = match self.kind {
+            InstantKind::DateTime => format!("{year}-{month:02}-{day:02}T{time}"),
+            InstantKind::Date => format!("{year}-{month:02}-{day:02}"),
+            InstantKind::Time => time,
+            InstantKind::Year => year,
+            InstantKind::YearMonth => format!("{year}-{month:02}"),
+            InstantKind::Month => format!("--{month:02}"),
+            InstantKind::MonthDay => format!("--{month:02}-{day:02}"),
+            InstantKind::Day => format!("---{day:02}"),
+        };
+        Term::new(&(text + &self.zone()), &["xsd:", INSTANTS[self.kind as usize].0].concat())
     }
 
     pub(crate) fn field(&self, field: Field) -> Option<Value> {
-        let date = (self.kind != InstantKind::Time).then(|| self.date());
-        let time = (self.kind != InstantKind::Date).then(|| self.local.rem_euclid(DAY));
+        let (year, month, day) = self.date();
+        let [has_year, has_month, has_day] = self.kind.date_parts();
+        let time = matches!(self.kind, InstantKind::DateTime | InstantKind::Time)
+            .then(|| self.local.rem_euclid(DAY));
         let integer = match field {
-            Field::Year => date?.0,
-            Field::Month => date?.1,
-            Field::Day => date?.2,
+            Field::Year => has_year.then_some(year)?,
+            Field::Month => has_month.then_some(month)?,
+            Field::Day => has_day.then_some(day)?,
             Field::Hours => time? / HOUR,
             Field::Minutes => time? % HOUR / MINUTE,
             Field::Seconds => {
@@ -148,7 +196,7 @@ impl Instant {
     pub(super) fn since(&self, other: &Self) -> Option<Duration> {
         let duration =
             Duration { kind: DurationKind::DayTime, months: 0, time: self.utc() - other.utc() };
-        (self.kind == other.kind).then_some(duration)
+        (self.kind == other.kind && !self.kind.is_partial()).then_some(duration)
     }
 
     /// Adds the months first. A day that the new month lacks becomes its last day.
@@ -158,23 +206,31 @@ impl Instant {
         let (year, month) = (months.div_euclid(12), months.rem_euclid(12) + 1);
         let days = days_before(year, month) + day.min(month_days(year, month)) - 1;
         let local = days * DAY + self.local.rem_euclid(DAY) + duration.time;
-        let is_valid =
-            local.abs() < LENGTH_MAX && (self.kind != InstantKind::Time || duration.months == 0);
+        let is_valid = local.abs() < LENGTH_MAX
+            && !self.kind.is_partial()
+            && (self.kind != InstantKind::Time || duration.months == 0);
         is_valid.then(|| Self { local, ..*self }.truncated(self.kind))
     }
 
     pub(super) fn cast(&self, datatype: &str) -> Option<Self> {
         let (_, kind) = *INSTANTS.iter().find(|it| it.0 == datatype)?;
         let is_allowed = self.kind == InstantKind::DateTime
-            || (self.kind == InstantKind::Time) == (kind == InstantKind::Time);
+            || self.kind == kind
+            || (self.kind == InstantKind::Date && kind != InstantKind::Time);
         is_allowed.then(|| self.truncated(kind))
     }
 
     fn truncated(self, kind: InstantKind) -> Self {
         let local = match kind {
             InstantKind::DateTime => self.local,
-            InstantKind::Date => self.local.div_euclid(DAY) * DAY,
             InstantKind::Time => self.local.rem_euclid(DAY),
+            _ => {
+                let (year, month, day) = self.date();
+                let [has_year, has_month, has_day] = kind.date_parts();
+                let year = if has_year { year } else { REFERENCE_YEAR };
+                let first = days_before(year, if has_month { month } else { 1 });
+                (first + if has_day { day - 1 } else { 0 }) * DAY
+            }
         };
         Self { kind, local, ..self }
     }
@@ -344,6 +400,11 @@ fn parse_date(text: &str) -> Option<i128> {
     (month > 0 && day > 0).then(|| (days_before(year, month) + day - 1) * DAY)
 }
 
+/// Parses `--MM-DD`.
+fn parse_yearless(text: &str) -> Option<i128> {
+    parse_date(&format!("{REFERENCE_YEAR}-{}", text.strip_prefix("--")?))
+}
+
 fn parse_time(text: &str) -> Option<i128> {
     let mut parts = text.splitn(3, ':');
     let (hours, minutes, seconds) =
@@ -357,8 +418,10 @@ fn split_zone(text: &str) -> Option<(&str, Option<i128>)> {
     if let Some(rest) = text.strip_suffix('Z') {
         return Some((rest, Some(0)));
     }
-    let (rest, zone) = text.split_at_checked(text.len().checked_sub(6)?)?;
-    let [sign @ (b'+' | b'-'), _, _, b':', ..] = zone.as_bytes() else { return Some((text, None)) };
+    let (rest, zone) = text.split_at_checked(text.len().saturating_sub(6))?;
+    let [sign @ (b'+' | b'-'), _, _, b':', _, _] = zone.as_bytes() else {
+        return Some((text, None));
+    };
     let offset = two_digits(zone.get(1..3)?, 14)? * HOUR + two_digits(zone.get(4..)?, 59)? * MINUTE;
     (offset <= 14 * HOUR).then_some((rest, Some(if *sign == b'-' { -offset } else { offset })))
 }

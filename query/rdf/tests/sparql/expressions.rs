@@ -103,6 +103,34 @@ fn casts_follow_xpath() {
 }
 
 #[test]
+fn parts_of_dates_compare_by_value() {
+    check(
+        r#"
+        "1950"^^xsd:gYear < "2000"^^xsd:gYear => true
+        "-0044"^^xsd:gYear < "-0001"^^xsd:gYear => true
+        "9999"^^xsd:gYear < "10000"^^xsd:gYear => true
+        "1950Z"^^xsd:gYear = "1950+00:00"^^xsd:gYear => true
+        "1950"^^xsd:gYear != "1951"^^xsd:gYear => true
+        "1950-12-05:00"^^xsd:gYearMonth < "1951-01"^^xsd:gYearMonth => true
+        "--02"^^xsd:gMonth < "--11"^^xsd:gMonth => true
+        "--02-29"^^xsd:gMonthDay < "--03-01"^^xsd:gMonthDay => true
+        "--02-30"^^xsd:gMonthDay < "--03-01"^^xsd:gMonthDay =>
+        "---31"^^xsd:gDay > "---09"^^xsd:gDay => true
+        YEAR("1950"^^xsd:gYear) => "1950"^^integer
+        MONTH("1950"^^xsd:gYear) =>
+        MONTH("1950-07"^^xsd:gYearMonth) => "7"^^integer
+        DAY("---31"^^xsd:gDay) => "31"^^integer
+        xsd:gYear(NOW()) => "2026Z"^^gYear
+        xsd:gYearMonth("2024-02-29"^^xsd:date) => "2024-02"^^gYearMonth
+        xsd:gMonthDay("2023-03-01"^^xsd:date) => "--03-01"^^gMonthDay
+        xsd:gDay("---05") => "---05"^^gDay
+        xsd:date("1950"^^xsd:gYear) =>
+        "1950"^^xsd:gYear + "P1D"^^xsd:duration =>
+        "#,
+    );
+}
+
+#[test]
 fn dates_and_durations_compare_and_add() {
     check(
         r#"
