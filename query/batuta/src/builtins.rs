@@ -211,10 +211,18 @@ pub(crate) fn as_result(value: &Value) -> Option<Result<&Value, &Value>> {
 }
 
 pub(crate) fn unwrap(result: &Value, _: &mut Meter) -> Result<Value> {
-    match as_result(result).ok_or_else(|| result.expected("(ok value) or (error value)"))? {
-        Ok(value) => Ok(value.clone()),
-        Err(error) => Err(error!(Panic, "unhandled error {error}")),
-    }
+    let content =
+        as_result(result).ok_or_else(|| result.expected("(ok value) or (error value)"))?;
+    content.cloned().map_err(unhandled)
+}
+
+/// Fails if a value that nothing will use is an error value.
+pub(crate) fn discard(value: &Value) -> Result<()> {
+    as_result(value).and_then(Result::err).map(unhandled).map_or(Ok(()), Err)
+}
+
+fn unhandled(error: &Value) -> Error {
+    error!(Panic, "unhandled error {error}")
 }
 
 /// Implements `compare`, which accepts only values of one type, and `nil`.

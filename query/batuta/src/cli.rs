@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use clap::{Args, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
+use crate::builtins::discard;
 use crate::error::{Error, Result, Source, error};
 use crate::{Host, Interpreter, JsonReader, Limits, Meter, NoHost, Value};
 
@@ -165,8 +166,8 @@ impl Session {
         };
         let value = self.interpreter.eval(source, &mut self.console)?;
         match args.each {
-            Some(function) => self.transform(function),
-            None if args.file.is_some() || matches!(value, Value::Nil) => Ok(()),
+            Some(function) => discard(&value).and_then(|()| self.transform(function)),
+            None if args.file.is_some() || matches!(value, Value::Nil) => discard(&value),
             None => self.print(&value),
         }
     }

@@ -302,8 +302,17 @@ impl Compiler<'_> {
 
     fn body(&mut self, forms: &[Value], target: Target) -> Result<()> {
         let (last, effects) = forms.split_last().unwrap_or((&Value::Nil, &[]));
-        effects.iter().try_for_each(|form| self.expression(form, Target::inner(target.to)))?;
+        effects.iter().try_for_each(|form| self.effect(form, target.to))?;
         self.expression(last, target)
+    }
+
+    /// Compiles a form whose value is discarded. An error value stops the program, because nothing could handle it later.
+    fn effect(&mut self, form: &Value, to: Register) -> Result<()> {
+        self.expression(form, Target::inner(to))?;
+        let on_success = self.jump(Op::BranchTest(to, builtins::predicate("error?"), 0))?;
+        self.located(form, |this| this.emit(Op::Unary(to, to, builtins::unwrap)))?;
+        self.land(on_success);
+        Ok(())
     }
 
     fn branch(&mut self, [test, then, otherwise]: [&Value; 3], target: Target) -> Result<()> {

@@ -181,10 +181,13 @@ impl Metered for Evaluation<'_> {
 impl Evaluation<'_> {
     fn source(&mut self, mut reader: Reader) -> Result<Value> {
         let mut result = Value::Nil;
+        let mut previous = None;
         while let Some((form, location)) =
             reader.next(self.namespaces.current(), &mut self.meter)?
         {
+            builtins::discard(&result).map_err(|error| error.at(previous.as_ref()))?;
             result = self.form(&form, location.as_ref())?;
+            previous = location;
         }
         Ok(result)
     }
@@ -207,7 +210,10 @@ impl Evaluation<'_> {
         };
         let forms = Cells::gather(list.elements().skip(1).cloned(), &mut self.meter)?;
         match (name, &*forms) {
-            ("do", forms) => forms.iter().try_fold(Value::Nil, |_, form| self.form(form, location)),
+            ("do", forms) => forms.iter().try_fold(Value::Nil, |previous, form| {
+                builtins::discard(&previous)?;
+                self.form(form, location)
+            }),
             ("def", [name, value] | [name, Value::String(_), value]) => {
                 self.define(name, Definition::Public, value, location)
             }
@@ -299,12 +305,12 @@ impl Evaluation<'_> {
         let (source, caller) = (self.host.module(namespace)?, self.namespaces.current().clone());
         self.namespaces.enter(namespace)?;
         self.loading.push(namespace.clone());
-        let result = self.source(Reader::new(source));
+        let result = self.source(Reader::new(source)).and_then(|last| builtins::discard(&last));
         self.loading.pop();
         if result.is_err() {
             self.namespaces.remove(namespace);
         }
-        self.namespaces.enter(&caller).and(result).map(drop)
+        self.namespaces.enter(&caller).and(result)
     }
 }
 

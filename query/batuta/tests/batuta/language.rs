@@ -111,6 +111,21 @@ fn error_values_propagate_to_the_caller() {
 }
 
 #[test]
+fn a_discarded_error_value_stops_the_program() {
+    let stopped = "error: unhandled error :e";
+    assert_results(&[
+        ("(defn f [n] (when (neg? n) (error :e)) n) (f 1)", "1"),
+        ("(defn f [n] (when (neg? n) (error :e)) n) (f -1)", stopped),
+        ("(defn check [] (error :e)) (let [] (check) 1)", stopped),
+        ("(doseq [r [(ok 1) (error :e)]] r)", stopped),
+        ("(run! error [:e])", stopped),
+        ("(error :e) 1", stopped),
+        ("(do (error :e) 1)", stopped),
+        ("(let [_ (error :e)] (? (error :e) nil) {:error :e :id 1} 1)", "1"),
+    ]);
+}
+
+#[test]
 fn annotations_are_checked() {
     let accepts = |annotation: &str, values: &str| {
         format!("(deferror E :a) (map (fn [v] (match v _ :: {annotation} 1 _ 0)) [{values}])")

@@ -377,7 +377,7 @@ fn a_transaction_commits_all_or_nothing() {
     let mut repl = repl.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
     let forms = "(transaction (insert! :t {:id 1}) (error :no))
         (transaction (insert! :t {:id 2}) (panic \"stop\"))
-        (transaction (insert! :t {:id 3}) (transaction (insert! :t {:id 4}) (error :no)) (insert! :t {:id 5}))";
+        (transaction (insert! :t {:id 3}) (? (transaction (insert! :t {:id 4}) (error :no)) nil) (insert! :t {:id 5}))";
     repl.stdin.take().unwrap().write_all(forms.as_bytes()).unwrap();
     assert_eq!(repl.wait_with_output().unwrap().stdout, b"{:error :no}\n1\n");
     shop.check("SELECT id FROM t ORDER BY id", "id\n3\n5\n");
