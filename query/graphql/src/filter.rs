@@ -19,7 +19,7 @@ pub(crate) struct Scope<'s> {
 /// The meaning of a filter without conditions.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum EmptyFilter {
-    /// It matches all rows, so that a variable without a value disables its condition.
+    /// It matches all rows, so that a client can send a filter that it has built from no conditions.
     MatchesAll,
     /// It is an error, because a forgotten variable must not make a mutation change all rows.
     Rejected,
@@ -144,7 +144,7 @@ impl<'s> Scope<'s> {
                     inner.push(condition);
                     format!("(EXISTS (SELECT 1 FROM {from} WHERE {}))", all(&inner))
                 }
-                _ => checked(self.compare(self.entity.column(name)?, value, statement)?)?,
+                _ => all(&self.compare(self.entity.column(name)?, value, statement)?),
             });
         }
         checked(conditions)
@@ -208,6 +208,10 @@ impl<'s> Scope<'s> {
                 // JSON values of different types have an order too, which is not what `gt: 5` means.
                 conditions.push(format!("json_type({value}) = '{}'", json_type(operand)));
             }
+        }
+        // A client's JSON encoder turns `{eq: undefined}` into `{}`.
+        if conditions.is_empty() {
+            return Err(Error::input(format!("the filter of `{}` has no comparison", column.name)));
         }
         Ok(conditions)
     }

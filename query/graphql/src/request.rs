@@ -172,11 +172,10 @@ impl<'a> Expansion<'a> {
         }
         let merge = |(key, fields): (&Name, Vec<&'a Node<Field>>)| {
             let (field, nested) = (fields[0], fields.iter().map(|it| &it.selection_set));
-            let filter =
-                field.specified_argument_by_name("where").filter(|_| sets[0].ty == "Mutation");
-            if let Some(name) = filter.and_then(|it| self.variables.missing(it)) {
+            let mut filters = field.arguments.iter().filter(|it| is_filter(&it.name));
+            if let Some(name) = filters.find_map(|it| self.variables.missing(&it.value)) {
                 return Err(Error::input(format!(
-                    "${name} has no value, so the mutation would change more rows"
+                    "${name} has no value, so its filter would match more rows"
                 )));
             }
             Ok(Selection {
@@ -234,6 +233,11 @@ impl<'a> Expansion<'a> {
         };
         Ok(Some(self.variables.resolve(value)? == Some(Input::Boolean(true))))
     }
+}
+
+/// Returns whether an argument restricts rows or events. Those with an underscore are comparisons such as `age_gt`.
+fn is_filter(argument: &str) -> bool {
+    matches!(argument, "where" | "filter" | "search" | "op") || argument.contains('_')
 }
 
 fn rejection(errors: &DiagnosticList) -> Response {

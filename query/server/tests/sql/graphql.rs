@@ -507,20 +507,20 @@ fn the_schema_has_only_what_the_account_may_use() {
 }
 
 #[test]
-fn filters_handle_nulls_and_omitted_comparisons() {
+fn filters_handle_nulls_and_empty_parts() {
     let api = Api::start(
         r#"CREATE TABLE t (id INT PRIMARY KEY, doc JSONB); INSERT INTO t VALUES (1, '{"a": null}'), (2, '{"a": "null"}'), (3, '{}')"#,
         &[],
     );
     for (filter, count) in [
-        (r#"doc: {path: "$.a", isNull: true}, id: {eq: $n}"#, 2),
-        (r#"doc: {path: "$.a", isNull: false}, id: {eq: $n}"#, 1),
-        ("not: {id: {eq: $n}}", 3),
-        ("or: [{id: {eq: $n}}, {id: {eq: 1}}]", 1),
-        ("or: [{id: {eq: $n}}]", 3),
-        ("or: [], id: {eq: $n}", 0),
+        (r#"doc: {path: "$.a", isNull: true}"#, 2),
+        (r#"doc: {path: "$.a", isNull: false}"#, 1),
+        ("not: {}", 3),
+        ("or: [{}, {id: {eq: 1}}]", 1),
+        ("and: []", 3),
+        ("or: []", 0),
     ] {
-        let rows = api.data(&format!("query($n: Int) {{ t(where: {{{filter}}}) {{ id }} }}"));
+        let rows = api.data(&format!("{{ t(where: {{{filter}}}) {{ id }} }}"));
         assert_eq!(rows["t"].as_array().unwrap().len(), count, "{filter}");
     }
     let error = api.error("mutation { deleteT(where: {doc: {path: null, ne: 1}}) { count } }");
@@ -549,8 +549,23 @@ fn a_variable_that_would_be_rounded_is_an_error() {
 }
 
 #[test]
-fn an_omitted_comparison_does_not_require_a_related_row() {
-    let query = "query($t: Decimal) { all: users(where: {orders: {total: {eq: $t}}}) { id } buyers: users(where: {orders: {}}) { id } }";
-    let users = Api::start(SHOP, &[]).data(query);
-    assert_eq!(["all", "buyers"].map(|it| users[it].as_array().unwrap().len()), [3, 2]);
+fn a_filter_whose_variable_has_no_value_is_an_error() {
+    let api = Api::start(SHOP, &[]);
+    for query in [
+        "query($v: Int) { users(where: {id: {eq: $v}}) { id } }",
+        "query($v: Int) { users(id_eq: $v) { id } }",
+        "query($v: UsersFilter) { usersAggregate(filter: $v) { count } }",
+        "query($v: Decimal) { users(where: {orders: {total: {eq: $v}}}) { id } }",
+        "query($v: Decimal) { users { orders(where: {total: {eq: $v}}) { id } } }",
+    ] {
+        assert!(api.error(query).contains("$v has no value"), "{query}");
+    }
+    let optional = "query($v: UsersFilter = {}) { usersAggregate(where: $v) { count } }";
+    assert_eq!(api.data(optional)["usersAggregate"]["count"], 3);
+    let emptied = api.with(optional, &json!({ "v": { "id": {} } }));
+    assert_eq!(emptied["errors"][0]["message"], "the filter of `id` has no comparison");
+    assert_eq!(
+        api.data("{ users(where: {orders: {}}) { id } }")["users"].as_array().unwrap().len(),
+        2
+    );
 }
