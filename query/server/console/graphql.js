@@ -24,7 +24,7 @@ export function runGraphql(query, database, output, signal) {
   /** @type {Promise<void>} */
   const ended = new Promise((resolve, reject) => {
     signal.addEventListener("abort", () => reject(signal.reason));
-    socket.onopen = () => socket.send(JSON.stringify({ type: "connection_init" }));
+    socket.onopen = () => socket.send(JSON.stringify({ type: "connection_init", payload: { readOnly: true } }));
     socket.onclose = ({ reason }) => reject(new ApiError({ error: { message: reason || "the query server is unreachable" } }));
     socket.onmessage = ({ data }) => {
       const { type, payload } = JSON.parse(data);

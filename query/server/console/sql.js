@@ -1,6 +1,6 @@
 // The SQL page: the tree of tables, the editor, and the result as a table and a chart or graph.
 
-import { ApiError, download, query } from "./api.js";
+import { ApiError, download, get, query } from "./api.js";
 import { runText, statement } from "./batuta.js";
 import { Catalog, tableTree } from "./catalog.js";
 import { chart, isNumber } from "./chart.js";
@@ -15,7 +15,7 @@ import { errorBox, sqlPage } from "./page.js";
 /** The number of queries in the history. */
 const HISTORY_MAX = 30;
 
-/** The key of the history in the browser's local storage. */
+/** The key of the history in the browser's local storage. It holds the queries of one account. */
 const HISTORY_KEY = "pyralog.queries";
 
 let runsOnOpen = false;
@@ -26,7 +26,12 @@ export function runNext() {
 }
 
 /** @param {HTMLElement} page @param {AbortSignal} signal */
-export function showSql(page, signal) {
+export async function showSql(page, signal) {
+  const runsLink = runsOnOpen;
+  runsOnOpen = false;
+  // If the account is unknown, the page has no history. Running a query reports the error.
+  const account = await get("/whoami", { signal }).then((caller) => caller.account, () => undefined);
+  if (signal.aborted) return;
   /** @type {AbortController | null} */
   let running = null;
   const parameters = new URLSearchParams(location.hash.replace(/^[^?]*/, ""));
@@ -47,9 +52,10 @@ export function showSql(page, signal) {
       element("div", { class: "bar" }, button, status, element("span", { class: "space" }),
         element("div", { class: "bar" }, databases, recent, saveMenu((format) => download(statement(editor.value), format, database()), editor, status, output))), output),
     tableTree(catalog, (text) => editor.insert(text))));
-  editor.value = linked || readHistory()[0] || "";
+  const earlier = readHistory(account);
+  editor.value = linked || earlier[0] || "";
   editor.input.focus();
-  drawHistory(recent);
+  drawHistory(recent, earlier);
 
   async function run() {
     const sql = editor.value.trim();
@@ -59,8 +65,8 @@ export function showSql(page, signal) {
     const started = performance.now();
     const timer = setInterval(() => (status.textContent = duration(performance.now() - started)), 200);
     history.replaceState(null, "", sqlPage(sql, database()));
-    addToHistory(sql);
-    drawHistory(recent);
+    addToHistory(account, sql);
+    drawHistory(recent, readHistory(account));
     try {
       if (isGraphql(sql)) {
         await runGraphql(sql, database(), output, AbortSignal.any([signal, running.signal]));
@@ -82,29 +88,32 @@ export function showSql(page, signal) {
     }
   }
 
-  if (runsOnOpen && linked) run();
-  runsOnOpen = false;
+  if (runsLink && linked) run();
 }
 
-/** @returns {string[]} */
-function readHistory() {
+/** Returns the recent queries of an account, and erases those of any other. @param {string | undefined} account @returns {string[]} */
+function readHistory(account) {
+  if (account === undefined) return [];
   try {
-    return JSON.parse(localStorage.getItem(HISTORY_KEY) ?? "[]");
-  } catch {
-    return [];
-  }
+    const stored = JSON.parse(localStorage.getItem(HISTORY_KEY) ?? "{}");
+    if (stored.account === account) return stored.queries;
+    localStorage.removeItem(HISTORY_KEY);
+  } catch { /* The storage is disabled. */ }
+  return [];
 }
 
-/** @param {string} sql */
-function addToHistory(sql) {
+/** @param {string | undefined} account @param {string} sql */
+function addToHistory(account, sql) {
+  if (account === undefined) return;
+  const queries = [sql, ...readHistory(account).filter((other) => other !== sql)].slice(0, HISTORY_MAX);
   try {
-    localStorage.setItem(HISTORY_KEY, JSON.stringify([sql, ...readHistory().filter((other) => other !== sql)].slice(0, HISTORY_MAX)));
+    localStorage.setItem(HISTORY_KEY, JSON.stringify({ account, queries }));
   } catch { /* The storage is full or disabled. The console works without a history. */ }
 }
 
-/** @param {HTMLSelectElement} menu */
-function drawHistory(menu) {
-  const options = readHistory().map((sql) => element("option", { value: sql }, sql.replace(/\s+/g, " ").slice(0, 80)));
+/** @param {HTMLSelectElement} menu @param {string[]} queries */
+function drawHistory(menu, queries) {
+  const options = queries.map((sql) => element("option", { value: sql }, sql.replace(/\s+/g, " ").slice(0, 80)));
   menu.replaceChildren(element("option", { value: "" }, "Recent…"), ...options);
 }
 

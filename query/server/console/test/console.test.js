@@ -393,6 +393,8 @@ test("the editor runs GraphQL queries and subscriptions, and marks their errors"
   assert.deepEqual(JSON.parse(await page.locator("pre.json").innerText()), { data: { notes: [{ body: "<b>tea</b>" }] } });
   await show("query { notes { title } }");
   await page.getByRole("alert").filter({ hasText: "title" }).locator("mark").waitFor();
+  await show("mutation { deleteNotes(where: {id: {eq: 1}}) { count } }");
+  await page.getByRole("alert").filter({ hasText: "read-only" }).waitFor();
   await show("subscription { notesChanges(from: EARLIEST) { after { body } } }");
   await page.locator("pre.json").getByText("<b>tea</b>").waitFor();
   sql("INSERT INTO notes VALUES (2, 'coffee')");
@@ -428,4 +430,16 @@ test("pages show only what the account may see", async () => {
   await open("sql");
   await page.locator(".tree summary").first().waitFor();
   assert.deepEqual(await page.locator(".tree summary").allTextContents(), ["access", "jobs"]);
+
+  // Two accounts use one browser, one after the other.
+  page = await openPage();
+  const logIn = (/** @type {string} */ user) => page.setExtraHTTPHeaders({ Authorization: `Basic ${btoa(`${user}:${password}`)}` });
+  await logIn("ann");
+  await runQuery("SELECT 'private'");
+  await open("sql");
+  assert.equal(await editor().inputValue(), "SELECT 'private'");
+  await logIn("bob");
+  await open("sql");
+  assert.equal(await editor().inputValue(), "");
+  assert.doesNotMatch(await page.evaluate(() => JSON.stringify(localStorage)), /private/);
 });

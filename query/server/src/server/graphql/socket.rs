@@ -84,6 +84,8 @@ pub(super) struct Responder {
 struct Dispatcher {
     user: User,
     database: Option<String>,
+    /// Whether the client has asked for a connection that changes nothing, as the console does.
+    is_read_only: bool,
     listener: Actor,
     outgoing: mpsc::Sender<Outgoing>,
     queries: Arc<Semaphore>,
@@ -125,9 +127,15 @@ pub(super) async fn connect(
                         Ok(Err(close)) => close,
                         Ok(Ok(payload)) => match log_in(&shared, head, &payload).await {
                             Ok(user) => {
-                                Dispatcher::new(user, database, listener, outgoing.clone())
-                                    .serve(&mut stream)
-                                    .await
+                                Dispatcher::new(
+                                    user,
+                                    database,
+                                    &payload,
+                                    listener,
+                                    outgoing.clone(),
+                                )
+                                .serve(&mut stream)
+                                .await
                             }
                             Err(close) => close,
                         },
@@ -238,12 +246,25 @@ impl Dispatcher {
     fn new(
         user: User,
         database: Option<String>,
+        payload: &Value,
         listener: Actor,
         outgoing: mpsc::Sender<Outgoing>,
     ) -> Self {
+        let is_read_only = payload["readOnly"].as_bool() == Some(true);
         let [queries, catch_ups] = [(); 2].map(|()| Arc::new(Semaphore::new(GRAPHQL_TURNS)));
         let (operations, outcomes, loads) = Default::default();
-        Self { user, database, listener, outgoing, queries, catch_ups, operations, outcomes, loads }
+        Self {
+            user,
+            database,
+            is_read_only,
+            listener,
+            outgoing,
+            queries,
+            catch_ups,
+            operations,
+            outcomes,
+            loads,
+        }
     }
 
     async fn serve(mut self, stream: &mut SplitStream<WebSocket>) -> Close {
@@ -326,6 +347,12 @@ impl Dispatcher {
         }
         let (request, user) =
             (Request::parse(parameters)?, self.user.again().await.map_err(|it| error(&it))?);
+        if self.is_read_only && request.kind == OperationKind::Mutation {
+            let failure = Failure::usage("a read-only connection cannot run a mutation")
+                .hint("`pyralog sql --graphql` runs mutations")
+                .with_sqlstate("25006");
+            return Err(error(&failure).into());
+        }
         let (outgoing, catch_ups) = (self.outgoing.clone(), Arc::clone(&self.catch_ups));
         let responder = Responder { id: json!(id).to_string(), outgoing, catch_ups };
         let (name, availability, body) = if request.kind == OperationKind::Subscription {

@@ -17,6 +17,10 @@ struct Socket(WebSocket<TcpStream>);
 impl Socket {
     /// Connects, and returns the reply to `connection_init`.
     fn open(program: &Program, database: &str, who: Who) -> (Self, Value) {
+        Self::open_with(program, database, &json!({ "authorization": basic(who) }))
+    }
+
+    fn open_with(program: &Program, database: &str, payload: &Value) -> (Self, Value) {
         let stream = TcpStream::connect(program.address()).unwrap();
         stream.set_read_timeout(Some(Duration::from_mins(1))).unwrap();
         let mut request =
@@ -25,9 +29,7 @@ impl Socket {
             .headers_mut()
             .insert("sec-websocket-protocol", "graphql-transport-ws".parse().unwrap());
         let mut socket = Self(client(request, stream).unwrap().0);
-        socket.send(
-            &json!({ "type": "connection_init", "payload": { "authorization": basic(who) } }),
-        );
+        socket.send(&json!({ "type": "connection_init", "payload": payload }));
         let reply = socket.next();
         (socket, reply)
     }
@@ -72,6 +74,18 @@ impl Socket {
         let mut parts = ["/payload/data/e", "/payload/0/extensions/code", ""].into_iter();
         parts.find_map(|it| message.pointer(it)).unwrap().clone()
     }
+}
+
+#[test]
+fn a_read_only_connection_rejects_mutations() {
+    let api = Api::start("CREATE TABLE t (id INT PRIMARY KEY); INSERT INTO t VALUES (1)", &[]);
+    let (mut socket, _) = Socket::open_with(&api.program, "pyralog", &json!({ "readOnly": true }));
+    let mut run = |query: &str| {
+        socket.send(&json!({ "type": "subscribe", "id": "1", "payload": { "query": query } }));
+        socket.event()
+    };
+    assert_eq!(run("mutation { e: deleteT(where: {id: {eq: 1}}) { count } }"), "QueryFailed");
+    assert_eq!(run("{ e: t { id } }"), json!([{ "id": 1 }]));
 }
 
 #[test]
