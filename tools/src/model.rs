@@ -7,6 +7,7 @@ mod storage;
 
 use std::collections::BTreeMap;
 use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use pyralog_formats::quantity::bytes_human;
@@ -72,11 +73,8 @@ impl Models {
         if master_key.is_none()
             && let Some(newest) = self.storage.registry()?.0.newest_if_encrypted(&args.name)
         {
-            let text = format!(
-                "{} was imported with --encrypt, but the new version is not",
-                newest.reference()
-            );
-            self.output.caution("warning:", &text);
+            let text = format!("{} was imported with --encrypt", newest.reference());
+            return Err(Failure::usage(text).hint("pass --encrypt, or import under another name"));
         }
         let is_new = self.storage.change(|registry| {
             let log = registry.files_log(&version.hash, master_key);
@@ -258,11 +256,16 @@ fn tags(texts: &[String]) -> Result<BTreeMap<String, String>, Failure> {
     Ok(tags)
 }
 
+/// Creates the cache directory. Only its owner may enter it, because it has the plain files of encrypted versions.
 fn cache() -> Result<PathBuf, Failure> {
     let variable = |name| std::env::var_os(name).filter(|it| !it.is_empty()).map(PathBuf::from);
     let base = variable("XDG_CACHE_HOME").or_else(|| Some(variable("HOME")?.join(".cache")));
     let base = base.ok_or_else(|| Failure::usage("neither XDG_CACHE_HOME nor HOME is set"))?;
-    Ok(base.join("pyralog/models"))
+    let cache = base.join("pyralog/models");
+    fs::create_dir_all(&cache)
+        .and_then(|()| fs::set_permissions(&cache, fs::Permissions::from_mode(0o700)))
+        .map_err(|error| file_failure(&cache, &error))?;
+    Ok(cache)
 }
 
 /// Creates a hidden directory that is removed when the value is dropped.

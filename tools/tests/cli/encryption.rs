@@ -48,18 +48,14 @@ impl EncryptionFixture {
 }
 
 #[test]
-fn an_import_without_the_key_of_the_previous_version_warns() {
+fn an_import_without_the_key_of_the_previous_version_fails() {
     let place = EncryptionFixture::new();
     let served = place.serve("data", &[]);
     fs::write(place.at("config.json"), "{}").unwrap();
-    let warns = |more: &[&str]| {
-        let mut command =
-            served.command(&[&["model", "import", "m", &place.text("config.json")], more].concat());
-        let output = command.output().unwrap();
-        assert!(output.status.success(), "{output:?}");
-        String::from_utf8_lossy(&output.stderr).contains("m@1 was imported with --encrypt")
-    };
-    assert_eq!([warns(&["--encrypt", "old"]), warns(&[]), warns(&[])], [false, true, false]);
+    let file = place.text("config.json");
+    served.run(&["model", "import", "m", &file, "--encrypt", "old"]).text();
+    let refusal = served.run(&["model", "import", "m", &file]).failed(2);
+    assert!(refusal.contains("m@1 was imported with --encrypt"), "{refusal}");
 }
 
 /// Returns `count` lines of about 1 KiB each, with `keys` distinct keys.

@@ -118,6 +118,7 @@ fn an_export_never_overwrites_and_notices_a_changed_file() {
     assert_eq!(world.run("model export a@1").text(), cached);
     let cached = Path::new(cached.trim());
     assert!(cached.starts_with(world.path("cache")));
+    assert_eq!(cached.parent().unwrap().metadata().unwrap().mode() & 0o777, 0o700);
     fs::write(cached.join("pooling/config.json"), b"[]").unwrap();
     assert!(world.run("model export a").failed(1).contains("pooling/config.json has changed"));
     fs::DirBuilder::new().mode(0o700).create(world.path("private")).unwrap();
