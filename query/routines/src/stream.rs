@@ -144,7 +144,20 @@ async fn check_logs(client: &Client, routine: &Routine, logs: &StreamLogs) -> Re
     for log in logs.outputs() {
         client.metadata(log).await?;
     }
+    // The function decides what its output reveals, but a dead letter is a copy of its record.
+    if let Some(errors) = &logs.errors
+        && is_encrypted(client, &logs.from).await?
+        && !is_encrypted(client, errors).await?
+    {
+        let text = format!("the log `{errors}` must be encrypted, because `{}` is", logs.from);
+        return Err(Failure::usage(text));
+    }
     Ok(())
+}
+
+async fn is_encrypted(client: &Client, log: &str) -> Result<bool, Failure> {
+    let id = client.describe_log(log).await?.id;
+    Ok(client.wrapped_key(log, id).await?.is_some())
 }
 
 pub(crate) async fn acquire_lease(client: &Client, id: &str) -> Result<Lease, Failure> {

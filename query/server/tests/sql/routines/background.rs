@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 
 use crate::databases::Shop;
 use crate::http::Program;
+use crate::server::Served;
 
 /// Repeats a request to a server until it reports the expected state.
 #[track_caller]
@@ -34,6 +35,22 @@ fn records(shop: &Shop, log: &str) -> Vec<String> {
 
 fn start(shop: &Shop, name: &str) -> Program {
     Program::start_with(&shop.served, &[], &[("XDG_CACHE_HOME", shop.cache.path().join(name))])
+}
+
+#[test]
+fn a_transform_refuses_to_copy_encrypted_records_to_a_plain_dead_letter_log() {
+    let data = tempfile::tempdir().unwrap();
+    let served = Served::start_encrypting(data.path(), "secret");
+    let shop = Shop::on(served, data);
+    shop.served.fill("out", 1, []);
+    shop.served.fill("plain", 1, []);
+    shop.run(
+        "CREATE DATABASE shop; USE shop;
+         CREATE MODULE m AS '(deftransform copy {:from :secret :to :out :errors :plain} [it] it)'",
+    )
+    .unwrap();
+    let server = start(&shop, "a");
+    wait_until(|| server.ask("GET /actors", "", "").body.contains("`plain` must be encrypted"));
 }
 
 #[test]
