@@ -271,14 +271,9 @@ fn tier(layers: &Layers) -> Option<TierConfig> {
     if url.is_empty() {
         return None;
     }
-    let environment = std::env::vars_os().filter_map(|(name, value)| {
-        let name = name.into_string().ok().filter(|name| StoreConfig::takes_variable(name))?;
-        Some((name, value.to_string_lossy().into_owned()))
-    });
     let store = StoreConfig {
-        url: url.to_owned(),
         endpoint: Some(layers.text("tier.endpoint").to_owned()).filter(|text| !text.is_empty()),
-        environment: environment.collect(),
+        ..StoreConfig::from_environment(url)
     };
     let (cache_bytes, accept_copy) =
         (layers.size("tier.cache_bytes"), layers.flag("tier.accept_copy"));

@@ -13,14 +13,14 @@ pub mod limits;
 
 mod core_store;
 mod directory;
-mod environment;
 mod errors;
 mod job;
 mod location;
 mod upload;
 
 pub use core_store::CoreStore;
-pub use location::{OpenError, StoreConfig};
+pub use location::OpenError;
+pub use pyralog_objects::{StoreConfig, without_credentials};
 
 use std::fmt;
 use std::sync::Arc;

@@ -1,13 +1,17 @@
 //! All limits of this crate, each with its unit and derivation.
 
-use std::time::Duration;
-
 pub use pyralog_log::limits::Limit;
 use pyralog_log::limits::declare_limits;
 
+/// Returns all limits, including those of the clients, in the order in which they are printed.
+#[must_use]
+pub fn limits() -> Vec<Limit> {
+    [OWN.to_vec(), pyralog_objects::limits::limits()].concat()
+}
+
 declare_limits! {
-    /// Returns all limits, in the order in which they are printed.
-    pub fn limits();
+    /// The limits that this crate declares.
+    list OWN;
 
     /// The number of threads that access the object store. One thread can handle TLS and checksums for a few hundred
     /// MB/s. The second thread keeps a large upload part from delaying small ones.
@@ -40,29 +44,8 @@ declare_limits! {
     /// The number of objects in one page of a listing, which matches S3's page size.
     pub const LIST_PAGE: usize = 1000, "objects";
 
-    /// The connection timeout. A reachable store accepts a connection well within this time.
-    pub const CONNECT_WAIT: Duration = Duration::from_secs(5), "ms";
-
-    /// The timeout for a request that is not part of an upload. It allows for a block of 1 MiB at 35 KB/s.
-    pub const REQUEST_WAIT: Duration = Duration::from_secs(30), "ms";
-
-    /// The timeout for one request of an upload.
-    ///
-    /// 10 min is enough to send all in-flight parts at 42 KB/s, and S3 documents that completing an upload may take
-    /// several minutes. A stalled connection is closed sooner, after 30 s. The timeout cannot be much longer: a request
-    /// is signed once for all attempts, and S3 accepts a signature for 15 min.
-    pub const UPLOAD_WAIT: Duration = Duration::from_mins(10), "ms";
-
-    /// The number of retries of one request. After that, the core receives the error and tries again later. An attempt
-    /// that timed out is retried only once.
-    pub const RETRIES: usize = 2, "tries";
-
     /// The maximum length of an error text that is passed on, enough for a few lines of a message.
     pub const PROBLEM_BYTES_MAX: usize = 400, "bytes";
 }
 
-const _: () = assert!(
-    UPLOAD_WAIT.as_secs() < 15 * 60,
-    "the signature must still be valid for the first retry"
-);
 const _: () = assert!(PART_BYTES as u64 * 10_000 >= pyralog_log::limits::SEGMENT_BYTES_MAX);

@@ -72,7 +72,7 @@ impl ActiveUpload {
         if self.parts.is_none() {
             let begun = async {
                 let path = self.shared.location.path(&self.key)?;
-                self.shared.location.uploads().put_multipart(&path).await
+                self.shared.location.client().put_multipart(&path).await
             };
             let begun = begun.await.map_err(|failure| self.failed(Operation::Put, &failure))?;
             self.parts = Some(begun);
@@ -105,7 +105,7 @@ impl ActiveUpload {
         if self.parts.is_none() {
             let put = async {
                 let path = self.shared.location.path(&self.key)?;
-                self.shared.location.uploads().put(&path, PutPayload::from(bytes)).await
+                self.shared.location.client().put(&path, PutPayload::from(bytes)).await
             };
             put.await.map_err(|failure| self.failed(Operation::Finish, &failure))?;
         } else {

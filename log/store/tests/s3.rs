@@ -86,6 +86,9 @@ fn on_core<F: Future<Output = ()> + 'static>(
 #[test]
 fn a_deletion_that_is_denied_is_no_passing_trouble() {
     let endpoint = serve(|method, target| {
+        if method == "DELETE" {
+            return (403, String::new(), "<Error><Code>AccessDenied</Code></Error>");
+        }
         assert_eq!((method, target), ("POST", "/bucket?delete"));
         let body = "<DeleteResult><Error><Key>p/x</Key><Code>AccessDenied</Code>\
                     <Message>Access Denied</Message></Error></DeleteResult>";

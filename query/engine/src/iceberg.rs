@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use pyralog_client::{Permission, Scope};
 use pyralog_iceberg::limits::{LOCATION_BYTES_MAX, TABLES_MAX};
+use pyralog_objects::without_credentials;
 use serde::{Deserialize, Serialize};
 
 use crate::catalog::{Catalog, Change};
@@ -64,13 +65,16 @@ pub fn location_url(location: &str) -> Result<String, Failure> {
         !matches!(segment, "" | "." | "..")
             && !segment.contains(|it: char| it.is_control() || "%?#*[]{}\\".contains(it))
     };
-    if url.len() <= LOCATION_BYTES_MAX && path.is_some_and(|it| it.split('/').all(is_valid)) {
+    // A location is stored in the catalog and shown in status tables, so it must have no password.
+    let shown = without_credentials(location);
+    let is_plain = shown == location && path.is_some_and(|it| it.split('/').all(is_valid));
+    if url.len() <= LOCATION_BYTES_MAX && is_plain {
         return Ok(url);
     }
     let hint = format!(
-        "use an absolute path or a URL such as s3://bucket/prefix, of at most {LOCATION_BYTES_MAX} bytes and without `..`, wildcards or escapes"
+        "use an absolute path or a URL such as s3://bucket/prefix, of at most {LOCATION_BYTES_MAX} bytes and without `..`, wildcards, escapes or credentials"
     );
-    let text = format!("{location:.200} is not a valid location for Iceberg tables");
+    let text = format!("{shown:.200} is not a valid location for Iceberg tables");
     Err(Failure::usage(text).with_sqlstate("22023").hint(hint))
 }
 

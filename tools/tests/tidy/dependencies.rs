@@ -7,14 +7,15 @@ use crate::tree::{File, cargo_metadata, root, sources};
 
 /// The workspace packages that each package may depend on (the second table of the design document). Development
 /// dependencies are unrestricted, because a test may use anything.
-const ARROWS: [(&str, &[&str]); 37] = [
+const ARROWS: [(&str, &[&str]); 38] = [
     ("pyralog-tls", &[]),
     ("pyralog-runtime", &["pyralog-tls"]),
     ("pyralog-formats", &[]),
     ("pyralog-seq", &["pyralog-runtime", "pyralog-formats"]),
     ("pyralog-log", &["pyralog-runtime", "pyralog-formats"]),
     // The object store backend of `log::remote`. It sends its responses to the cores through the runtime's mesh.
-    ("pyralog-store", &["pyralog-log", "pyralog-runtime"]),
+    ("pyralog-store", &["pyralog-log", "pyralog-objects", "pyralog-runtime"]),
+    ("pyralog-objects", &["pyralog-formats"]),
     ("pyralog-wire", &["pyralog-formats"]),
     ("pyralog-state", &["pyralog-wire", "pyralog-formats"]),
     ("pyralog-client", &["pyralog-state", "pyralog-tls", "pyralog-wire", "pyralog-formats"]),
@@ -40,6 +41,7 @@ const ARROWS: [(&str, &[&str]); 37] = [
             "pyralog-formats",
             "pyralog-client",
             "pyralog-iceberg",
+            "pyralog-objects",
             "pyralog-text",
             "pyralog-schemas",
             "pyralog-search",
@@ -175,6 +177,7 @@ const GUARDED: [(&str, &str, &[&str]); 7] = [
             "pyralog-graph",
             "pyralog-http",
             "pyralog-network",
+            "pyralog-objects",
             "pyralog-python",
             "pyralog-query",
             "pyralog-routines",
@@ -201,7 +204,7 @@ const GUARDED: [(&str, &str, &[&str]); 7] = [
     (
         "object_store",
         "object_store",
-        &["pyralog-store", "pyralog-perf", "pyralog-engine", "pyralog-tables"],
+        &["pyralog-objects", "pyralog-store", "pyralog-perf", "pyralog-engine", "pyralog-tables"],
     ),
     ("axum", "axum", &["pyralog-http", "pyralog-network", "pyralog-query"]),
 ];

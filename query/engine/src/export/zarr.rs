@@ -12,6 +12,7 @@ use futures_util::future::try_join_all;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use object_store::path::Path as ObjectPath;
 use object_store::{ObjectStoreExt as _, PutMode, PutPayload};
+use pyralog_objects::check_conditional_writes;
 use pyralog_zarr::{ATTRIBUTES_2, NamedArray, StoreWriter, is_metadata};
 
 use super::staging::STAGING_PREFIX;
@@ -136,6 +137,7 @@ impl Export {
 
     /// Moves a store to its target in an object store. The metadata comes last, so that readers find only complete arrays.
     pub(super) async fn publish_objects(&self) -> Result<()> {
+        check_conditional_writes(&*self.store, &join(&self.encoded, CLAIM)?).await?;
         let claim = join(&self.finished, CLAIM)?;
         match self.store.put_opts(&claim, PutPayload::new(), PutMode::Create.into()).await {
             Err(object_store::Error::AlreadyExists { .. }) => return Err(occupied(CLAIM)),

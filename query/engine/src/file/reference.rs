@@ -12,6 +12,7 @@ use std::sync::Arc;
 use datafusion::execution::memory_pool::MemoryReservation;
 use datafusion::execution::runtime_env::RuntimeEnv;
 use object_store::path::Path as ObjectPath;
+use pyralog_objects::without_credentials;
 use pyralog_tensor::Tensor;
 use pyralog_tensor::safetensors::{self, PREFIX_BYTES};
 use rustix::fs::{CWD, Mode, OFlags, openat};
@@ -282,16 +283,18 @@ impl Read for HashingReader<'_> {
 /// # Errors
 /// Fails if it is neither.
 pub fn check_file_root(root: &str) -> Result<(), Failure> {
+    let shown = without_credentials(root);
     let is_valid = match root.split_once("://") {
         Some((scheme, rest)) => {
             !scheme.eq_ignore_ascii_case("file")
                 && rest.contains(|it| it != '/')
-                && !rest.contains(['?', '#'])
+                && !rest.contains('#')
+                && shown == root
         }
         None => root.starts_with('/'),
     };
     let text = format!(
-        "query.file_roots: {root:?} is neither an absolute path nor a URL such as s3://bucket/prefix"
+        "query.file_roots: {shown:?} is neither an absolute path nor a URL such as s3://bucket/prefix"
     );
     if is_valid { Ok(()) } else { Err(Failure::usage(text)) }
 }

@@ -107,6 +107,15 @@ impl Folder {
         }
     }
 
+    /// Checks that [`Self::write`] obeys [`PutMode::Create`], on which every commit depends. A local link always does.
+    pub(super) async fn check_conditional_writes(&self) -> Result<(), Failure> {
+        // No cleanup deletes a file with this name, so the test cannot fail because of another writer.
+        let probe = self.location.join(&format!("probe-{:016x}", random()?))?;
+        let FileLocation::Remote { store, path, .. } = probe else { return Ok(()) };
+        let checked = pyralog_objects::check_conditional_writes(&*store, &path).await;
+        checked.map_err(|error| self.failure("write to", "", error))
+    }
+
     /// Deletes a file if it exists.
     pub(super) async fn delete(&self, name: &str) -> Result<(), Failure> {
         match self.location.join(name)? {

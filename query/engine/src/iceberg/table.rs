@@ -34,6 +34,8 @@ pub struct IcebergTable {
     metadata: TableMetadata,
     /// The manifests of the current snapshot, once [`Self::load`] has read them.
     manifests: Vec<Manifest>,
+    /// Whether the store has passed the test of conditional writes.
+    is_store_checked: bool,
 }
 
 /// Returns whether a commit has failed because another process committed first. The table must then be loaded again.
@@ -70,14 +72,16 @@ impl IcebergTable {
             clock: session.client().await?.clone(),
             metadata: TableMetadata::new(url, ["", ""], 0),
             manifests: Vec::new(),
+            is_store_checked: false,
         })
     }
 
     /// Creates the first version, unless the location already has a table of the same source.
     ///
     /// # Errors
-    /// Fails if the location has any other table, or cannot be written.
+    /// Fails if the location has any other table, cannot be written, or lacks conditional writes.
     pub async fn create(&mut self, source_id: &str) -> Result<(), Failure> {
+        self.check_store().await?;
         if !self.folder.list("").await?.iter().any(|it| it.ends_with(".metadata.json")) {
             let uuid = u128::from(random()?) << 64 | u128::from(random()?);
             let location = self.metadata.location.clone();
@@ -88,6 +92,15 @@ impl IcebergTable {
         self.load_metadata().await.and_then(|()| self.check_source(source_id)).map_err(|failure| {
             failure.within("the location is in use").hint("choose an empty directory")
         })
+    }
+
+    /// Tests the store once. It must precede [`Self::publish`].
+    async fn check_store(&mut self) -> Result<(), Failure> {
+        if !self.is_store_checked {
+            self.folder.check_conditional_writes().await?;
+            self.is_store_checked = true;
+        }
+        Ok(())
     }
 
     /// Reads the current metadata file.
@@ -220,7 +233,8 @@ impl IcebergTable {
         position: &Position,
     ) -> Result<(), Failure> {
         let mut names = Vec::new();
-        let staged = match written {
+        let checked = self.check_store().await;
+        let staged = match written.and(checked) {
             Ok(()) => self.stage(&mut pending, (operation, position), &mut names).await,
             Err(failure) => Err(failure),
         };
@@ -340,6 +354,7 @@ impl IcebergTable {
     pub async fn clean(&mut self) -> Result<(), Failure> {
         let mut next = self.metadata.clone();
         if next.expire(self.cutoff_ms()) {
+            self.check_store().await?;
             next.advance(self.now_ms());
             self.publish(next).await?;
         }

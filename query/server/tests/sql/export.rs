@@ -484,3 +484,9 @@ fn a_map_keeps_the_keys_of_its_nulls() {
     local.csv("COPY (SELECT map(['a', 'b'], [1, NULL]) AS m) TO '@/m.json'");
     assert_eq!(fs::read_to_string(local.path("m.json")).unwrap(), "{\"m\":{\"a\":1,\"b\":null}}\n");
 }
+
+#[test]
+fn a_url_with_a_password_is_refused() {
+    let error = Local::new().csv("COPY (SELECT 1) TO 's3://key:hush@bucket/a.csv'");
+    assert!(error.contains("do not belong in the URL"), "{error}");
+}

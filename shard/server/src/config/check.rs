@@ -138,10 +138,10 @@ impl ServerConfig {
 
 impl TierConfig {
     fn validate(&self) -> Result<(), ConfigError> {
-        self.store.check().map_err(|error| ConfigError {
+        self.store.parsed_url().map_err(|problem| ConfigError {
             key: "tier.url",
-            value: format!("\"{}\"", self.store.url),
-            problem: error.to_string(),
+            value: format!("\"{}\"", pyralog_store::without_credentials(&self.store.url)),
+            problem,
         })?;
         let most = wire::MEMORY_BYTES_MAX;
         within("tier.cache_bytes", self.cache_bytes, TIER_CACHE_BYTES_MIN, most, "bytes")

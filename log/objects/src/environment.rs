@@ -37,6 +37,18 @@ const IGNORED_VARIABLES: [(&str, &str, &str); 8] = [
 
 const PROFILES: &str = "profiles are not supported; `aws configure export-credentials --format env` prints a profile's variables";
 
+/// Returns the providers' variables in the environment of this process.
+pub(crate) fn of_process() -> Vec<(String, String)> {
+    // On Azure hosts, `IDENTITY_ENDPOINT` holds the address of the managed identity service.
+    let prefixes = ["AWS_", "GOOGLE_", "AZURE_", "IDENTITY_ENDPOINT"];
+    let variables = std::env::vars_os().filter_map(|(name, value)| {
+        let name = name.into_string().ok()?;
+        let is_relevant = prefixes.iter().any(|prefix| name.starts_with(prefix));
+        is_relevant.then(|| (name, value.to_string_lossy().into_owned()))
+    });
+    variables.collect()
+}
+
 /// Returns the environment variables that are set, renamed to the names that the object store clients use. If two
 /// entries have the same meaning, the later one wins.
 pub(crate) fn variables(config: &StoreConfig) -> Vec<(String, String)> {
