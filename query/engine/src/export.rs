@@ -26,6 +26,7 @@ use object_store::path::Path as ObjectPath;
 use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt as _, WriteMultipart};
 
 use crate::bridge::{blocking, run_blocking};
+use crate::error::external;
 use crate::failure::Failure;
 use crate::file::{InsertTarget, format_extension};
 use crate::found::Tables;
@@ -51,6 +52,8 @@ enum Target {
     File,
     /// A directory, in which the files of an earlier `COPY` are replaced.
     Directory,
+    /// A directory that gets new partitions, and loses no file.
+    Partitions,
     /// The directory of an external table, which gets further files with this name. In it, `*` stands for a unique part.
     Table(String),
 }
@@ -139,7 +142,12 @@ impl Export {
         let is_directory = !copy.partition_by.is_empty()
             || format.zarr.is_none()
                 && (location.is_collection() || location.file_extension().is_none());
-        let target = if is_directory { Target::Directory } else { Target::File };
+        let is_added = !copy.partition_by.is_empty() && !format.overwrites;
+        let target = match (is_directory, is_added) {
+            (false, _) => Target::File,
+            (true, false) => Target::Directory,
+            (true, true) => Target::Partitions,
+        };
         let (export, staged) = Self::new(format, target, &location, state)?;
         copy.output_url = staged.get_url().to_string();
         columns::rename_repeated(copy)?;
@@ -201,7 +209,7 @@ impl Export {
     /// Changes the target if the query has succeeded, and removes the staged files in any case.
     pub(crate) async fn finish(mut self, has_succeeded: bool, session: &Session) -> Result<()> {
         if has_succeeded
-            && self.target == Target::Directory
+            && matches!(self.target, Target::Directory | Target::Partitions)
             && let Ok(Some(file)) = self.other_file().await
         {
             session.warn(format!(
@@ -216,14 +224,46 @@ impl Export {
         published
     }
 
-    /// Returns a file of the same format, but not from `COPY`, in one of the directories that get new files.
-    async fn other_file(&self) -> Result<Option<ObjectPath>> {
-        let mut directories = BTreeSet::from([self.location.clone()]);
+    /// Returns the directories of the target that get new files.
+    async fn new_directories(&self) -> Result<BTreeSet<ObjectPath>> {
+        let mut directories = BTreeSet::new();
         for file in self.list(&self.encoded).await? {
             let path = self.finished_path(&file)?;
             let partitions = relative(&path, &self.finished).rsplit_once('/').map_or("", |it| it.0);
             directories.insert(ObjectPath::parse(format!("{}/{partitions}", self.location))?);
         }
+        Ok(directories)
+    }
+
+    /// Fails if an earlier `COPY` has written files in, above or below a directory that gets new ones. Their rows would be lost or
+    /// repeated. Only an unpartitioned result replaces another one without `OVERWRITE`.
+    async fn check_earlier_exports(&self) -> Result<()> {
+        let is_whole = self.target == Target::Directory;
+        let (new, mut pending) = (self.new_directories().await?, vec![self.location.clone()]);
+        let is_affected = |path: &ObjectPath| {
+            path.filename().is_some_and(|name| name.contains('='))
+                && (is_whole
+                    || new.iter().any(|it| it.prefix_matches(path) || path.prefix_matches(it)))
+        };
+        while let Some(directory) = pending.pop() {
+            let found = self.store.list_with_delimiter(Some(&directory)).await?;
+            let is_replaced = is_whole && directory == self.location;
+            if !is_replaced
+                && found.objects.iter().any(|it| it.location.filename().is_some_and(is_exported))
+            {
+                let text = format!("/{directory} has the files of an earlier COPY");
+                let hint = "add the option OVERWRITE to delete all earlier exports in the target, or write to another directory";
+                return Err(external(Failure::usage(text).with_sqlstate("58P02").hint(hint)));
+            }
+            pending.extend(found.common_prefixes.into_iter().filter(is_affected));
+        }
+        Ok(())
+    }
+
+    /// Returns a file of the same format, but not from `COPY`, in one of the directories that get new files.
+    async fn other_file(&self) -> Result<Option<ObjectPath>> {
+        let mut directories = self.new_directories().await?;
+        directories.insert(self.location.clone());
         for directory in directories {
             let files = self.store.list_with_delimiter(Some(&directory)).await?.objects;
             let is_other =
@@ -244,6 +284,10 @@ impl Export {
             let Some(local) = self.local.take() else { return self.publish_objects().await };
             return Ok(blocking(move || local.publish_store()).await?);
         }
+        if matches!(self.target, Target::Directory | Target::Partitions) && !self.format.overwrites
+        {
+            self.check_earlier_exports().await?;
+        }
         let is_replaced_here = self.target == Target::Directory && self.local.is_none();
         let mut old = if is_replaced_here { self.list(&self.finished).await? } else { Vec::new() };
         old.retain(|file| is_exported(relative(&file.location, &self.finished)));
@@ -254,7 +298,7 @@ impl Export {
         }
         self.delete(&old).await?;
         let Some(local) = self.local.take() else { return Ok(()) };
-        let publish = if matches!(self.target, Target::Table(_)) {
+        let publish = if matches!(self.target, Target::Table(_) | Target::Partitions) {
             LocalStaging::append
         } else {
             LocalStaging::publish

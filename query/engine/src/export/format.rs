@@ -21,6 +21,8 @@ pub(crate) struct ExportFormat {
     pub(super) zarr: Option<StoreWriter>,
     /// Whether the statement uses the tables of a database, into which the file may be loaded again.
     pub(super) is_on_tables: bool,
+    /// Whether the option `OVERWRITE` allows the deletion of the partitions of earlier exports.
+    pub(super) overwrites: bool,
 }
 
 #[derive(Clone, Copy)]
@@ -80,8 +82,21 @@ impl ExportFormat {
             }
         }
         let zarr = (format == ZARR).then(|| zarr::writer(std::mem::take(&mut copy.options)));
-        Ok(Some(Self { extension: format, compression, zarr: zarr.transpose()?, is_on_tables }))
+        let overwrites = take_overwrite(&mut copy.options)?;
+        let zarr = zarr.transpose()?;
+        Ok(Some(Self { extension: format, compression, zarr, is_on_tables, overwrites }))
     }
+}
+
+/// Removes the option `OVERWRITE`, and returns whether it was there.
+fn take_overwrite(options: &mut Vec<(String, Value)>) -> Result<bool> {
+    let is_overwrite = |key: &str| key.to_lowercase().trim_start_matches("format.") == "overwrite";
+    let Some(at) = options.iter().position(|it| is_overwrite(&it.0)) else { return Ok(false) };
+    // `false` would promise to keep a file that is replaced.
+    if !options.remove(at).1.to_string().trim_matches('\'').eq_ignore_ascii_case("true") {
+        return plan_err!("the option OVERWRITE can only be true");
+    }
+    Ok(true)
 }
 
 /// Gives a codec of Parquet its usual level, which the writer requires.

@@ -7,11 +7,12 @@ use super::keyword;
 use crate::failure::Failure;
 
 /// The options that keep their value, each with the parser's name for it.
-const OPTIONS: [(&str, &str); 5] = [
+const OPTIONS: [(&str, &str); 6] = [
     ("compression", "compression"),
     ("delimiter", "delimiter"),
     ("header", "has_header"),
     ("null", "null_value"),
+    ("overwrite", "overwrite"),
     ("quote", "quote"),
 ];
 
@@ -67,12 +68,15 @@ fn clauses(options: &[TokenWithSpan]) -> Result<Vec<TokenWithSpan>, Failure> {
                     _ => values,
                 });
             }
-            ("header", [] | [_], Some((_, key))) => {
+            ("header" | "overwrite", [] | [_], Some((_, key))) => {
                 let value = values.first().map_or_else(|| "true".to_owned(), Token::to_string);
                 let value = match &*value.trim_matches('\'').to_lowercase() {
                     "true" | "on" | "1" => "true",
                     "false" | "off" | "0" => "false",
-                    _ => return Err(Failure::usage("the option HEADER is true or false")),
+                    _ => {
+                        let name = name.to_uppercase();
+                        return Err(Failure::usage(format!("the option {name} is true or false")));
+                    }
                 };
                 pairs.push([word(key), word(value)]);
             }
@@ -82,7 +86,7 @@ fn clauses(options: &[TokenWithSpan]) -> Result<Vec<TokenWithSpan>, Failure> {
             (_, [value], Some((_, key))) => pairs.push([word(key), value.clone()]),
             _ => {
                 return Err(Failure::usage(format!("COPY cannot use the option `{name}`")).hint(
-                    "give a value to FORMAT, HEADER, DELIMITER, NULL, QUOTE, COMPRESSION or PARTITION_BY",
+                    "give a value to FORMAT, HEADER, DELIMITER, NULL, QUOTE, COMPRESSION, OVERWRITE or PARTITION_BY",
                 ));
             }
         }

@@ -400,12 +400,36 @@ fn a_directory_loses_the_files_of_earlier_runs_and_no_others() {
             [(1, ""), (2, "PARTITIONED BY (k)"), (4, "PARTITIONED BY (k)"), (8, "")]
         {
             let rows = format!("(SELECT {n} AS n, 'k{n}' AS k)");
-            local.csv(&format!("COPY {rows} TO '{target}' STORED AS TSV {partitions}"));
+            let options = format!("STORED AS TSV {partitions} OPTIONS (overwrite true)");
+            local.csv(&format!("COPY {rows} TO '{target}' {options}"));
             let sum = local.csv(&format!("SELECT sum(n) AS n FROM '{target}/'"));
             assert_eq!(sum, format!("n\n{}\n", n + others), "{target}");
         }
     }
     assert_eq!(names(&local.path("own")).len(), 1);
+}
+
+#[test]
+fn partitions_of_earlier_runs_are_deleted_only_with_overwrite() {
+    let mut local = Local::new();
+    for target in ["@/d/", "memory:///d/"] {
+        for (n, key, options, is_refused, sum) in [
+            (1, "a", ", PARTITION_BY k", false, 1),
+            (2, "b", ", PARTITION_BY k", false, 3),
+            (4, "b", ", PARTITION_BY k", true, 3),
+            (8, "c", "", true, 3),
+            (16, "c", ", PARTITION_BY k, OVERWRITE", false, 16),
+            (32, "c", ", OVERWRITE true", false, 32),
+            (64, "c", "", false, 64),
+            (128, "c", ", PARTITION_BY k", true, 64),
+        ] {
+            let rows = format!("(SELECT {n} AS n, '{key}' AS k)");
+            let result = local.csv(&format!("COPY {rows} TO '{target}' (FORMAT csv{options})"));
+            assert_eq!(result.contains("earlier COPY"), is_refused, "{target} {n}: {result}");
+            let found = local.csv(&format!("SELECT sum(n) AS n FROM '{target}'"));
+            assert_eq!(found, format!("n\n{sum}\n"), "{target} {n}");
+        }
+    }
 }
 
 #[test]
