@@ -4,8 +4,8 @@
 //! [`Kind`] is the column type that follows from them, and [`Reader`] fills the columns that a query needs.
 //!
 //! The value of a field does not depend on which other fields a query reads. It is the value at the field's first
-//! occurrence, provided that the text up to the end of that value can be tokenized. Reading can therefore stop after the
-//! last required field, and a skipped value is validated only as far as needed to find its end.
+//! occurrence, provided that the text can be tokenized up to the next name or the end of the object. Reading can therefore
+//! stop after the last required field, and a skipped value is validated only as far as needed to find its end.
 
 mod column;
 mod cursor;

@@ -146,9 +146,27 @@ impl Column {
         }
     }
 
-    /// Appends the value at the cursor and advances past it. If the value is malformed, its valid prefix may be
-    /// appended.
-    pub(crate) fn push(&mut self, cursor: &mut Cursor<'_>) -> Result<(), ValueError> {
+    /// Appends the value of a field and advances past it. Appends no scalar that may be a fragment. The caller must have
+    /// checked that an object or a list is complete.
+    pub(crate) fn push_field(&mut self, cursor: &mut Cursor<'_>) -> Result<(), ValueError> {
+        match (cursor.peek(), self) {
+            (b'"', Self::Text(texts) | Self::Mixed(texts)) => {
+                let text = cursor.text()?;
+                cursor.check_field_end()?;
+                texts.append_value(text.decoded());
+                Ok(())
+            }
+            (b'"', column) => {
+                cursor.clone().field_value()?;
+                column.push_text(cursor)
+            }
+            (b'{' | b'[', column) => column.push_container(cursor),
+            (_, column) => column.push_token(cursor.field_value()?),
+        }
+    }
+
+    /// Appends an item of a list and advances past it.
+    fn push_item(&mut self, cursor: &mut Cursor<'_>) -> Result<(), ValueError> {
         match cursor.peek() {
             b'"' => self.push_text(cursor),
             b'{' | b'[' => self.push_container(cursor),
@@ -278,7 +296,7 @@ impl ObjectColumn {
             if part.len() > row {
                 cursor.raw()?;
             } else {
-                part.push(cursor)?;
+                part.push_field(cursor)?;
             }
         }
         Ok(())
@@ -305,7 +323,7 @@ impl ObjectColumn {
 impl ListColumn {
     fn push(&mut self, cursor: &mut Cursor<'_>) -> Result<(), ValueError> {
         let read = self.push_items(cursor);
-        self.close(true);
+        self.close(read.is_ok());
         read
     }
 
@@ -313,7 +331,7 @@ impl ListColumn {
         let mut is_first = true;
         cursor.take(b'[');
         while cursor.item(&mut is_first)? {
-            self.items.push(cursor)?;
+            self.items.push_item(cursor)?;
         }
         Ok(())
     }

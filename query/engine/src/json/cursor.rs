@@ -211,6 +211,23 @@ impl<'a> Cursor<'a> {
         self.raw().and_then(|token| if self.rest.is_empty() { Err(Malformed) } else { Ok(token) })
     }
 
+    /// Checks that the value of a field has just ended: the object ends, or the next name starts. Otherwise the value may be a
+    /// fragment, as in `{"n":1,200}`, or where another record follows a truncated one.
+    #[inline]
+    pub(crate) fn check_field_end(&self) -> Result<(), Malformed> {
+        match self.rest {
+            [b'}', ..] => Ok(()),
+            [b',', rest @ ..] if matches!(rest.trim_ascii_start(), [b'"' | b'}', ..]) => Ok(()),
+            _ => Err(Malformed),
+        }
+    }
+
+    /// Works like [`Cursor::raw`] for the value of a field, which must [end](Cursor::check_field_end).
+    pub(crate) fn field_value(&mut self) -> Result<&'a [u8], Malformed> {
+        let value = self.raw()?;
+        self.check_field_end().map(|()| value)
+    }
+
     /// Consumes the next value and returns its JSON text.
     pub(crate) fn raw(&mut self) -> Result<&'a [u8], Malformed> {
         let start = self.rest;

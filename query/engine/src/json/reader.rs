@@ -174,6 +174,10 @@ impl Pass {
         requested: &mut RequestedField,
         columns: &mut [Column],
     ) -> Result<(), ValueError> {
+        if matches!(cursor.peek(), b'{' | b'[') {
+            // Within a truncated container, the fields of the next record would pass for its own.
+            cursor.clone().field_value()?;
+        }
         let column = requested.column.filter(|column| columns[*column].len() <= self.row);
         if !requested.inner.fields.is_empty() && cursor.peek() == b'{' {
             if column.is_none() {
@@ -184,12 +188,13 @@ impl Pass {
         match column {
             Some(column) => {
                 for other in &requested.others {
-                    // The last column also gets the valid prefix of a malformed value.
-                    if columns[*other].push(&mut cursor.clone()) == Err(ValueError::TypeMismatch) {
+                    // The last column reports a malformed value.
+                    let pushed = columns[*other].push_field(&mut cursor.clone());
+                    if pushed == Err(ValueError::TypeMismatch) {
                         return Err(ValueError::TypeMismatch);
                     }
                 }
-                columns[column].push(cursor)?;
+                columns[column].push_field(cursor)?;
                 self.left -= 1 + requested.others.len();
             }
             None => {

@@ -197,3 +197,25 @@ fn a_part_of_an_object_is_read_without_the_rest() {
     assert_eq!(texts(&columns[0]), [json!("2"), Value::Null, Value::Null]);
     assert_eq!(texts(&columns[1]), [json!("1"), Value::Null, Value::Null]);
 }
+
+#[test]
+fn a_fragment_of_a_value_is_null() {
+    let whole = r#"{"id":1,"n":5,"s":"a","l":[1],"o":{"n":5}}"#;
+    let mut columns = columns_of(&observed([whole]), true);
+    columns.push((vec!["o".to_owned(), "n".to_owned()], Kind::Int));
+    for record in [
+        r#"{"id":2,"n":12{"id":3,"n":300}"#,
+        r#"{"id":2,"n":1,200}"#,
+        r#"{"id":2,"n":1 200}"#,
+        r#"{"id":2,"n":1,"#,
+        r#"{"id":2,"s":"Jo{"id":3,"s":"Ann"}"#,
+        r#"{"id":2,"s":"a "b" c"}"#,
+        r#"{"id":2,"l":[1,2,"#,
+        r#"{"id":2,"l":[1 2]}"#,
+        r#"{"id":2,"o":{"n":300,"id":3}"#,
+    ] {
+        for ((path, _), column) in columns.iter().zip(read(&columns, &[record.into()])) {
+            assert_eq!(column.null_count(), usize::from(path[0] != "id"), "{path:?} of {record}");
+        }
+    }
+}
