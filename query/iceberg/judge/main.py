@@ -46,14 +46,10 @@ def from_record(line: str) -> Row:
     return system | {"_time": datetime.fromisoformat(record["time"]), "_headers": headers} | dict(record["value"])
 
 
-def with_one_amount(row: Row) -> Row:
-    """Combine the columns of the field `amount`, whose type changes twice."""
-    text, number, integer = row.pop("amount_string", None), row.pop("amount_double", None), row["amount"]
-    amount = next(it for it in (text, number, integer) if it is not None)
-    if isinstance(amount, str) and amount != "unknown":
-        amount = json.loads(amount)
-    assert integer == (amount if isinstance(amount, int) or amount == integer else None), row
-    return row | {"amount": amount}
+def with_parsed_amount(row: Row) -> Row:
+    """Parse the numbers in the column `amount`, whose type changes to double and then to string."""
+    amount = row["amount"]
+    return row | {"amount": json.loads(amount) if isinstance(amount, str) and amount != "unknown" else amount}
 
 
 class Judge:
@@ -103,7 +99,7 @@ class Judge:
     def compare_log(self, what: str, location: str) -> None:
         expected = self.consume(Path(location).name)
         self.lake.wait_for_rows(Path(location).name, len(expected))
-        self.compare(what, location, expected, with_one_amount)
+        self.compare(what, location, expected, with_parsed_amount)
 
     def manual(self) -> None:
         replacements = {"/srv/lake": str(self.lake.root), "http://127.0.0.1:7490/iceberg": self.lake.catalog()}

@@ -1,6 +1,6 @@
 //! Schemas, and their evolution to hold the fields of a source.
 //!
-//! Iceberg can add columns and widen a few types. For any other change of type, the field gets an additional column. All columns are
+//! Iceberg can add columns and widen a few types. For any other change of type, the field gets a new column in place of the old one. All columns are
 //! optional, because older files lack the newer ones.
 
 use serde::{Deserialize, Serialize};
@@ -75,12 +75,12 @@ pub struct Schema {
     pub fields: Vec<Field>,
 }
 
-/// The treatment of the columns that no longer match the source.
+/// The treatment of the columns whose fields the source lacks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Evolution {
     /// They stay, because existing data files have values in them.
     KeepColumns,
-    /// They are dropped. The commit must replace all data files if there is such a column.
+    /// They are dropped.
     DropColumns,
 }
 
@@ -138,15 +138,6 @@ impl Type {
             other => other.clone(),
         }
     }
-
-    fn name(&self) -> &'static str {
-        match self {
-            Self::Decimal(..) => "decimal",
-            Self::Struct(_) => "struct",
-            Self::List(..) => "list",
-            _ => PRIMITIVES.iter().find(|it| it.0 == *self).map_or("", |it| it.1),
-        }
-    }
 }
 
 impl From<Type> for Value {
@@ -157,7 +148,7 @@ impl From<Type> for Value {
             Type::List(id, element) => {
                 json!({ "type": "list", "element-id": id, "element": element, "element-required": false })
             }
-            other => other.name().into(),
+            other => PRIMITIVES.iter().find(|it| it.0 == other).map_or("", |it| it.1).into(),
         }
     }
 }
@@ -184,6 +175,13 @@ impl TryFrom<Value> for Type {
 }
 
 impl Schema {
+    /// Returns whether a column or a nested field of an earlier schema has been dropped or replaced. All data files must then be
+    /// replaced too, because readers find values by the id of their column.
+    #[must_use]
+    pub fn lacks_column_of(&self, earlier: &Self) -> bool {
+        lacks_field(&self.fields, &earlier.fields)
+    }
+
     /// Returns columns that hold all values of the fields of a source. New columns get the ids after `last_id`.
     pub(crate) fn evolved(
         &self,
@@ -207,17 +205,41 @@ fn holds(column: &Field, field: &Field) -> bool {
     column.source() == field.name && column.data_type.accepts(&field.data_type)
 }
 
+fn lacks_field(fields: &[Field], earlier: &[Field]) -> bool {
+    earlier.iter().any(|old| {
+        let found = fields.iter().find(|it| it.id == old.id);
+        found.is_none_or(|new| {
+            lacks_field(nested_fields(&new.data_type), nested_fields(&old.data_type))
+        })
+    })
+}
+
+fn nested_fields(data_type: &Type) -> &[Field] {
+    match data_type {
+        Type::Struct(fields) => fields,
+        Type::List(_, element) => nested_fields(element),
+        _ => &[],
+    }
+}
+
 fn add_columns(columns: &mut Vec<Field>, source: &[Field], last_id: &mut u64) {
     for field in source {
-        if let Some(column) = columns.iter_mut().find(|column| holds(column, field)) {
-            column.data_type.widen(&field.data_type, last_id);
+        // A table of release 0.3 can have several columns for one field, of which only one has all values.
+        let is_own = |column: &Field| column.source() == field.name;
+        let first = columns.iter().position(is_own);
+        if let Some(at) = first
+            && columns.iter().all(|column| !is_own(column) || holds(column, field))
+        {
+            columns[at].data_type.widen(&field.data_type, last_id);
             continue;
         }
+        columns.retain(|column| !is_own(column));
         let name = column_name(columns, field);
         let doc = (name != field.name).then(|| format!("{SOURCE_PREFIX}{}", field.name));
         *last_id += 1;
         let (id, data_type) = (*last_id, field.data_type.with_new_ids(last_id));
-        columns.push(Field { id, name, required: false, data_type, doc });
+        let at = first.unwrap_or(columns.len());
+        columns.insert(at, Field { id, name, required: false, data_type, doc });
     }
 }
 
@@ -227,9 +249,6 @@ fn column_name(columns: &[Field], field: &Field) -> String {
         "_partition" => "_log_partition".to_owned(),
         name => name.replace('.', "_"),
     };
-    if columns.iter().any(|column| column.source() == field.name) {
-        name = format!("{name}_{}", field.data_type.name());
-    }
     let taken = columns.iter().map(|it| it.name.to_lowercase());
     let taken: Vec<_> = taken.chain(RESERVED.split(' ').map(str::to_owned)).collect();
     while name.is_empty() || taken.contains(&name.to_lowercase()) {

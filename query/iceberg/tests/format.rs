@@ -47,7 +47,7 @@ fn columns(table: &TableMetadata) -> String {
 }
 
 #[test]
-fn a_column_is_widened_or_gets_a_sibling() {
+fn a_column_is_widened_or_replaced() {
     let mut table = table();
     let mut evolve = |types: [Type; 2], mode| {
         let [a, b] = types;
@@ -57,13 +57,10 @@ fn a_column_is_widened_or_gets_a_sibling() {
     let keep = Evolution::KeepColumns;
     assert_eq!(evolve([Type::Int, Type::Decimal(5, 2)], keep), "1 a int, 2 b decimal(5, 2)");
     assert_eq!(evolve([Type::Long, Type::Decimal(9, 2)], keep), "1 a long, 2 b decimal(9, 2)");
+    assert_eq!(evolve([Type::Int, Type::Decimal(9, 3)], keep), "1 a long, 3 b decimal(9, 3)");
     assert_eq!(
-        evolve([Type::Int, Type::Decimal(9, 3)], keep),
-        "1 a long, 2 b decimal(9, 2), 3 b_decimal decimal(9, 3)"
-    );
-    assert_eq!(
-        evolve([Type::Double, Type::Decimal(9, 2)], Evolution::DropColumns),
-        "4 a double, 2 b decimal(9, 2)"
+        evolve([Type::Double, Type::Decimal(9, 3)], Evolution::DropColumns),
+        "4 a double, 3 b decimal(9, 3)"
     );
 }
 

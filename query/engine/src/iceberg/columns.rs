@@ -1,23 +1,19 @@
 //! Maps Arrow columns to the columns of an Iceberg table.
 //!
-//! The usual case copies no values. Only a field that has changed its type needs casts, to fill its older columns where possible.
+//! A column has the type of its field, or one to which Iceberg has widened it, so no conversion loses a value.
 
 use std::sync::Arc;
 
 use datafusion::arrow::array::{
-    Array as _, ArrayRef, AsArray as _, Int32Array, ListArray, RecordBatch, StructArray,
-    new_null_array,
+    Array as _, ArrayRef, AsArray as _, ListArray, RecordBatch, StructArray, new_null_array,
 };
-use datafusion::arrow::compute::kernels::cmp::distinct;
-use datafusion::arrow::compute::{
-    CastOptions, can_cast_types, cast, cast_with_options, is_not_null, is_null, nullif, take,
-};
+use datafusion::arrow::compute::{CastOptions, cast_with_options};
 use datafusion::arrow::datatypes::{DataType, Field as ArrowField, Fields, SchemaRef, TimeUnit};
 use datafusion::arrow::error::ArrowError;
 use datafusion::parquet::arrow::PARQUET_FIELD_ID_META_KEY;
 use pyralog_iceberg::{Field, Type};
 
-use crate::json::{Kind, OTHER};
+use crate::json::Kind;
 
 type Result<T> = std::result::Result<T, ArrowError>;
 
@@ -117,7 +113,7 @@ fn conform_fields(
     targets: &Fields,
 ) -> Result<Vec<ArrayRef>> {
     let arrays = columns.iter().zip(targets).map(|(column, target)| {
-        // The columns of a log are never renamed or dropped, so a name identifies one in a data file.
+        // All data files are replaced together with a column, so a name identifies one in a data file.
         let name = if origin == Origin::Source { column.source() } else { &column.name };
         match rows.column_by_name(name) {
             Some(values) => conform_values(origin, values, &column.data_type, target.data_type()),
@@ -136,13 +132,7 @@ fn conform_values(
     Ok(match (column, target, values.data_type()) {
         (Type::Struct(columns), DataType::Struct(targets), DataType::Struct(_)) => {
             let arrays = conform_fields(origin, values.as_struct(), columns, targets)?;
-            let objects = StructArray::try_new(targets.clone(), arrays, values.nulls().cloned())?;
-            match other_values(values.as_struct()) {
-                Some((name, others)) if columns.iter().all(|it| it.source() != name) => {
-                    nullif(&objects, &is_not_null(others)?)?
-                }
-                _ => Arc::new(objects),
-            }
+            Arc::new(StructArray::try_new(targets.clone(), arrays, values.nulls().cloned())?)
         }
         (Type::List(_, element), DataType::List(field), DataType::List(_) | DataType::Map(..)) => {
             let (offsets, items) = match values.as_map_opt() {
@@ -160,50 +150,12 @@ fn conform_values(
                 values.nulls().cloned(),
             )?)
         }
-        // The field has since had other shapes. Its values are then wrapped in lists of one element, or in the field `_other`.
-        (.., DataType::List(_)) => {
-            let lists = values.as_list::<i32>();
-            let only = |row| {
-                (lists.is_valid(row) && lists.value_length(row) == 1).then(|| lists.offsets()[row])
-            };
-            let items =
-                take(lists.values(), &(0..lists.len()).map(only).collect::<Int32Array>(), None)?;
-            conform_values(origin, &items, column, target)?
-        }
-        (.., DataType::Struct(_)) if let Some((_, others)) = other_values(values.as_struct()) => {
-            conform_values(origin, &nullif(others, &is_null(values)?)?, column, target)?
-        }
+        // The shapes differ only if the field has had no values since the log lost those that gave the column its type.
         (.., own) if own.is_nested() || target.is_nested() => new_null_array(target, values.len()),
-        (.., own) if column.accepts(&source_type(own)) => cast_with_options(
+        _ => cast_with_options(
             values,
             target,
             &CastOptions { safe: false, ..CastOptions::default() },
         )?,
-        _ => convert_exactly(values, target)?,
     })
-}
-
-/// Returns the name and the values of the field in which a struct has the JSON values that are not objects.
-fn other_values(values: &StructArray) -> Option<(&str, &ArrayRef)> {
-    let last = values.fields().last().filter(|it| it.name().trim_end_matches('_') == OTHER)?;
-    Some((last.name(), values.columns().last()?))
-}
-
-/// Converts values to the type of an older column. A value that this type cannot represent becomes null.
-fn convert_exactly(values: &ArrayRef, target: &DataType) -> Result<ArrayRef> {
-    let own = values.data_type();
-    // Arrow would cast between numbers and booleans, and between numbers and their bytes.
-    let is_text = |it: &DataType| it.is_string() || it.is_binary();
-    let is_related = own.is_string()
-        || target.is_string()
-        || own.is_numeric() && target.is_numeric()
-        || is_text(own) && is_text(target);
-    if !is_related || !can_cast_types(own, target) || !can_cast_types(target, own) {
-        return Ok(new_null_array(target, values.len()));
-    }
-    let converted = cast(values, target)?;
-    if own.is_string() && target.is_floating() {
-        return Ok(converted); // One double has many spellings.
-    }
-    nullif(&converted, &distinct(&cast(&converted, own)?, values)?)
 }

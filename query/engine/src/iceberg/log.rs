@@ -4,7 +4,8 @@
 //! that the log has lost, merges small files, and appends the new records. The append is last, because the frequent appends of one
 //! query server would otherwise always win against a slow rewrite by another.
 //!
-//! Each record is parsed once for the schema and once for its columns. Rewrites read the Parquet files instead of the log.
+//! Each record is parsed once for the schema and once for its columns. These rewrites read the Parquet files instead of the log. Only a
+//! change of type exports the earlier records again, in a further commit before the append.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -79,6 +80,14 @@ impl LogExport {
         let ranges = (0..).zip(&self.0.snapshot).map(|(partition, offsets)| {
             let start = offsets.start.max(entry(&position.offsets, partition));
             PartitionRange::new(partition, start..offsets.end.max(start))
+        });
+        ranges.collect()
+    }
+
+    fn ranges_before(&self, position: &Position) -> Vec<PartitionRange> {
+        let ranges = (0..).zip(&self.0.snapshot).map(|(partition, offsets)| {
+            let end = offsets.start.max(entry(&position.offsets, partition));
+            PartitionRange::new(partition, offsets.start..end)
         });
         ranges.collect()
     }
@@ -201,21 +210,36 @@ impl LogExport {
         let (fields, columns): (Vec<_>, Vec<_>) = typed.unzip();
         let mut pending =
             PendingCommit::new(table, LOG_FILE_BYTES).with_fields(&fields, Evolution::KeepColumns);
+        if pending.metadata.schema().lacks_column_of(table.metadata().schema()) {
+            for file in table.files() {
+                pending.remove(file);
+            }
+            let written = self.write(&mut pending, &columns, self.ranges_before(&position)).await;
+            table.commit(pending, written, Operation::Overwrite, &position).await?;
+            pending = PendingCommit::new(table, LOG_FILE_BYTES);
+        }
         let ranges = self.ranges_after(&position);
         position.offsets = ranges.iter().map(|it| it.offsets.end.get()).collect();
-        let written = async {
-            for range in ranges.into_iter().filter(|it| it.len() > 0) {
-                let (partition, mut batches) =
-                    (range.partition.get(), RetainedScan::new(&self.0, columns.clone(), range));
-                while let Some(rows) = batches.next().await? {
-                    write_rows(&mut pending, Origin::Source, partition, &rows).await?;
-                }
-                pending.close_file().await?;
-            }
-            Ok::<_, Failure>(())
-        };
-        let written = self.confirm(written.await).await;
+        let written = self.write(&mut pending, &columns, ranges).await;
         table.commit(pending, written, Operation::Append, &position).await
+    }
+
+    /// Writes records of the log to new data files.
+    async fn write(
+        &self,
+        pending: &mut PendingCommit,
+        columns: &[TableColumn],
+        ranges: Vec<PartitionRange>,
+    ) -> Result<(), Failure> {
+        for range in ranges.into_iter().filter(|it| it.len() > 0) {
+            let partition = range.partition.get();
+            let mut batches = RetainedScan::new(&self.0, columns.to_vec(), range);
+            while let Some(rows) = batches.next().await? {
+                write_rows(pending, Origin::Source, partition, &rows).await?;
+            }
+            pending.close_file().await?;
+        }
+        self.confirm(Ok(())).await
     }
 
     /// Returns a schema that holds all records of the snapshot that the log still has.

@@ -201,28 +201,37 @@ fn old_and_new_records_are_exported_once() {
 }
 
 #[test]
-fn a_change_of_type_adds_a_column_and_survives_merges() {
+fn a_column_keeps_all_values_through_changes_of_type_and_merges() {
     let lake = Lake::new();
     lake.shop.served.fill("a", 1, []);
     lake.create("a", "");
-    let records = [
-        (json!({"n": 1, "late": null, "o": {"x": 1}}), json!({"n": 1, "o": {"x": 1}})),
-        (json!({"n": 2.5, "late": 7}), json!({"n_double": 2.5, "late": 7})),
-        (json!({"n": 3, "o": {"y": [1]}}), json!({"n": 3, "n_double": 3.0, "o": {"y": [1]}})),
-        (json!({"n": "x", "o": 5}), json!({"n_string": "x", "o": {"_other": 5}})),
-        (json!({"n": 4}), json!({"n": 4, "n_double": 4.0, "n_string": "4"})),
-        (json!({"o": {"y": [1, 1.5]}}), json!({"o": {"y": [1, null], "y_list": [1.0, 1.5]}})),
-        (json!({"N": true, "a.b": 1}), json!({"N_": true, "a_b": 1})),
-        (json!([1]), json!({"value": "[1]"})),
-    ];
-    for (record, _) in &records {
-        lake.shop.served.fill("a", 1, [&*record.to_string()]);
+    let add = |record: &str| {
+        lake.shop.served.fill("a", 1, [record]);
         lake.refresh();
+        lake.fields()
+    };
+    assert_eq!(add(r#"{"n": 1, "late": null, "o": {"x": 1}}"#), json!([{"n": 1, "o": {"x": 1}}]));
+    assert_eq!(add(r#"{"n": 2.5}"#), json!([{"n": 1.0, "o": {"x": 1}}, {"n": 2.5}]));
+    let nested = json!([{"n": 1.0, "o": {"x": 1.0}}, {"n": 2.5}, {"o": {"x": 0.5}}]);
+    assert_eq!(add(r#"{"o": {"x": 0.5}}"#), nested);
+    for record in [r#"{"n": "x", "o": 5}"#, r#"{"late": 7}"#, r#"{"N": true, "a.b": 1}"#, "[1]"] {
+        add(record);
     }
-    let expected: Value = records.into_iter().map(|it| it.1).collect();
-    assert_eq!((lake.fields(), lake.snapshot().totals()[0]), (expected.clone(), 8));
-    lake.refresh();
-    assert_eq!((lake.fields(), lake.snapshot().totals()[0]), (expected, 1));
+    let mut expected = vec![
+        json!({"n": "1", "o": {"x": 1.0}}),
+        json!({"n": "2.5"}),
+        json!({"o": {"x": 0.5}}),
+        json!({"n": "x", "o": {"_other": 5}}),
+        json!({"late": 7}),
+        json!({"N_": true, "a_b": 1}),
+        json!({"value": "[1]"}),
+    ];
+    assert_eq!(lake.fields(), json!(expected));
+    for _ in 0..8 {
+        expected.push(json!({"late": 8, "value": r#"{"late":8}"#}));
+        assert_eq!(add(r#"{"late":8}"#), json!(expected));
+    }
+    assert!(lake.snapshot().totals()[0] < 8);
 }
 
 #[test]
@@ -237,9 +246,9 @@ fn a_nested_column_keeps_getting_its_values_after_a_record_of_another_shape() {
     );
     lake.refresh();
     let expected = json!([
-        {"l": ["a"], "o": {"x": 1}},
-        {"l": [null], "l_list": [{"k": 1}], "o_list": [{"_other": 1}]},
-        {"l": ["b"], "o": {"x": 3}, "l_list": [{"_other": "b"}], "o_list": [{"x": 3}]},
+        {"l": [{"_other": "a"}], "o": [{"x": 1}]},
+        {"l": [{"k": 1}], "o": [{"_other": 1}]},
+        {"l": [{"_other": "b"}], "o": [{"x": 3}]},
     ]);
     assert_eq!(lake.fields(), expected);
 }
