@@ -25,7 +25,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use datafusion::common::Result;
+use datafusion::common::{Result, plan_err};
 use datafusion::datasource::TableProvider;
 use datafusion::execution::SessionState;
 use datafusion::execution::runtime_env::RuntimeEnv;
@@ -94,17 +94,37 @@ pub(crate) fn is_file(name: &str, statement: &Statement) -> bool {
         || is_text && (name.contains('*') || Path::new(name).exists())
 }
 
+/// Returns whether the name of a file ends with a format of tables.
+fn is_table(file: &FileLocation) -> bool {
+    let extension = format_extension(&file.to_string());
+    extension != "txt" && (TEXT.contains(&&*extension) || BINARY.contains(&&*extension))
+}
+
+/// Fails if a file that the table `name` would omit is likely to have rows.
+async fn check_omitted(name: &str, omitted: &[FileLocation]) -> Result<()> {
+    for file in omitted {
+        let path = file.to_string();
+        let file_name = path.rsplit('/').next().unwrap_or_default();
+        // Numbered files, such as `part-0` and `app.json.1`, are data too.
+        let is_data = is_table(file)
+            || matches!(&*format_extension(file_name), "avro" | "orc")
+            || file_name.contains(char::is_numeric);
+        if is_data && !file_name.starts_with(['_', '.']) && file.size().await? != Some(0) {
+            return plan_err!(
+                "{name} has files of several formats, such as {path}\nselect the files with a pattern, such as *.parquet or *.json*"
+            );
+        }
+    }
+    Ok(())
+}
+
 impl Files {
     /// Finds the files that a path, URL, directory or pattern refers to, sorted by name.
     ///
     /// # Errors
-    /// Fails if there is no such file, or if the directory cannot be listed.
+    /// Fails if there is no such file, or if the directory cannot be listed or has files that are not tables.
     pub(crate) async fn find(name: &str, runtime: &RuntimeEnv, warnings: Warnings) -> Result<Self> {
         let mut locations = location::find(name, runtime, &warnings).await?;
-        let is_table = |file: &FileLocation| {
-            let extension = format_extension(&file.to_string());
-            extension != "txt" && (TEXT.contains(&&*extension) || BINARY.contains(&&*extension))
-        };
         // A directory of tables can also contain other files, such as a README.
         if !is_pattern(name) && locations.iter().any(is_table) {
             let has_binary =
@@ -112,14 +132,8 @@ impl Files {
             let may_be_parquet =
                 |it: &FileLocation| has_binary && extension(&it.to_string()).is_empty();
             let others = locations.extract_if(.., |it| !is_table(it) && !may_be_parquet(it));
-            let others: Vec<_> = others.map(|it| it.to_string()).collect();
-            // Numbered files, such as `part-0` and `app.json.1`, are likely to be data.
-            let is_numbered =
-                |it: &&String| it.rsplit('/').take(1).any(|it| it.contains(char::is_numeric));
-            let warning = others.iter().find(is_numbered).map(|it| {
-                format!("{it} is not read, because its name does not end with a format; a pattern with * reads it")
-            });
-            warnings.change(|all| all.extend(warning));
+            let others: Vec<_> = others.collect();
+            check_omitted(name, &others).await?;
         }
         let first = locations.first().map(ToString::to_string).unwrap_or_default();
         if extension(&first) == "parquet" && !is_pattern(name) {

@@ -20,12 +20,12 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt as _};
 
 use super::location::{FileLocation, is_pattern};
-use super::{BINARY, extension};
+use super::{BINARY, check_omitted, extension};
 use crate::mixed::Classes;
 use crate::rules::{in_zone, map_parts, without_jsonb};
 use crate::stores::is_url;
 
-/// Returns the table of the files that have the format of the first Parquet or Arrow file, if there is one.
+/// Returns the table if there is a Parquet or Arrow file. All files with rows must then have its format.
 pub(super) async fn table(
     name: &str,
     files: &[FileLocation],
@@ -33,6 +33,9 @@ pub(super) async fn table(
 ) -> Result<Option<Arc<dyn TableProvider>>> {
     let formats: Vec<_> = stream::iter(files).then(format_of).collect().await;
     let Some(&format) = formats.iter().flatten().next() else { return Ok(None) };
+    let others = files.iter().zip(&formats).filter(|it| *it.1 != Some(format));
+    let others: Vec<_> = others.map(|it| it.0.clone()).collect();
+    check_omitted(name, &others).await?;
     let files = files.iter().zip(formats).filter(|it| it.1 == Some(format));
     let files: Vec<_> = files.map(|it| it.0).collect();
     let listing = Listing::new(name, &files, state).await?;

@@ -494,6 +494,20 @@ fn a_file_without_an_extension_is_not_omitted_silently() {
     for name in ["j/README", "j/app.json", "j/app.json.1"] {
         local.write(name, "{\"n\":1}");
     }
-    assert_eq!(local.csv("SELECT sum(n) AS n FROM '@/j/'"), "n\n1\n");
-    assert!(local.warnings().contains("app.json.1 is not read"));
+    assert!(local.csv("SELECT sum(n) AS n FROM '@/j/'").contains("app.json.1"));
+    assert_eq!(local.csv("SELECT sum(n) AS n FROM '@/j/*.json*'"), "n\n2\n");
+}
+
+#[test]
+fn a_directory_with_several_formats_is_an_error() {
+    for other in ["b.csv", "b.jsonl.gz", "b.arrow", "b.orc", "k=1/b.json", "part-0"] {
+        let mut local = Local::new();
+        local.csv("COPY (SELECT 1 AS n) TO '@/d/a.parquet'");
+        fs::create_dir(local.path("d/k=1")).unwrap();
+        local.write("d/_manifest.json", "{}");
+        assert_eq!(local.csv("SELECT n FROM '@/d/'"), "n\n1\n");
+        local.write(&format!("d/{other}"), "n\n2\n");
+        assert!(local.csv("SELECT n FROM '@/d/'").contains("several formats"), "{other}");
+        assert_eq!(local.csv("SELECT n FROM '@/d/*.parquet'"), "n\n1\n");
+    }
 }
