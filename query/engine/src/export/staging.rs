@@ -66,9 +66,12 @@ impl LocalStaging {
     pub(super) fn append(self) -> io::Result<()> {
         let append = || {
             let [_, finished] = self.paths();
-            fs::create_dir_all(&self.target)?;
             let new = sync_files(&finished)?;
-            self.move_in(&finished, &new)?;
+            // A new directory appears with all its files at once.
+            if self.target.exists() || fs::rename(&finished, &self.target).is_err() {
+                fs::create_dir_all(&self.target)?;
+                self.move_in(&finished, &new)?;
+            }
             self.sync_directories(&new)?;
             open(self.directory.parent().unwrap_or(&self.target))?.sync_all()
         };
