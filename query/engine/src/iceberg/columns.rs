@@ -150,7 +150,7 @@ fn conform_values(
                 values.nulls().cloned(),
             )?)
         }
-        // The shapes differ only if the field has had no values since the log lost those that gave the column its type.
+        // The shapes differ only if the field has no type of its own, because it has only nulls in the log.
         (.., own) if own.is_nested() || target.is_nested() => new_null_array(target, values.len()),
         _ => cast_with_options(
             values,

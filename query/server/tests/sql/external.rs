@@ -242,12 +242,11 @@ fn years_and_months_are_ordered_among_dates() {
 #[test]
 fn json_files_with_other_extensions_are_not_omitted_silently() {
     let mut local = Local::new();
-    local.csv(
-        "COPY (SELECT 1 AS n) TO '@/d/a.json'; COPY (SELECT 2 AS n) TO '@/d/b.jsonl'; COPY (SELECT 3 AS n) TO '@/d/c.ndjson';
+    let found = local.csv(
+        "COPY (SELECT 1 AS n) TO '@/d/a.json'; COPY (SELECT 2 AS n) TO '@/d/b.jsonl';
          CREATE EXTERNAL TABLE t STORED AS JSON LOCATION '@/d/'; SELECT * FROM t",
     );
-    let found = local.warnings();
-    assert!(found.contains("b.jsonl is not read") && found.contains("c.ndjson is not"), "{found}");
+    assert!(found.starts_with("error") && found.contains("b.jsonl"), "{found}");
 }
 
 #[test]

@@ -101,6 +101,11 @@ async fn check_omitted(
         {
             let reason = match path.rsplit('/').skip(1).all(|it| it.contains('=')) {
                 _ if is_outside => "it is not in the directory of a partition".to_owned(),
+                true if is_of_format && pattern.is_none() => {
+                    return exec_err!(
+                        "the table would omit {name}, because it ends differently from .{format}\nselect the files with a pattern, or query the directory as a path in single quotes"
+                    );
+                }
                 true => format!(
                     "its name does not match {}",
                     url.get_glob().as_ref().map_or("", |it| it.as_str())
