@@ -137,8 +137,7 @@ impl Files {
         }
         let first = locations.first().map(ToString::to_string).unwrap_or_default();
         if extension(&first) == "parquet" && !is_pattern(name) {
-            let delta = location::delta_warning(name, runtime).await;
-            warnings.change(|all| all.extend(delta));
+            location::refuse_delta_table(name, runtime).await?;
         }
         let directory = first.rsplit('/').nth(1).filter(|it| !name.contains(it));
         if let Some((column, _)) = directory.and_then(|it| it.split_once('=')) {

@@ -34,7 +34,7 @@ use futures_util::TryStreamExt as _;
 use object_store::ObjectMeta;
 
 use super::layout::Layout;
-use super::location::delta_warning;
+use super::location::refuse_delta_table;
 use crate::function::bind;
 use crate::stores::is_url;
 use columns::Columns;
@@ -74,16 +74,17 @@ impl TableProviderFactory for ExternalTables {
         command: &CreateExternalTable,
     ) -> Result<Arc<dyn TableProvider>> {
         let (declared, command) = (command.schema.fields(), &with_inferred_columns(command));
-        let delta = delta_warning(&command.locations[0], state.runtime_env()).await;
+        for location in &command.locations {
+            refuse_delta_table(location, state.runtime_env()).await?;
+        }
         let locations: Vec<_> = command.locations.iter().flat_map(ListingTableUrl::parse).collect();
         let state = &*without_hidden_files(state, &locations)?;
         let created = create_uncorrected(state, command).await?;
         let Some(table) = created.downcast_ref::<ListingTable>() else { return Ok(created) };
         let layout = text_layout(table, command, state)?;
-        let Columns { stored, mut partitions, mut warnings } =
+        let Columns { stored, mut partitions, warnings } =
             Columns::of(table, command, layout.as_ref(), state).await?;
         let layout = layout.map(|it| Layout { columns: stored.clone().into(), ..it });
-        warnings.extend(delta);
         for column in partitions.iter_mut().filter(|_| command.schema.fields().is_empty()) {
             declared.find(column.name()).into_iter().for_each(|it| column.clone_from(it.1));
         }

@@ -259,14 +259,19 @@ pub(super) async fn find(
     Ok(found)
 }
 
-/// Returns a warning if a name is the directory of a Delta Lake table.
-pub(super) async fn delta_warning(name: &str, runtime: &RuntimeEnv) -> Option<String> {
+/// Fails if a name is the directory of a Delta Lake table, whose files include deleted and replaced rows.
+pub(super) async fn refuse_delta_table(name: &str, runtime: &RuntimeEnv) -> Result<()> {
     let directory = FileLocation::named(name, runtime)
         .ok()
-        .filter(|_| name.ends_with('/') || !BINARY.contains(&&*extension(name)))?;
-    directory.directories().await.ok()?.iter().any(|it| it == "_delta_log").then(|| {
-        format!("{name}: `_delta_log` is not read, so the result includes the rows that Delta Lake has deleted or replaced")
-    })
+        .filter(|_| name.ends_with('/') || !BINARY.contains(&&*extension(name)));
+    let Some(directory) = directory else { return Ok(()) };
+    // The name may be that of a file, which cannot be listed.
+    if directory.directories().await.is_ok_and(|all| all.iter().any(|it| it == "_delta_log")) {
+        return exec_err!(
+            "{name} has a `_delta_log`, and Delta Lake tables are not supported\na pattern such as *.parquet reads the files, including their deleted and replaced rows"
+        );
+    }
+    Ok(())
 }
 
 /// Calls `skip` if it omits a subdirectory.

@@ -7,7 +7,7 @@ use chrono::{DateTime, NaiveTime};
 use datafusion::arrow::array::timezone::Tz;
 use datafusion::arrow::datatypes::DataType;
 use datafusion::common::tree_node::{TreeNode as _, TreeNodeRecursion};
-use datafusion::common::{Result, ScalarValue, plan_err};
+use datafusion::common::{Result, ScalarValue, not_impl_err, plan_err};
 use datafusion::datasource::{MemTable, source_as_provider};
 use datafusion::logical_expr::utils::merge_schema;
 use datafusion::logical_expr::{
@@ -43,13 +43,14 @@ const UNORDERED: &str = "the ORDER BY of a joined subquery does not order an agg
 const PAGES: &str = "OFFSET skips rows that have no fixed order, so pages can overlap or miss rows: add an ORDER BY";
 const NUMBERS_AS_TEXT: &str = "a UNION, CASE or ifnull has both text and numbers, so the numbers become text, and 9 sorts after 100: cast one to the type of the other";
 const POSITIONS: &str = "UNION matches the columns of `*` by position, but its inputs have them in different orders: write UNION BY NAME";
-const UNENFORCED: &str = "a temporary table does not enforce PRIMARY KEY or UNIQUE";
 
 /// The operators of a statement that its plan no longer shows.
 #[derive(Default)]
 pub(super) struct Pitfalls<'a> {
     parameters: &'a [ScalarValue],
     has_caret: bool,
+    /// A clause that the plan would ignore.
+    ignored_clause: Option<&'static str>,
     /// The most operands of one set operation that select `*`.
     wildcards: usize,
     has_spaceship: bool,
@@ -67,7 +68,7 @@ fn ignored_clause(statement: &Statement) -> Option<&'static str> {
     let ast::Statement::CreateTable(table) = &**statement else { return None };
     let mut options = table.columns.iter().flat_map(|it| &it.options);
     let has_key = options.any(|it| matches!(it.option, PrimaryKey(_) | Unique(_)));
-    (has_key || !table.constraints.is_empty()).then_some(UNENFORCED)
+    (has_key || !table.constraints.is_empty()).then_some("PRIMARY KEY, UNIQUE or FOREIGN KEY")
 }
 
 /// Returns whether a subquery has an `ORDER BY` that no limit depends on.
@@ -159,7 +160,7 @@ impl<'a> Pitfalls<'a> {
     ) -> Self {
         let mut found = Self { parameters, zone, ..Self::default() };
         visit(statement, &mut found);
-        found.warnings.extend(ignored_clause(statement));
+        found.ignored_clause = ignored_clause(statement);
         found
     }
 
@@ -194,7 +195,13 @@ impl<'a> Pitfalls<'a> {
     ///
     /// # Errors
     /// Fails if rows are sorted by the equality of embeddings in ascending order. Only a search for the nearest rows has that form.
+    /// Also fails if a temporary table has a key.
     pub(super) fn check(&self, plan: &LogicalPlan, warn: impl Fn(String)) -> Result<()> {
+        if let Some(clause) = self.ignored_clause {
+            return not_impl_err!(
+                "a temporary table cannot enforce {clause}\nomit the constraint, or create the table in a database"
+            );
+        }
         self.warnings.iter().for_each(|it| warn((*it).to_owned()));
         if let LogicalPlan::Dml(change) = plan
             && source_as_provider(&change.target).is_ok_and(|it| it.is::<MemTable>())

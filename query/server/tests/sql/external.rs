@@ -387,15 +387,27 @@ fn inferred_columns_keep_all_values() {
 }
 
 #[test]
+fn a_delta_lake_table_is_refused() {
+    let mut local = Local::new();
+    local
+        .csv("COPY (SELECT 1 AS n) TO '@/d/a.parquet'; COPY (SELECT 1) TO '@/d/_delta_log/0.json'");
+    for sql in
+        ["FROM '@/d/'", "FROM '@/d'", "CREATE EXTERNAL TABLE t STORED AS PARQUET LOCATION '@/d/'"]
+    {
+        let found = local.csv(sql);
+        assert!(found.starts_with("error: ") && found.contains("_delta_log"), "{sql}: {found}");
+    }
+    assert_eq!(local.csv("SELECT n FROM '@/d/*.parquet'"), "n\n1\n");
+}
+
+#[test]
 fn other_layouts_are_reported() {
     for (script, message) in [
-        ("FROM '@/d/'", "_delta_log"),
         ("COPY (FROM '@/d/') TO '@/d/' STORED AS PARQUET", "a.parquet remains"),
         (
             "CREATE EXTERNAL TABLE t (typo INT) STORED AS PARQUET LOCATION '@/d/'; FROM t",
             "no file had the column `typo`",
         ),
-        ("CREATE EXTERNAL TABLE t STORED AS PARQUET LOCATION '@/d/'; FROM t", "_delta_log"),
         ("CREATE EXTERNAL TABLE t STORED AS CSV LOCATION '@/*.csv'; FROM t", "different headers"),
         (
             "CREATE EXTERNAL TABLE t (s TEXT) STORED AS CSV LOCATION 'memory:///d/?.csv'",
@@ -403,7 +415,7 @@ fn other_layouts_are_reported() {
         ),
     ] {
         let mut local = Local::new();
-        local.csv("COPY (SELECT 1) TO '@/d/a.parquet'; COPY (SELECT 1) TO '@/d/_delta_log/0.json'");
+        local.csv("COPY (SELECT 1) TO '@/d/a.parquet'");
         local.write("a.csv", "ann\nbob\n");
         local.write("b.csv", "cy\ndan\n");
         let found = local.csv(script) + &local.warnings();

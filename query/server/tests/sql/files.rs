@@ -237,10 +237,13 @@ fn a_doubtful_column_or_row_is_kept_with_a_warning() {
 }
 
 #[test]
-fn a_clause_without_an_effect_causes_a_warning() {
+fn a_temporary_table_refuses_keys() {
     let mut local = Local::new();
-    local.csv("CREATE TABLE t (a INT PRIMARY KEY)");
-    assert!(local.warnings().contains("does not enforce"));
+    for columns in ["a INT PRIMARY KEY", "a INT UNIQUE", "a INT, b INT, PRIMARY KEY (a, b)"] {
+        let found = local.csv(&format!("CREATE TABLE t ({columns})"));
+        assert!(found.starts_with("error: ") && found.contains("cannot enforce"), "{found}");
+    }
+    assert!(local.csv("FROM t").starts_with("error: "));
 }
 
 #[test]
