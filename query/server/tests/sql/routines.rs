@@ -474,6 +474,32 @@ fn modules_have_versions_and_are_checked_before_they_are_stored() {
 }
 
 #[test]
+fn a_column_that_a_trigger_names_is_not_renamed_or_dropped() {
+    let module = |column: &str| {
+        format!(
+            "CREATE MODULE m AS $$ (deftrigger copy {{:on :t :when [:update]}} [{{:keys [cost]}} new]
+               (insert! :seen {{:was cost :is_now (:{column} new)}})) $$"
+        )
+    };
+    let shop = Shop::new(&format!(
+        "USE shop; CREATE TABLE t (id INT PRIMARY KEY, cost INT, price INT, pri INT);
+         CREATE TABLE seen (was INT, is_now INT); INSERT INTO t VALUES (1, 2, 3, 4); {}",
+        module("price")
+    ));
+    for change in ["RENAME COLUMN price TO amount", "DROP COLUMN price", "DROP COLUMN cost"] {
+        shop.check_error(&format!("ALTER TABLE t {change}"), "has a trigger on `t`");
+    }
+    shop.run(&format!(
+        "ALTER TABLE t DROP COLUMN pri;
+         BEGIN; DROP MODULE m; ALTER TABLE t RENAME COLUMN price TO amount; {}; COMMIT;
+         UPDATE t SET amount = 5",
+        module("amount")
+    ))
+    .unwrap();
+    shop.check("SELECT was, is_now FROM seen", "\n2,5\n");
+}
+
+#[test]
 fn triggers_commit_with_every_kind_of_change() {
     let shop = Shop::new(&format!("USE shop; {AUDITED}"));
     let file = shop.cache.path().join("rows.csv");

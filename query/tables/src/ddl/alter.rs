@@ -175,7 +175,26 @@ impl Ddl<'_> {
             Operation::DropClusteringKey => table.cluster_by.clear(),
             other => return Err(unsupported(format!("ALTER TABLE … {other}"))),
         }
+        self.check_triggers(old, &table)?;
         self.redefine(Some(old), table, &[])
+    }
+
+    /// Fails if the module of a trigger names a column that the table loses. The trigger would read `nil` instead.
+    fn check_triggers(&self, old: &Table, new: &Table) -> Result<()> {
+        let modules = &self.transaction.catalog.modules.all;
+        for (_, column) in old.visible().filter(|(_, it)| new.find_slot(it).is_none()) {
+            let mut used = old.triggers.iter().filter_map(|it| modules.get(&it.name.module));
+            if let Some(module) = used.find(|it| has_key(&it.source, column)) {
+                let text = format!(
+                    "the module `{}` has a trigger on `{}`, and names the column `{column}`",
+                    module.name, old.name
+                );
+                return Err(fail("2BP01", text).hint(
+                    "in one transaction, drop the module, alter the table and create the changed module",
+                ));
+            }
+        }
+        Ok(())
     }
 
     /// Changes a property of a column other than its type.
@@ -300,6 +319,14 @@ fn alterable(table: &Table, column: &str) -> Result<usize> {
     } else {
         Ok(slot)
     }
+}
+
+/// Returns whether Batuta source has a map key, either as a keyword or in the vector after `:keys`.
+fn has_key(source: &str, key: &str) -> bool {
+    let is_delimiter = |it: char| it.is_whitespace() || "()[]{},;\"'`~@".contains(it);
+    let mut vectors = source.split(":keys").skip(1).filter_map(|it| it.split(']').next());
+    source.split(is_delimiter).any(|word| word.strip_prefix(':') == Some(key))
+        || vectors.any(|it| it.split(is_delimiter).any(|word| word == key))
 }
 
 fn check_not_generated(table: &Table, slot: usize) -> Result<()> {
