@@ -34,7 +34,7 @@ fn show(session: &Session) -> Result<(), Failure> {
             .layers()
             .iter()
             .map(|(key, value, origin)| {
-                json!({ "key": key.name, "value": value.to_toml(), "origin": origin.to_string() })
+                json!({ "key": key.name, "value": value.redacted().to_toml(), "origin": origin.to_string() })
             })
             .collect();
         return output.document(&Value::Array(settings));
@@ -42,7 +42,9 @@ fn show(session: &Session) -> Result<(), Failure> {
     let rows: Vec<Vec<String>> = session
         .layers()
         .iter()
-        .map(|(key, value, origin)| vec![key.name.to_owned(), value.to_toml(), origin.to_string()])
+        .map(|(key, value, origin)| {
+            vec![key.name.to_owned(), value.redacted().to_toml(), origin.to_string()]
+        })
         .collect();
     output.table(&["KEY", "VALUE", "FROM"], &rows)
 }

@@ -1,6 +1,7 @@
 //! Opens the client of a store, and maps keys to its paths.
 
 use std::fmt;
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -8,7 +9,11 @@ use object_store::ObjectStore;
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use pyralog_objects::StoreConfig;
+use pyralog_runtime::file::blocking::make_private;
 use url::Url;
+
+/// The mode bit of a directory that all users share, such as `/tmp`.
+const STICKY: u32 = 0o1000;
 
 /// The reason why a store cannot be opened. The message includes a remedy.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -85,14 +90,8 @@ impl Location {
             }
             None => config.connect().map_err(failed)?,
         };
-        let is_open = |path: &&std::path::PathBuf| {
-            path.metadata().is_ok_and(|it| std::os::unix::fs::MetadataExt::mode(&it) & 0o007 != 0)
-        };
-        if let Some(path) = directory.as_ref().filter(is_open) {
-            let path = path.display();
-            tracing::warn!(
-                "all users of this machine can read the records in {path}: run `chmod 700` on it"
-            );
+        if let Some(message) = directory.as_deref().and_then(make_private) {
+            tracing::warn!("{message}");
         }
         for text in config.warnings() {
             tracing::warn!(url = config.url, "{text}");
@@ -148,6 +147,11 @@ fn directory_of(url: &Url) -> Result<PathBuf, OpenError> {
     let invalid = |()| OpenError::Url("the URL is not a valid file path".to_owned());
     let path = url.to_file_path().map_err(invalid)?;
     match std::fs::metadata(&path) {
+        // Making such a directory private would break other programs.
+        Ok(found) if found.permissions().mode() & STICKY != 0 || path.parent().is_none() => {
+            let problem = "all users share it, so the store needs a subdirectory".to_owned();
+            Err(OpenError::Directory { path, problem })
+        }
         Ok(found) if found.is_dir() => Ok(path),
         Ok(_) => Err(OpenError::Directory { path, problem: "it is not a directory".to_owned() }),
         Err(error) => Err(OpenError::Directory { path, problem: error.to_string() }),
@@ -162,6 +166,18 @@ mod tests {
     fn a_directory_that_is_not_there_is_not_made() {
         let error = Location::open(&StoreConfig::new("file:///nowhere/at/all")).unwrap_err();
         assert!(error.to_string().contains("mount its file system"), "{error}");
+    }
+
+    #[test]
+    fn a_directory_that_all_users_can_read_becomes_private_or_is_refused() {
+        for (before, after) in [(0o755, 0o700), (0o750, 0o750), (0o1777, 0o1777)] {
+            let folder = tempfile::tempdir().unwrap();
+            let path = folder.path();
+            std::fs::set_permissions(path, std::fs::Permissions::from_mode(before)).unwrap();
+            let url = format!("file://{}", path.display());
+            assert_eq!(Location::open(&StoreConfig::new(url)).is_ok(), before & STICKY == 0);
+            assert_eq!(path.metadata().unwrap().permissions().mode() & 0o1777, after);
+        }
     }
 
     #[test]

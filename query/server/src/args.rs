@@ -331,7 +331,11 @@ fn shared_cache() -> Result<Option<String>, Failure> {
     let Some(cache) = setting(None, "query.shared_cache").filter(|it| !it.1.is_empty()) else {
         return Ok(None);
     };
-    let url = location_url(&cache.1).map_err(|_| invalid(&cache, "plain absolute path or URL"))?;
+    let url = location_url(&cache.1).map_err(|_| {
+        // The value is not quoted, because it may contain a password or a signature.
+        Failure::usage("query.shared_cache is not a plain absolute path or URL")
+            .hint("omit `..`, wildcards, escapes and credentials")
+    })?;
     // The cache has the records of all logs, and users read these roots without a permission on any log.
     for key in ["query.file_roots", "query.iceberg_roots"] {
         let is_within = |inner: &str, outer: &str| Path::new(inner).starts_with(outer);

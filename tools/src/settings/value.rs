@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use pyralog_formats::quantity::{duration_exact, parse_duration, parse_size, size_exact};
 use pyralog_seq::pharaoh::{ParseSlotsError, SlotSet};
+use pyralog_store::without_credentials;
 
 /// The maximum length of a URL, in bytes.
 const URL_BYTES_MAX: usize = 1024;
@@ -153,6 +154,17 @@ impl Kind {
 }
 
 impl Value {
+    /// Returns the value without the passwords and signatures of its URLs.
+    pub(crate) fn redacted(&self) -> Self {
+        match self {
+            Self::Text(text) => Self::Text(without_credentials(text)),
+            Self::List(items) => {
+                Self::List(items.iter().map(|it| without_credentials(it)).collect())
+            }
+            other => other.clone(),
+        }
+    }
+
     /// Formats the value as a TOML literal that [`Kind::parse`] or the file layer can parse again.
     pub(crate) fn to_toml(&self) -> String {
         match self {

@@ -46,6 +46,17 @@ fn layers_win_in_the_documented_order_and_show_their_origin() {
 }
 
 #[test]
+fn credentials_in_urls_are_not_shown() {
+    let cache = "query.shared_cache=az://container/cache?sig=hunter2";
+    let roots = "query.file_roots=/srv,s3://ann:hunter2@bucket/files";
+    let show = ["config", "show", "--set", cache, "--set", roots];
+    for format in [&[][..], &["--json"][..]] {
+        let text = run(&[&show[..], format].concat()).text();
+        assert!(text.contains("az://container/cache") && !text.contains("hunter2"), "{text}");
+    }
+}
+
+#[test]
 fn an_unknown_key_is_refused_with_the_near_one_wherever_it_stands() {
     let text = run_with(&["config", "validate", "-"], b"[server]\nshrads = 2\n");
     let out = String::from_utf8(text.stdout).unwrap();

@@ -141,6 +141,16 @@ fn a_missing_store_is_a_warning_and_a_readable_one_is_an_error() {
 }
 
 #[test]
+fn a_rejected_location_is_reported_without_its_credentials() {
+    for url in ["s3://ann:hunter2@bucket/cache", "az://container/cache?sig=hunter2"] {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_pyralog-query"));
+        let output = command.arg("SELECT 1").env_clear().env(SHARED, url).output().unwrap();
+        let message = String::from_utf8(output.stderr).unwrap();
+        assert!(message.contains("shared_cache") && !message.contains("hunter2"), "{message}");
+    }
+}
+
+#[test]
 fn a_cleanup_keeps_the_objects_of_logs_that_its_account_cannot_see() {
     let (world, folder) = (World::new(), tempfile::tempdir().unwrap());
     world.grant(&["read:log:_views", "read:log:zero"]);
