@@ -87,6 +87,10 @@ pub(crate) fn run(session: &Session, args: &ProduceArgs) -> Result<(), Failure> 
     if client.log_properties(&args.log).is_ok_and(|it| LogProperty::allow_large_records(&it)) {
         (client, layout.record_bytes_max) = (client.with_large_records(), LARGE_BATCH_BYTES_MAX);
     }
+    if args.key_field.is_some() {
+        let log = client.metadata(&args.log).map_err(|error| explain(&error))?;
+        layout.is_log_keyed = log.config.compaction.is_on || log.config.key_index;
+    }
     let conditional = ConditionalAppend::of(args, &client, &config)?;
     let producer = match &fence {
         Some(fence) => client.fenced_producer(&args.log, config, fence),

@@ -24,6 +24,8 @@ pub(super) struct LineFormat {
     text: bool,
     pub(super) charset: Option<Charset>,
     pub(super) record_bytes_max: usize,
+    /// Whether the log is compacted or has a key index, so that every record must have the key field.
+    pub(super) is_log_keyed: bool,
 }
 
 /// A parsed input line.
@@ -51,6 +53,7 @@ impl LineFormat {
             text: args.text || matches!(args.encoding, Some(Charset::Named(_))),
             charset: args.encoding,
             record_bytes_max: RECORD_BYTES_MAX,
+            is_log_keyed: false,
         }
     }
 
@@ -90,6 +93,14 @@ impl LineFormat {
                     error.to_string()
                 }
             })?;
+            if self.is_log_keyed
+                && let Some(path) = &self.key_field
+                && record.as_ref().is_some_and(|it| it.key.is_none())
+            {
+                return Err(format!(
+                    "the record has no key in the field {path}, and the log is compacted or has a key index"
+                ));
+            }
             return Ok(record.map_or(ParsedLine::Blank, |JsonRecord { key, value }| {
                 ParsedLine::Record { key, value: Some(value) }
             }));

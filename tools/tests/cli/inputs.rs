@@ -210,6 +210,20 @@ fn numbers_and_names_of_fields_are_taken_as_they_are_written() {
 }
 
 #[test]
+fn a_keyed_log_takes_no_record_that_lacks_the_key_field() {
+    let served = RunningTestServer::fresh();
+    for (log, flag) in [("compacted", "--compact=on"), ("indexed", "--key-index")] {
+        served.run(&["log", "create", log, "-p", "1", flag]).text();
+        let produce = ["produce", log, "-f", "ndjson", "--key-field", "id"];
+        let input = b"{\"id\":1}\n{\"di\":2}\n{\"id\":3}\n";
+        let done = served.run_with(&produce, input);
+        assert_eq!(done.code, 1, "{}", done.stderr);
+        assert!(done.stderr.contains("line 2: the record has no key"), "{}", done.stderr);
+        assert_eq!(served.run(&["consume", log, "--template", "{key};"]).text(), "1;");
+    }
+}
+
+#[test]
 fn every_record_gets_the_headers_that_are_named() {
     let bench = InputFixture::new();
     let flags = ["-H", "source=crm=1", "--header", "checked"];
