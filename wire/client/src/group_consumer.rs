@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use pyralog_formats::ids::{Offset, PartitionId};
 use pyralog_wire::limits::MEMBER_BUSY_MS_MAX;
-use pyralog_wire::message::{FetchFrom, GroupHeartbeat, GroupPosition, MemberIntent};
+use pyralog_wire::message::{CountMembers, FetchFrom, GroupHeartbeat, GroupPosition, MemberIntent};
 use pyralog_wire::{ErrorCode, ErrorReply, name};
 use tokio::sync::{mpsc, oneshot};
 
@@ -76,6 +76,27 @@ struct Heartbeats {
 }
 
 impl Client {
+    /// Returns the number of active members of a group: consumers from [`Client::group_consumer`], HTTP clients and
+    /// Kafka clients. Such members would overwrite the offsets that a [`crate::GroupMember`] commits. A crashed member is
+    /// counted until its session times out.
+    ///
+    /// # Errors
+    /// Fails with [`ErrorCode::UnknownKind`] if the server is too old, or with a connection, timeout or server error.
+    pub async fn count_group_members(&self, group: &str) -> Result<u32, ClientError> {
+        name::check(group).map_err(|error| ClientError::config("group", error.to_string()))?;
+        let request = CountMembers { group: group.to_owned() };
+        let response = self.call_coordinator(request.into(), &mut false).await?;
+        Ok(answer!(CountMembers, response, "a number of members")?.members)
+    }
+
+    pub(crate) async fn has_active_members(&self, group: &str) -> Result<bool, ClientError> {
+        match Box::pin(self.count_group_members(group)).await {
+            // A server of an earlier release cannot count the members.
+            Err(error) if error.code() == Some(ErrorCode::UnknownKind) => Ok(false),
+            members => Ok(members? > 0),
+        }
+    }
+
     /// Joins a consumer group whose members share the partitions of a log. Members can be consumers like this one, HTTP
     /// clients, and Kafka clients with `group.protocol=consumer`. `config.from` sets the start position of a new group
     /// and must be `Earliest` or `Latest`.

@@ -7,7 +7,8 @@
 //! and then reads the committed offsets. Before each commit, it checks that it is still the registered consumer. After
 //! a second consumer has joined, the first consumer's next commit therefore fails with [`ClientError::GroupTaken`]. If
 //! the first consumer had just passed the check, its commit can still arrive after the second consumer has read the
-//! offsets. Some records are then read twice, but none is skipped.
+//! offsets. Some records are then read twice, but none is skipped. A commit also fails once the group has members whose
+//! partitions the server assigns, because they read the same records.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -15,10 +16,10 @@ use std::time::Duration;
 
 use pyralog_formats::durability::Durability;
 use pyralog_formats::ids::{LogId, Offset, PartitionId, Timestamp};
-use pyralog_wire::message::{AskCoordinator, CountMembers, Reply};
+use pyralog_wire::message::{AskCoordinator, Reply};
 use pyralog_wire::name::{self, POSITIONS_LOG};
 use pyralog_wire::positions::{PositionKey, Reader, Subject, decode_position, encode_position};
-use pyralog_wire::{ErrorCode, LogConfig};
+use pyralog_wire::{ErrorCode, ErrorReply, LogConfig};
 
 use crate::client::Client;
 use crate::config::{ConsumerConfig, OnOutOfRange, ProducerConfig, StartFrom, Stop};
@@ -199,19 +200,6 @@ impl Client {
         Ok(())
     }
 
-    /// Returns the number of active members of a group: consumers from [`Client::group_consumer`], HTTP clients and
-    /// Kafka clients. Such members would overwrite the offsets that a [`GroupMember`] commits. A crashed member is
-    /// counted until its session times out.
-    ///
-    /// # Errors
-    /// Fails with [`ErrorCode::UnknownKind`] if the server is too old, or with a connection, timeout or server error.
-    pub async fn count_group_members(&self, group: &str) -> Result<u32, ClientError> {
-        name::check(group).map_err(|error| ClientError::config("group", error.to_string()))?;
-        let request = CountMembers { group: group.to_owned() };
-        let response = self.call_coordinator(request.into(), &mut false).await?;
-        Ok(answer!(CountMembers, response, "a number of members")?.members)
-    }
-
     /// Sends a Kafka protocol request, without its length prefix, to the group coordinator. Returns the complete
     /// response frame. `pyralog_kafka::members` encodes and decodes the messages about group members.
     ///
@@ -237,12 +225,18 @@ impl Client {
     /// Returns whether the group existed.
     ///
     /// # Errors
-    /// Fails like [`Client::groups`].
+    /// Fails with [`ErrorCode::GroupRefused`] if the group has [active members](Client::count_group_members), and
+    /// otherwise like [`Client::groups`].
     pub async fn delete_group(&self, group: &str) -> Result<bool, ClientError> {
         let mut records = self.position_records().await?;
         records.retain(|key, _| key.group == group);
         if records.is_empty() {
             return Ok(false);
+        }
+        // Kafka clients can choose group names that `CountMembers` rejects.
+        if name::check(group).is_ok() && self.has_active_members(group).await? {
+            let text = format!("the group `{group}` has active members: stop them first");
+            return Err(ClientError::Server(ErrorReply::new(ErrorCode::GroupRefused, text)));
         }
         let mut producer = self.position_producer().await?;
         for key in records.into_keys() {
@@ -492,6 +486,13 @@ impl GroupMember {
             |(partition, next): &(PartitionId, Offset)| self.positions.get(partition) != Some(next);
         let positions: Vec<_> = positions.into_iter().filter(is_new).collect();
         self.check().await?;
+        if self.client.has_active_members(&self.group).await? {
+            return Err(ClientError::GroupTaken {
+                group: self.group.clone(),
+                log: self.log.name().to_owned(),
+                by: Some("a Kafka client or a parallel consumer".to_owned()),
+            });
+        }
         for (partition, next) in &positions {
             let subject = Subject::Position(self.reader.log, *partition);
             self.send(subject, &encode_position(*next)).await?;

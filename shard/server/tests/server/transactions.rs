@@ -141,6 +141,20 @@ fn offsets_are_rejected_while_the_group_has_members() {
 }
 
 #[test]
+fn active_members_stop_an_exclusive_consumer_and_the_deletion_of_their_group() {
+    let (_server, client) = served();
+    let start = [(PartitionId::ZERO, Offset::ZERO)];
+    let mut exclusive = client.join_group("g", "a").unwrap();
+    exclusive.commit(start).unwrap();
+    let member = client.group_consumer("g", "a", ConsumerConfig::default()).unwrap();
+    let committed = exclusive.commit(start);
+    assert!(matches!(committed, Err(ClientError::GroupTaken { by: Some(_), .. })), "{committed:?}");
+    assert_eq!(client.delete_group("g").unwrap_err().code(), Some(ErrorCode::GroupRefused));
+    member.leave().unwrap();
+    assert!(client.delete_group("g").unwrap());
+}
+
+#[test]
 fn two_consumers_of_a_group_do_not_both_commit_the_same_input() {
     let (_server, client) = served();
     open(&client, "input", &["a"]).commit().unwrap();

@@ -195,6 +195,10 @@ impl FakeServerState {
                 let page = LogPage { logs, more: names.next().is_some() };
                 ConnectionAction::Answer(Response::ListLogs(page), Vec::new())
             }
+            Request::CountMembers(_) => ConnectionAction::Answer(
+                Response::CountMembers(pyralog_wire::message::MemberCount { members: 0 }),
+                Vec::new(),
+            ),
             Request::Ping(ping) => {
                 let server_time = Timestamp::new(2_000_000);
                 ConnectionAction::Answer(
