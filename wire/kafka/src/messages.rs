@@ -439,7 +439,7 @@ messages! {
     CreatePartitionsTopic {
         name: String [0..],
         count: i32 [0..],
-        _assignments: Option<Vec<CreatePartitionsAssignment>> [0..],
+        assignments: Option<Vec<CreatePartitionsAssignment>> [0..],
     }
 
     /// The replica placement that the client requests for a new partition.

@@ -337,6 +337,7 @@ pub(crate) async fn extend(
     for topic in request.topics {
         let name = topic.name;
         let partitions = u32::try_from(topic.count).unwrap_or(0);
+        let is_assigned = topic.assignments.is_some_and(|it| !it.is_empty());
         let extended = async {
             let log = broker.existing_log(&name).await?;
             let now = log.config.partitions;
@@ -344,6 +345,10 @@ pub(crate) async fn extend(
                 let text =
                     format!("the topic has {now} partitions, and the new number must be higher");
                 return Err((error::INVALID_PARTITIONS, text));
+            }
+            if is_assigned {
+                let text = "manual replica assignment is not supported: omit the assignment";
+                return Err((error::INVALID_REPLICA_ASSIGNMENT, text.to_owned()));
             }
             let add = AddPartitions { name: name.clone(), partitions };
             broker.change_topic(&name, add.into(), request.validate_only).await.map(drop)

@@ -178,6 +178,32 @@ fn about_records() -> Vec<Case> {
     ]
 }
 
+#[test]
+fn new_partitions_cannot_be_placed_even_by_an_admin() {
+    const INVALID_REPLICA_ASSIGNMENT: i16 = 39;
+    let guarded = ServerWithAccounts::new();
+    let mut client = guarded.connect("root");
+    let topic = new!(create_topics_request::CreatableTopic {
+        name: name("T"),
+        num_partitions: 1,
+        replication_factor: 1
+    });
+    let created = client.ask(&new!(CreateTopicsRequest { topics: vec![topic] }), 7);
+    assert_eq!(created.topics[0].error_code, 0);
+    let placed = new!(create_partitions_request::CreatePartitionsAssignment {
+        broker_ids: vec![theirs::BrokerId(1)]
+    });
+    for (assignments, code) in [(Some(vec![placed]), INVALID_REPLICA_ASSIGNMENT), (None, 0)] {
+        let topic = new!(create_partitions_request::CreatePartitionsTopic {
+            name: name("T"),
+            count: 2,
+            assignments: assignments
+        });
+        let extended = client.ask(&new!(CreatePartitionsRequest { topics: vec![topic] }), 3);
+        assert_eq!(extended.results[0].error_code, code);
+    }
+}
+
 fn about_topics() -> Vec<Case> {
     let created = new!(create_topics_request::CreatableTopic {
         name: name("T"),
