@@ -199,7 +199,9 @@ impl RunningTestServer {
     /// Returns the response of the `/status` endpoint.
     pub(crate) fn status(&self) -> Value {
         let mut stream = TcpStream::connect(self.ready["http"].as_str().unwrap()).unwrap();
-        stream.write_all(b"GET /status HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n").unwrap();
+        stream
+            .write_all(b"GET /status HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")
+            .unwrap();
         let mut answer = String::new();
         stream.read_to_string(&mut answer).unwrap();
         let body = answer.find('{').map(|at| &answer[at..=answer.rfind('}').unwrap()]);

@@ -43,6 +43,12 @@ impl HttpConfig {
     /// # Errors
     /// Fails if the `Host` header is unknown or the request is cross-site. The error explains the remedy.
     pub fn check(&self, headers: &HeaderMap) -> Result<(), ApiError> {
+        self.check_host(headers)?;
+        check_origin(headers)
+    }
+
+    /// Rejects a request whose `Host` header does not name this server.
+    pub(crate) fn check_host(&self, headers: &HeaderMap) -> Result<(), ApiError> {
         let host = text(headers, header::HOST.as_str()).unwrap_or_default();
         if !self.is_known_host(host) {
             let text = format!(
@@ -50,7 +56,7 @@ impl HttpConfig {
             );
             return Err(ApiError::new(StatusCode::FORBIDDEN, "UnknownHost", text));
         }
-        check_origin(headers)
+        Ok(())
     }
 
     /// Returns whether the value of a `Host` header is an IP address or one of the server's names.

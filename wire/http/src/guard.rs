@@ -49,6 +49,12 @@ pub(crate) async fn guard(
         }
         "/metrics" | "/status" => {
             let rights = fetch_rights(&*service).await?;
+            // No password protects against DNS rebinding. Browsers always send `Host`. An insecure server is open to
+            // other hosts anyway, whose scrapers may know it under any name.
+            let has_host = request.headers().contains_key(header::HOST);
+            if rights.account.is_empty() && !config.insecure && has_host {
+                config.check_host(request.headers())?;
+            }
             records.for_guest(service, rights).require(Permission::Read, Scope::Server, "").await?;
         }
         _ => {

@@ -79,6 +79,19 @@ fn get_as(server: &HttpServer, path: &str, accept: &str) -> (String, String) {
 }
 
 #[test]
+fn without_accounts_a_foreign_host_name_gets_only_health_checks() {
+    let server = start(healthy());
+    for (path, status) in [("/metrics", 403), ("/status", 403), ("/healthz", 200)] {
+        let mut stream = TcpStream::connect(server.address()).unwrap();
+        write!(stream, "GET {path} HTTP/1.1\r\nHost: other.example\r\nConnection: close\r\n\r\n")
+            .unwrap();
+        let mut answer = String::new();
+        stream.read_to_string(&mut answer).unwrap();
+        assert!(answer.starts_with(&format!("HTTP/1.1 {status}")), "{path}: {answer}");
+    }
+}
+
+#[test]
 fn metrics_come_in_the_format_that_was_asked_for() {
     let text = "# TYPE a counter\na_total 1\n# EOF\n".to_string();
     let server = start(Fixed { metrics: Ok(text.clone()), ..healthy() });

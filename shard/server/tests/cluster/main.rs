@@ -105,7 +105,9 @@ fn three_with(folder: &Path, change: impl Fn(usize, &mut ServerConfig)) -> Vec<S
 /// Returns the value of one of a node's metrics.
 fn metric(server: &Server, name: &str) -> u64 {
     let mut stream = TcpStream::connect(server.addresses().http.unwrap()).unwrap();
-    stream.write_all(b"GET /metrics HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n").unwrap();
+    stream
+        .write_all(b"GET /metrics HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")
+        .unwrap();
     let mut answer = String::new();
     stream.read_to_string(&mut answer).unwrap();
     let values = answer.lines().filter_map(|line| line.strip_prefix(name)?.rsplit(' ').next());

@@ -142,7 +142,7 @@ fn counters_count_what_was_done() {
 /// Sends a GET request, and returns the status line and the body.
 pub(crate) fn get(server: &Server, path: &str) -> (String, String) {
     let mut stream = TcpStream::connect(server.addresses().http.unwrap()).unwrap();
-    write!(stream, "GET {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n").unwrap();
+    write!(stream, "GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n").unwrap();
     let mut bytes = Vec::new();
     let mut chunk = [0; 4096];
     loop {
