@@ -17,12 +17,16 @@ use std::cell::{Cell, RefCell};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
+use std::time::Duration;
 
 const ALIGNMENT: u64 = ALIGNMENT_BYTES as u64;
 
 /// Maximum number of consecutive transfers of one range without progress before the device is considered faulty. A
 /// signal or a growing file can shorten one transfer, but not this many in a row.
 const ATTEMPTS_MAX: u32 = 8;
+
+/// The delay before a call is repeated after `EAGAIN` or `EINTR`. It keeps the core from spinning on a busy device.
+const TRANSIENT_BACKOFF: Duration = Duration::from_millis(1);
 
 /// The operation name in an [`IoError`] when a file has released its descriptors and cannot be reopened. The operation
 /// that the caller requested was not started.
@@ -262,7 +266,8 @@ impl DirectFile {
             // retry may stop inside the same block, even at an earlier byte.
             let whole = done - done % ALIGNMENT_BYTES;
             let at = position + whole as u64;
-            let written = body.write_once(at, memory, whole, sync).await.map_err(fail)?;
+            let written =
+                retry_transient(|| body.write_once(at, memory, whole, sync)).await.map_err(fail)?;
             tries = if whole + written > done { 0 } else { tries + 1 };
             if tries == ATTEMPTS_MAX {
                 return Err(fail(io::ErrorKind::WriteZero.into()));
@@ -295,7 +300,8 @@ impl DirectFile {
         let opened = self.opened().await?;
         let fail = |error| self.failed("read", error);
         let bytes = loop {
-            let bytes = opened.body.read_once(start, blocks).await.map_err(fail)?;
+            let bytes =
+                retry_transient(|| opened.body.read_once(start, blocks)).await.map_err(fail)?;
             let found = bytes.bytes().len();
             // A read is short either at the end of the file or because the transfer was interrupted.
             if found == blocks || start + found as u64 >= self.len()? {
@@ -323,7 +329,7 @@ impl DirectFile {
     /// Returns `NoSpace` or `FileTooLarge` if the length does not fit. The file may then have grown partially.
     pub async fn preallocate(&self, len: u64) -> Result<(), IoError> {
         let opened = self.opened().await?;
-        let reserved = match opened.body.preallocate(len).await {
+        let reserved = match retry_transient(|| opened.body.preallocate(len)).await {
             Err(error)
                 if is_unsupported(&error) && opened.body.len().is_ok_and(|now| now < len) =>
             {
@@ -402,4 +408,51 @@ impl DirectFile {
 fn is_unsupported(error: &io::Error) -> bool {
     let errno = error.raw_os_error().map(Errno::from_raw_os_error);
     matches!(errno, Some(Errno::OPNOTSUPP | Errno::NOSYS))
+}
+
+/// Repeats a call while it fails with `EAGAIN` or `EINTR`. The ring returns these errors for regular files if the file
+/// system or the device is busy. They report no fault, so the number of attempts has no limit.
+async fn retry_transient<T, F: Future<Output = io::Result<T>>>(
+    call: impl Fn() -> F,
+) -> io::Result<T> {
+    loop {
+        match call().await {
+            Err(error)
+                if matches!(
+                    error.kind(),
+                    io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted
+                ) => {}
+            result => return result,
+        }
+        crate::time::sleep(TRANSIENT_BACKOFF).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::MachineConfig;
+    use crate::sim::Simulation;
+
+    #[test]
+    fn a_busy_or_interrupted_call_is_repeated_and_a_failed_one_is_not() {
+        let (world, outcome) = (Simulation::new(1), Rc::new(Cell::new(None)));
+        let reported = Rc::clone(&outcome);
+        world.boot(world.add_node("node"), &MachineConfig::default(), move |_core| {
+            let reported = Rc::clone(&reported);
+            async move {
+                let errors = [Errno::AGAIN, Errno::INTR].repeat(100).into_iter().chain([Errno::IO]);
+                let errors = RefCell::new(errors);
+                let call = || {
+                    std::future::ready(
+                        errors.borrow_mut().next().map_or(Ok(()), |it| Err(it.into())),
+                    )
+                };
+                reported
+                    .set(retry_transient(call).await.err().as_ref().and_then(Errno::from_io_error));
+            }
+        });
+        world.run_until(Duration::from_secs(1), || outcome.get().is_some());
+        assert_eq!(outcome.get(), Some(Errno::IO));
+    }
 }

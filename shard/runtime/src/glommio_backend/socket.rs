@@ -322,7 +322,7 @@ impl Connection {
             _ => {}
         }
         match result.map_err(|error| (Errno::from_io_error(&error), error)) {
-            Ok(_) | Err((Some(Errno::TIME), _)) => self.send_queued(&mut output),
+            Ok(_) | Err((Some(Errno::TIME | Errno::INTR), _)) => self.send_queued(&mut output),
             Err((Some(Errno::AGAIN), _)) => {
                 self.start_output(&mut output, Operation::Poll(PollFlags::OUT));
             }
@@ -347,7 +347,7 @@ impl Connection {
             Err(error)
                 if matches!(
                     Errno::from_io_error(&error),
-                    Some(Errno::NOBUFS | Errno::CANCELED)
+                    Some(Errno::NOBUFS | Errno::CANCELED | Errno::AGAIN | Errno::INTR)
                 ) =>
             {
                 true
