@@ -161,7 +161,7 @@ impl Sessions {
         self.table.is_empty()
     }
 
-    /// Returns the base offsets of the batches in all deduplication windows. Compaction keeps one record of each
+    /// Returns the base offsets of the batches in all deduplication windows. Compaction keeps the header of each
     /// batch, so that recovery can restore the windows.
     #[must_use]
     pub fn batches(&self) -> HashSet<Offset> {

@@ -5,12 +5,15 @@
 //! order from the start of the log. By the time it reaches a tombstone, it has therefore checked every older record
 //! with that key against the same map. The older records that it removes are permanently deleted before the tombstone
 //! is deleted. If an older value had to be kept, its key is tracked as *lingering*, and the tombstone is kept too.
+//!
+//! Two kinds of batch must not disappear: the last one of a segment, which marks the segment's end, and those from which
+//! recovery restores the producer sessions. If such a batch loses all its records, a *placeholder* takes its place.
 
 use hashbrown::HashSet;
 
 use super::map::{KeyHash, OffsetMap};
 use super::plan::TombstoneExpiry;
-use crate::batch::{BatchHeader, RecordView, Rows};
+use crate::batch::{BatchHeader, Flags, RecordView, Rows};
 use crate::ids::{Offset, Timestamp};
 use crate::limits::COMPACTION_LINGERING_MAX;
 use crate::transactions::{BatchVisibility, Transactions};
@@ -21,8 +24,8 @@ pub(crate) struct CompactionFilter<'a> {
     /// The map has no information about this offset and later offsets.
     end: Offset,
     expiry: TombstoneExpiry,
-    /// The base offsets of the batches in the deduplication windows of producer sessions. Compaction must keep at least
-    /// one record of each of these batches.
+    /// The base offsets of the batches in the deduplication windows of producer sessions. Compaction must keep the header
+    /// of each of these batches.
     session_batches: &'a HashSet<Offset>,
     transactions: &'a Transactions,
     lingering: LingeringKeys,
@@ -57,6 +60,8 @@ pub(crate) enum RetainedRows<'a> {
     Whole,
     /// The rows whose entry is `true` are kept.
     Some(&'a [bool]),
+    /// Only the offsets and the producer session are kept.
+    Placeholder,
     Nothing,
 }
 
@@ -94,7 +99,7 @@ impl<'a> CompactionFilter<'a> {
     }
 
     /// Decides which rows of the next batch to keep. Batches must be passed in offset order. `last` is the offset of
-    /// the segment's last record, which is always kept.
+    /// the segment's last record.
     pub(crate) fn filter_batch(
         &mut self,
         header: &BatchHeader,
@@ -102,7 +107,9 @@ impl<'a> CompactionFilter<'a> {
         last: Offset,
     ) -> RetainedRows<'_> {
         let readers = self.readers(header);
-        if readers == BatchVisibility::Control {
+        let is_empty = || rows.iter().all(|row| row.key.is_none() && row.value.is_none());
+        // A control batch with a session or without content stands for erased or aborted records.
+        if readers == BatchVisibility::Control && header.session.is_none() && !is_empty() {
             self.keep_whole_batch(header, rows);
             return RetainedRows::Whole;
         }
@@ -112,27 +119,18 @@ impl<'a> CompactionFilter<'a> {
         }
         let is_read = readers == BatchVisibility::Visible;
         self.keep.clear();
-        let before = self.counts;
         let mut kept = 0;
         for row in rows.iter() {
             let stays = is_read && self.should_keep_record(header, &row);
             self.keep.push(stays);
             kept += usize::from(stays);
         }
-        let index = rows.len() - 1;
         let has_last = header.next_offset().get() == last.get() + 1;
-        let must =
-            has_last || kept == 0 && self.session_batches.contains(&header.owner.base_offset);
-        if must && !self.keep[index] {
-            self.keep[index] = true;
-            kept += 1;
-            self.counts = before;
-            if is_read {
-                self.count_again(header, rows);
-            }
-        }
+        let must = has_last || self.session_batches.contains(&header.owner.base_offset);
         match kept {
-            0 => RetainedRows::Nothing,
+            0 if !must => RetainedRows::Nothing,
+            0 if header.flags.contains(Flags::CONTROL) && is_empty() => RetainedRows::Whole,
+            0 => RetainedRows::Placeholder,
             _ if kept == rows.len() => RetainedRows::Whole,
             _ => RetainedRows::Some(&self.keep),
         }
@@ -167,20 +165,6 @@ impl<'a> CompactionFilter<'a> {
             self.note_tombstone(header);
         }
         !goes
-    }
-
-    /// Recounts the removed rows of a batch after a removable row had to be kept.
-    fn count_again(&mut self, header: &BatchHeader, rows: &Rows<'_>) {
-        for (index, row) in rows.iter().enumerate() {
-            let Some(key) = row.key else { continue };
-            let hash = self.map.hash(key);
-            let is_superseded = row.offset < self.end && self.map.newest(hash) > Some(row.offset);
-            match (self.keep[index], is_superseded) {
-                (false, true) => self.counts.superseded += 1,
-                (false, false) => self.counts.tombstones += 1,
-                (true, _) => self.note_kept(header, &row, hash),
-            }
-        }
     }
 
     /// Tracks a kept record that has a key. If the record is a superseded value, its key is marked as lingering, so

@@ -176,8 +176,7 @@ declare_limits! {
     /// Maximum number of lingering keys in a compaction run: keys for which a superseded value had to be kept. If there
     /// are more, the run removes no tombstones.
     ///
-    /// 262144 allows one lingering key for every batch that the producer sessions can track, and the same number for
-    /// the last records of segments, which are always kept. These keys take 6 MiB.
+    /// A value lingers only if its batch would be too large after a rewrite. These keys take 6 MiB.
     pub const COMPACTION_LINGERING_MAX: usize = 1 << 18, "keys";
 
     /// Bytes of records that replicas compare in one message.

@@ -1,17 +1,16 @@
 //! Removes records from the start of the log by raising the low watermark.
 
+use std::time::Duration;
+
 use super::{ClosedSegment, PartitionPhase, PartitionStateMachine, SegmentWriteHead};
 use crate::ids::{Offset, Timestamp};
 use crate::retention::{RetainedSegment, age_of};
 
 impl PartitionStateMachine {
-    /// Requests a roll of the active segment if its records are old enough. Returns the segment's base offset if a roll
+    /// Requests a roll of the active segment if its first record is older than `age`. Returns the segment's base offset if a roll
     /// is due.
-    pub(crate) fn roll_if_older(&mut self, now: Timestamp) -> Option<Offset> {
-        let due = match (self.settings.lifecycle.roll_age(), self.head.times) {
-            (Some(age), Some(times)) => age_of(times.first, now) > age,
-            _ => false,
-        };
+    pub(crate) fn roll_if_older(&mut self, age: Duration, now: Timestamp) -> Option<Offset> {
+        let due = self.head.times.is_some_and(|times| age_of(times.first, now) > age);
         let due = due && !self.is_memory() && self.phase == PartitionPhase::Open;
         self.roll_requested |= due && self.queued_segments.is_empty();
         due.then_some(self.head.segment)

@@ -9,15 +9,18 @@
 //! Compaction reads from files, never from the tail cache. The tail may still hold records that an earlier compaction
 //! run removed, and writing those records again would undo that run.
 
+mod error;
 mod progress_file;
 mod swap;
 
 use std::ops::ControlFlow;
 
-use pyralog_runtime::{IoError, file, rng, time, yield_if_needed};
+use pyralog_runtime::{file, rng, time, yield_if_needed};
 
 use super::{Partition, PartitionFiles, PartitionShell};
-use crate::batch::{Batch, BatchCompactor, Decoder, Items, Rows, SecretKey, seal_after_gap};
+use crate::batch::{
+    Batch, BatchCompactor, BatchHeader, Decoder, Flags, Items, Rows, SecretKey, seal_after_gap,
+};
 use crate::compaction::filter::{CompactionFilter, CompactionPassCounts, RetainedRows};
 use crate::compaction::map::OffsetMap;
 use crate::compaction::plan::{
@@ -29,75 +32,12 @@ use crate::ids::{Offset, Timestamp};
 use crate::limits::{PREALLOCATE_STEP_MAX, READ_BYTES_MAX};
 use crate::manifest::SWAP_NAME;
 use crate::partition::walk::ReadTarget;
-use crate::partition::{ClosedSegment, FilePlan, PartitionPhase, PartitionReadResult, ReadError};
+use crate::partition::{ClosedSegment, FilePlan, PartitionPhase, PartitionReadResult};
 use crate::rate_limit::BackgroundRateLimiter;
 use crate::segment_file;
 use crate::segment_writer::{SegmentWriteError, SegmentWriter, WrittenSegment};
 use crate::transactions::{BatchVisibility, is_transactional_data, release};
-
-/// The reason why a compaction run ended early. Swaps that the run has already completed remain in effect.
-#[derive(Debug)]
-#[non_exhaustive]
-pub enum CompactError {
-    /// A segment cannot be read. Compaction never removes corrupt records, so that segment and all later ones stay
-    /// unchanged.
-    Read(ReadError),
-    /// The compacted segment could not be written.
-    Write(SegmentWriteError),
-    /// A file system operation failed.
-    Io(IoError),
-    /// There is not enough disk space to write the new segment next to the old ones and still leave room for appends.
-    NoSpace {
-        /// The required free space, in bytes.
-        needed: u64,
-        /// The actual free space, in bytes.
-        free: u64,
-    },
-}
-
-impl std::fmt::Display for CompactError {
-    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            Self::Read(error) => write!(formatter, "compaction cannot read a segment: {error}"),
-            Self::Write(error) => write!(formatter, "cannot write the compacted segment: {error}"),
-            Self::Io(error) => error.fmt(formatter),
-            Self::NoSpace { needed, free } => write!(
-                formatter,
-                "compaction stopped: the disk has {free} bytes free, but {needed} are needed; \
-                 free some space, and the next run will continue"
-            ),
-        }
-    }
-}
-
-impl std::error::Error for CompactError {
-    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        match self {
-            Self::Read(error) => Some(error),
-            Self::Write(error) => Some(error),
-            Self::Io(error) => Some(error),
-            Self::NoSpace { .. } => None,
-        }
-    }
-}
-
-impl From<IoError> for CompactError {
-    fn from(error: IoError) -> Self {
-        Self::Io(error)
-    }
-}
-
-impl From<ReadError> for CompactError {
-    fn from(error: ReadError) -> Self {
-        Self::Read(error)
-    }
-}
-
-impl From<SegmentWriteError> for CompactError {
-    fn from(error: SegmentWriteError) -> Self {
-        Self::Write(error)
-    }
-}
+pub use error::CompactError;
 
 /// The in-memory compaction state of a partition.
 #[derive(Debug, Default)]
@@ -452,7 +392,7 @@ impl CompactionRun<'_> {
                     });
                     is_touched =
                         stays != RetainedRows::Whole || is_transactional_data(batch.header());
-                    records += u64::from(batch.header().record_count);
+                    records += data_records(batch.header());
                     Ok(if is_touched { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
                 })
                 .await?;
@@ -540,25 +480,33 @@ impl CompactionRun<'_> {
     ) -> Result<(), CompactError> {
         let Self { shell, decoder, thinner, batch: out, kept_records, .. } = self;
         let header = batch.header();
-        let mut records = header.record_count as usize;
+        let mut records = data_records(header);
         let gap = header.owner.base_offset.since(writer.end());
         let rows = decoder.rows(batch).ok();
+        let mut readers = Some(sift.readers(header));
+        let encrypt =
+            |out: &mut Vec<u8>| shell.config.key.as_ref().is_none_or(|key| encrypt_again(key, out));
         let is_thin = match &rows {
             None => false,
             Some(rows) => match sift.filter_batch(header, rows, last) {
                 RetainedRows::Nothing => return Ok(()),
                 RetainedRows::Whole => false,
+                RetainedRows::Placeholder => {
+                    thinner.erase(header, out);
+                    assert!(encrypt(out), "a placeholder is small");
+                    (records, readers) = (0, None);
+                    true
+                }
                 RetainedRows::Some(keep) => {
-                    let is_thin = thinner.thin(header, rows, |row| keep[row], out)
-                        && shell.config.key.as_ref().is_none_or(|key| encrypt_again(key, out));
+                    let is_thin = thinner.thin(header, rows, |row| keep[row], out) && encrypt(out);
                     if is_thin {
-                        records = keep.iter().filter(|stays| **stays).count();
+                        records = keep.iter().filter(|stays| **stays).count() as u64;
                     }
                     is_thin
                 }
             },
         };
-        *kept_records += records as u64;
+        *kept_records += records;
         if !is_thin {
             if let Some(rows) = &rows {
                 sift.keep_whole_batch(header, rows);
@@ -566,7 +514,7 @@ impl CompactionRun<'_> {
             out.clear();
             out.extend_from_slice(batch.bytes());
         }
-        release(out, header, sift.readers(header)).map_err(SegmentWriteError::from)?;
+        readers.map_or(Ok(()), |it| release(out, header, it)).map_err(SegmentWriteError::from)?;
         seal_after_gap(out, header.owner, gap);
         self.limiter.take(self.batch.len() as u64).await;
         writer.push(&self.batch).await?;
@@ -578,6 +526,11 @@ impl CompactionRun<'_> {
 fn encrypt_again(key: &SecretKey, batch: &mut Vec<u8>) -> bool {
     let plain = std::mem::take(batch);
     Batch::parse(&plain).and_then(|plain| key.encrypt(&plain, rng::entropy_bytes(), batch)).is_ok()
+}
+
+/// Returns the number of records in a batch, or 0 for a control batch.
+fn data_records(header: &BatchHeader) -> u64 {
+    if header.flags.contains(Flags::CONTROL) { 0 } else { header.record_count.into() }
 }
 
 /// Returns the offset of the last record in a group of segments.

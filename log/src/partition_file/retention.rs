@@ -84,8 +84,16 @@ impl Partition {
     /// and compaction can process it. Resolves when the roll has completed or been abandoned. An empty segment is never
     /// closed.
     pub async fn roll_if_older(&self, now: Timestamp) {
+        let age = self.shell.machine.borrow().settings().lifecycle.roll_age();
+        if let Some(age) = age {
+            self.roll_if_older_than(age, now).await;
+        }
+    }
+
+    /// Closes the active segment like [`Self::roll_if_older`], if its first record is older than `age`.
+    pub async fn roll_if_older_than(&self, age: std::time::Duration, now: Timestamp) {
         let shell = &self.shell;
-        let due = shell.machine.borrow_mut().roll_if_older(now);
+        let due = shell.machine.borrow_mut().roll_if_older(age, now);
         let Some(segment) = due else { return };
         shell.work.notify_all();
         loop {

@@ -1,6 +1,8 @@
 //! Rewrites a batch without some of its records, for compaction.
 
-use super::{BatchHeader, BodyKind, BuilderConfig, Codec, Record, Rows, RowsBuilder, Session};
+use super::{
+    BatchHeader, BodyKind, BuilderConfig, Codec, Flags, Record, Rows, RowsBuilder, Session,
+};
 use crate::limits::{BATCH_BYTES_MAX, RECORDS_PER_BATCH_MAX};
 
 /// Rewrites batches without some of their records. The remaining records keep their offsets, create times, headers,
@@ -74,5 +76,20 @@ impl BatchCompactor {
         }
         let session: Option<Session> = header.session;
         self.builder.finish_into(out, session).is_ok()
+    }
+
+    /// Builds an unsealed placeholder for a batch into `out`. The placeholder has the offsets and the producer session of
+    /// the batch, but only one empty control record, which readers skip.
+    ///
+    /// # Panics
+    /// Panics if `header` is not the header of a valid batch.
+    pub fn erase(&mut self, header: &BatchHeader, out: &mut Vec<u8>) {
+        let config =
+            BuilderConfig { codec: Codec::None, flags: Flags::CONTROL, ..BuilderConfig::default() };
+        self.builder.thin(config, header.offset_count());
+        let record = Record { create_time: header.max_create_time, ..Record::default() };
+        self.builder.push(&record).expect("an empty record fits");
+        self.builder.push_offset_delta(header.offset_count() - 1);
+        self.builder.finish_into(out, header.session).expect("a batch of one record is valid");
     }
 }

@@ -190,7 +190,7 @@ fn an_old_segment_is_closed_although_others_wait_to_follow_it() {
     });
     burst(&mut world, Durability::Memory);
     let later = Timestamp::new(world.now.wall.get() + 2_000_000);
-    let segment = world.machine.roll_if_older(later).unwrap();
+    let segment = world.machine.roll_if_older(Duration::ZERO, later).unwrap();
     while world.machine.head().segment == segment {
         assert!(world.machine.is_rolling(segment));
         let work = world.start_work();

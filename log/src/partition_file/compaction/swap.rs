@@ -89,6 +89,8 @@ impl PartitionShell {
             tracing::warn!(%error, "cannot write the segment index; it will be rebuilt when needed");
         }
         for gone in group.iter().skip(1) {
+            // Delete the file first, because a recycled file would keep the removed records.
+            segment_file::remove_if_exists(&files.dir.join(segment_name(gone.base))).await?;
             self.remove(files, gone).await?;
         }
         self.finish_swap(files).await?;
@@ -171,9 +173,8 @@ impl PartitionShell {
                     segment_file::remove_if_exists(&files.dir.join(&entry.name)).await?;
                 }
             }
-            // Sync both directories before the swap is removed from the manifest. Otherwise a replaced segment could
+            // Sync the directory before the swap is removed from the manifest. Otherwise a replaced segment could
             // reappear after a power failure.
-            file::sync_dir(&files.recycle).await?;
             file::sync_dir(&files.dir).await?;
         }
         checkpoint_now(self, files).await?;

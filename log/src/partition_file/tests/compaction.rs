@@ -9,7 +9,9 @@ use quickcheck::{Arbitrary, Gen, QuickCheck, seeded};
 use super::harness::PartitionFixture;
 use super::simulated::Host;
 use super::*;
-use crate::batch::{BuilderConfig, Codec, Decoder, Items, Record, RowsBuilder, Session};
+use crate::batch::{
+    Batch, BuilderConfig, Codec, Decoder, Flags, Items, Record, RowsBuilder, Session,
+};
 use crate::compaction::{CompactionPolicy, PROGRESS_NAME};
 use crate::ids::SessionId;
 use crate::manifest::SWAP_NAME;
@@ -54,6 +56,13 @@ fn bytes_of(sent: &BatchSpec, session: Option<Session>) -> Vec<u8> {
     builder.finish(session).unwrap()
 }
 
+/// Returns whether a batch is a placeholder, and checks that it has no content then.
+fn is_placeholder(batch: &Batch<'_>) -> bool {
+    let is_control = batch.header().flags.contains(Flags::CONTROL);
+    assert!(!is_control || batch.header().uncompressed_len < 1000);
+    is_control
+}
+
 impl Model {
     async fn append(&mut self, bench: &PartitionFixture, partition: &Partition, sent: &BatchSpec) {
         let session =
@@ -81,6 +90,9 @@ impl Model {
                 let batch = batch.unwrap().verify().unwrap();
                 assert_eq!(batch.header().covered_from(), next, "no hole and no overlap");
                 next = batch.header().next_offset();
+                if is_placeholder(&batch) {
+                    continue;
+                }
                 let mut decoder = Decoder::new();
                 for row in decoder.rows(&batch).unwrap().iter() {
                     assert_eq!(row.headers.first("n"), Some(Some(&b"1"[..])));
@@ -129,7 +141,11 @@ impl Model {
                 assert!(read.first_offset <= next && next < read.next_offset);
                 let mut decoder = Decoder::new();
                 for batch in read.slices.iter().flat_map(|slice| Items::new(slice).batches()) {
-                    let rows = decoder.rows(&batch.unwrap()).unwrap().iter().collect::<Vec<_>>();
+                    let batch = batch.unwrap();
+                    if is_placeholder(&batch) {
+                        continue;
+                    }
+                    let rows = decoder.rows(&batch).unwrap().iter().collect::<Vec<_>>();
                     let offsets = rows.iter().map(|row| row.offset.get());
                     first = first.or(offsets.into_iter().find(|at| *at >= from));
                 }
@@ -234,6 +250,14 @@ async fn live(bench: &PartitionFixture, steps: &[Step], model: &mut Model) {
                 partition.compact(&policy((*keys).into(), tombstones), &unpaced()).await.unwrap();
                 let found = model.check(&partition).await;
                 model.check_reads(&partition, &found).await;
+                // Neither a producer session nor the end of a segment keeps a superseded record.
+                let clean = partition.compaction_stats().clean.get();
+                for (offset, (key, _)) in found.range(..clean).filter(|it| it.1.0.is_some()) {
+                    assert!(
+                        model.log.range(offset + 1..clean).all(|it| it.1.0 != *key),
+                        "{offset}"
+                    );
+                }
             }
             Step::Restart { clean, forgetful } => {
                 if *clean {
@@ -391,12 +415,11 @@ fn nothing_is_read_when_nothing_is_new() {
 }
 
 #[test]
-fn a_tombstone_that_must_stay_causes_no_further_runs() {
+fn tombstones_at_the_ends_of_segments_cause_no_further_runs() {
     assert!(Host::new(1).run_process(|bench, _| async move {
         let (bench, mut model) = (place(&bench), Model::default());
         let (partition, _) = bench.open().await;
         for key in 0..60 {
-            // The last record of each segment is a tombstone, and is always kept.
             let records = vec![(Some(key), Some(key)), (Some(key + 100), None)];
             let sent = BatchSpec { records, codec: Codec::None, in_session: false };
             model.append(&bench, &partition, &sent).await;
@@ -429,7 +452,10 @@ fn what_is_in_memory_for_readers_goes_with_what_was_removed() {
                 let batch = batch.unwrap().verify().unwrap();
                 let mut decoder = Decoder::new();
                 let mut rows = decoder.rows(&batch).unwrap().iter();
-                assert!(rows.all(|row| found.contains_key(&row.offset.get())), "from {from}");
+                assert!(
+                    is_placeholder(&batch) || rows.all(|row| found.contains_key(&row.offset.get())),
+                    "from {from}"
+                );
             }
         }
         partition.close().await;
