@@ -104,11 +104,12 @@ fn show(output: Output, done: &str, space: &SpaceInfo) -> Result<(), Failure> {
 
 fn create(session: &Session, args: &KvCreateArgs) -> Result<(), Failure> {
     let KvSpaceArgs { name, client } = &args.rest.space;
+    let defaults = CreateSpace::new(name, changed(&args.rest, SpaceConfig::default()));
     let create = CreateSpace {
         partitions: args.partitions.unwrap_or(0),
-        durability: args.durability.into(),
+        durability: args.durability.map_or(defaults.durability, Into::into),
         master: args.encrypt.clone(),
-        ..CreateSpace::new(name, changed(&args.rest, SpaceConfig::default()))
+        ..defaults
     };
     let client = connect(session, client)?.client;
     let created = explain_result(match args.replicas {

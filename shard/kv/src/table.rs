@@ -25,6 +25,7 @@ mod store;
 pub(crate) mod stream;
 mod undo;
 mod value;
+mod watched;
 
 use std::marker::PhantomData;
 use std::ops::Range;
@@ -115,6 +116,7 @@ pub(crate) struct Table {
     pub(crate) evict: Eviction,
     /// Whether keys without an expiry are never evicted, as with Redis's `volatile` policies.
     pub(crate) evicts_only_expiring: bool,
+    pub(crate) evicts_at_random: bool,
     pub(crate) ttl_ms: u64,
     /// Whether all writes are suspended, including the removal of expired keys.
     pub(crate) is_frozen: bool,
@@ -128,6 +130,7 @@ pub(crate) struct Table {
     seen: u64,
     /// The version of the most recent key removal. A reply about a missing key depends on this version.
     last_removal: u64,
+    watched: watched::MissingWatchedKeys,
 }
 
 impl Table {
@@ -147,6 +150,7 @@ impl Table {
             budget: usize::MAX,
             evict: Eviction::Refuse,
             evicts_only_expiring: false,
+            evicts_at_random: false,
             ttl_ms: 0,
             is_frozen: false,
             implicit_events: None,
@@ -155,6 +159,7 @@ impl Table {
             now: 0,
             seen: 0,
             last_removal: first,
+            watched: watched::MissingWatchedKeys::default(),
         };
         table.set_time(now);
         table
@@ -201,6 +206,9 @@ impl Table {
     }
 
     fn note(&mut self, fate: ImplicitKeyEvent, key: &[u8]) {
+        if fate == ImplicitKeyEvent::New {
+            self.watched.forget(key, self.store.seed);
+        }
         if let Some(fates) = &mut self.implicit_events {
             fates.push((fate, key.into()));
         }

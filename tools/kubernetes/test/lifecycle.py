@@ -37,7 +37,7 @@ def install(release: Release) -> None:
     run(release.outside(*shell(manual("Outside clients"))))
     release.pyralog("log", "create", "kafka", "--partitions", "3")
     release.pyralog("log", "create", "single", "--partitions", "1", "--replicas", "1")
-    release.pyralog("kv", "create", "cache", "--partitions", "1")
+    release.pyralog("kv", "create", "cache", "--durability", "memory", "--partitions", "1")
     inside = manual("Run commands").split(" -- ")[1].split()
     assert "logs-2" in release.operator().execute(*inside)
 

@@ -94,16 +94,16 @@ fn eviction(word: String) -> Eviction {
 #[command(after_help = "\
 Examples:
   pyralog kv create cache --memory 4GiB --evict lru --ttl 30m
-  pyralog kv create sessions --durability synced --database 0
+  pyralog kv create sessions --database 0
   pyralog kv create carts --memory 1GiB --evict lru --replicas 3
   pyralog kv create jobs --durability written --partitions 1 --database 1
 
 A space is a log of the same name: `log delete` deletes it, and grants refer to it as log:NAME.")]
 pub(crate) struct KvCreateArgs {
     /// Durability level at which a change is acknowledged; with `memory` the space is empty after a restart
-    /// of all its replicas
-    #[arg(long, short = 'd', value_name = "LEVEL", value_enum, default_value = "memory")]
-    pub(crate) durability: DurabilityArg,
+    /// of all its replicas [default: synced, or memory for a cache: a space that evicts keys]
+    #[arg(long, short = 'd', value_name = "LEVEL", value_enum)]
+    pub(crate) durability: Option<DurabilityArg>,
     /// Number of partitions, which cannot be changed later; all keys of a transaction or script must be in one
     /// partition [default: one per core]
     #[arg(long, short = 'p', value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]

@@ -7,7 +7,7 @@ use std::fs::OpenOptions;
 use std::path::Path;
 
 use pyralog_client::blocking::{Client, Space};
-use pyralog_client::{ClientError, CreateSpace, Durability, Reply, SpaceConfig};
+use pyralog_client::{ClientError, CreateSpace, Reply, SpaceConfig};
 use pyralog_formats::quantity::{count_human, counted};
 use pyralog_kv::limits::IMPORT_STEP_BYTES;
 use pyralog_kv::{DumpedKey, RdbError, RdbFile, RdbItem};
@@ -175,11 +175,7 @@ impl DatabaseImport {
         let found =
             client.list_spaces()?.into_iter().find(|it| it.config.database == config.database);
         let name = if database == 0 { "default".to_owned() } else { format!("default-{database}") };
-        let create = CreateSpace {
-            partitions: 1,
-            durability: Durability::Written,
-            ..CreateSpace::new(&name, config)
-        };
+        let create = CreateSpace { partitions: 1, ..CreateSpace::new(&name, config) };
         let name = found.map_or_else(|| client.create_space(create), Ok)?.name;
         let space = client.space(&name)?;
         let evicted_before = space.stats()?.evicted_keys;

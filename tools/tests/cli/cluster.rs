@@ -483,7 +483,11 @@ fn replicas_in_memory_keep_records_and_keys_when_their_leader_is_killed() {
     let mut cluster = Cluster::three();
     let first = &cluster.nodes[0];
     run_on_node(first, &["log", "create", "a", "--memory", "--replicas", "3"]).text();
-    run_on_node(first, &["kv", "create", "s", "--partitions", "1", "--replicas", "3"]).text();
+    run_on_node(
+        first,
+        &["kv", "create", "s", "-d", "memory", "--partitions", "1", "--replicas", "3"],
+    )
+    .text();
     for log in ["a", "s"] {
         run_on_node(first, &["partition", "transfer", log, "0", "--to", "node-2"]).text();
     }

@@ -89,3 +89,16 @@ fn what_was_acknowledged_is_there_after_a_kill_and_in_a_backup() {
     assert!(count(&again) >= acknowledged);
     assert_eq!(kv(&again, "list --json").json(), kv(&served, "list --json").json());
 }
+
+#[test]
+fn a_space_is_synced_unless_it_is_a_cache() {
+    let served = RunningTestServer::fresh();
+    for (arguments, durability) in
+        [("a", "synced"), ("b --evict lru", "memory"), ("c --evict lru -d written", "written")]
+    {
+        assert_eq!(
+            kv(&served, &format!("create {arguments} --json")).json()["durability"],
+            durability
+        );
+    }
+}

@@ -227,13 +227,13 @@ with pyralog(sys.argv[1], has_tls=True) as one:
     library(one, 3)
     tools(one)
     control(one)
-    databases(one, is_wide=False)
+    databases(one, is_wide=True)
     accounts(one)
 with pyralog(sys.argv[1], "--set", "redis.core_ports=true") as one:
     cluster(one)
-with pyralog(sys.argv[1], "--set", "redis.cluster_enabled=true", "--set", "redis.flush_all_databases=true") as one:
+with pyralog(sys.argv[1], "--set", "redis.cluster_enabled=true", "--set", "redis.flush_all_databases=false") as one:
     assert redis.RedisCluster(host="127.0.0.1", port=one.port).set("key", "value")
-    databases(one, is_wide=True)
+    databases(one, is_wide=False)
 tracking_failover(sys.argv[1])
 failover(sys.argv[1])
 moved_slots(sys.argv[1])

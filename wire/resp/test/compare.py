@@ -230,7 +230,7 @@ def restarts(program: str, theirs: Connection) -> None:
 
 def main(program: str) -> None:
     with pyralog(program) as served, redis_server() as path:
-        served.run("kv", "create", "memory", "--partitions", "1", "--database", "0")
+        served.run("kv", "create", "memory", "-d", "memory", "--partitions", "1", "--database", "0")
         pair, reader = (Pair(Connection(served.port), Connection(path)) for _ in range(2))
         pair.theirs.line("config set sanitize-dump-payload yes")
         for seed in range(int(os.environ.get("PYRALOG_SEEDS", "4"))):

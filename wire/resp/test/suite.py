@@ -49,7 +49,7 @@ def run(suite: Path, number: int, unit: str) -> bool:
     """Each unit gets its own server, because tests change settings. Returns whether enough tests pass."""
     with pyralog(program) as served:
         if unit != "tracking":  # Its order of replies depends on durability. The other units are much faster without.
-            served.run("kv", "create", "memory", "--partitions", "1", "--database", "0")
+            served.run("kv", "create", "memory", "-d", "memory", "--partitions", "1", "--database", "0")
         # The suite takes a free port below the base port for its own coordination.
         base = 12_000 + os.getpid() % 20 * 1000 + 40 * number
         ports = ["--host", "127.0.0.1", "--port", str(served.port), "--baseport", str(base)]

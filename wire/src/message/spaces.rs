@@ -91,11 +91,13 @@ pub struct CreateSpace {
 }
 
 impl CreateSpace {
-    /// Creates a request for an in-memory space with one partition per core.
+    /// Creates a request for a space with one partition per core. It is `synced`, unless an eviction policy makes it a
+    /// cache, which is kept in memory.
     #[must_use]
     pub fn new(name: &str, config: SpaceConfig) -> Self {
-        let (name, durability) = (name.to_owned(), Durability::Memory);
-        Self { name, partitions: 0, durability, master: None, config }
+        let is_cache = config.evict != Eviction::Refuse;
+        let durability = if is_cache { Durability::Memory } else { Durability::Synced };
+        Self { name: name.to_owned(), partitions: 0, durability, master: None, config }
     }
 }
 

@@ -20,7 +20,8 @@ pub(super) const COMMANDS: &[Command] =
 /// The keyspace event classes for which `A` is an alias.
 const ALL_EVENT_CLASSES: &str = "g$lshzxetd";
 
-/// Patterns of Redis's memory layout settings. Clients can set them and read them back, but they have no effect.
+/// Patterns of the only settings that are accepted without an effect. They tune Redis's memory layout, and cannot change
+/// the data.
 const IGNORED_SETTINGS: [&str; 5] = [
     "*-max-ziplist-*",
     "*-max-listpack-*",
@@ -86,14 +87,21 @@ impl Settings {
         table.evict = self.policy.map_or(config.evict, |(_, evict)| evict);
         table.evicts_only_expiring =
             self.policy.is_some_and(|(name, _)| name.starts_with("volatile"));
+        table.evicts_at_random = self.policy.is_some_and(|(name, _)| name.ends_with("random"));
     }
 
     fn set(&mut self, config: &SpaceConfig, name: &[u8], value: &[u8]) -> CommandResult {
-        let number = || at_least(value, 0, "argument must be a number");
+        let number = |min: usize, max: usize| match at_least(value, 0, "argument must be a number")?
+        {
+            number if (min..=max).contains(&number) => Ok(number),
+            _ => {
+                refuse(format_args!("{} must be between {min} and {max}", printable_argument(name)))
+            }
+        };
         match &*lower(name) {
             b"notify-keyspace-events" => {
                 let wanted = printable_argument(value).replace('A', ALL_EVENT_CLASSES);
-                let known = format!("{ALL_EVENT_CLASSES}nKEm");
+                let known = format!("{ALL_EVENT_CLASSES}nKE");
                 if !wanted.chars().all(|letter| known.contains(letter)) {
                     return refuse(format_args!("Invalid event class character. Use 'A{known}'."));
                 }
@@ -101,13 +109,10 @@ impl Settings {
             }
             // Disabling snapshots is a no-op, because there are none.
             b"save" if value.is_empty() => {}
-            b"stream-node-max-entries" => self.stream_run = number()?.max(1),
-            b"tracking-table-max-keys" => {
-                let wanted = Some(number()?).filter(|it| (1..TRACKED_KEYS_MAX).contains(it));
-                self.tracked_keys_max = wanted.unwrap_or(TRACKED_KEYS_MAX);
-            }
+            b"stream-node-max-entries" => self.stream_run = number(1, usize::MAX)?,
+            b"tracking-table-max-keys" => self.tracked_keys_max = number(1, TRACKED_KEYS_MAX)?,
             b"slowlog-log-slower-than" => self.slow_us = integer(value)?,
-            b"slowlog-max-len" => self.slow_log_max = number()?.min(SLOW_LOG_MAX),
+            b"slowlog-max-len" => self.slow_log_max = number(0, SLOW_LOG_MAX)?,
             b"maxmemory" => match size(value) {
                 Some(bytes) if bytes <= config.memory_bytes => {
                     self.memory_bytes = Some(bytes).filter(|it| *it > 0);

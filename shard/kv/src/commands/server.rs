@@ -74,7 +74,7 @@ pub fn extra_stats(replies: &[Reply]) -> [u64; 3] {
 }
 
 fn version(call: &mut CommandContext<'_>, words: Args<'_>) -> CommandResult {
-    let version = call.version(words[1]);
+    let version = call.table.watch(words[1]);
     call.out.integer(version);
     Ok(())
 }
@@ -83,7 +83,7 @@ fn version(call: &mut CommandContext<'_>, words: Args<'_>) -> CommandResult {
 /// given version.
 fn commit(call: &mut CommandContext<'_>, words: Args<'_>) -> CommandResult {
     for [key, version] in words[2..].as_chunks().0 {
-        if call.version(key).cast_signed() != integer(version)? {
+        if call.table.watch(key) != integer(version)? {
             call.out.null_list();
             return Ok(());
         }

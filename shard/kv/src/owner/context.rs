@@ -83,9 +83,12 @@ impl CommandContext<'_> {
         is_inner: bool,
     ) -> Result<CommandFn, CommandError> {
         let PartitionPosition { partition, partitions } = self.place;
-        let Some(run) =
-            command.run.filter(|_| !(is_inner && partitions > 1 && command.is_about_all()))
-        else {
+        // A transaction or script cannot reach other partitions, or the other databases that share the channels.
+        let needs_others = || {
+            partitions > 1 && command.is_about_all()
+                || self.channels.shared_as.is_some() && command.name == "flushall"
+        };
+        let Some(run) = command.run.filter(|_| !(is_inner && needs_others())) else {
             return exceed(format_args!(
                 "the '{}' command is not allowed in a transaction or script of this key-value space",
                 printable_argument(words[0])

@@ -227,7 +227,8 @@ impl Table {
             Eviction::Ttl if head.expiry > 0 => head.expiry,
             _ => u64::MAX,
         };
-        let worst = heads.into_iter().min_by_key(|(_, head)| (worth(*head), !self.age(*head)));
+        let samples = heads.into_iter().take(if self.evicts_at_random { 1 } else { SAMPLES });
+        let worst = samples.min_by_key(|(_, head)| (worth(*head), !self.age(*head)));
         let (place, head) = worst.expect("the sample is not empty");
         let before = self.store.bytes();
         self.expire_or_evict(

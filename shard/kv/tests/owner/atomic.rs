@@ -243,3 +243,32 @@ fn nothing_is_popped_for_a_client_whose_lease_has_lapsed() {
     assert_eq!(partition.owner.take_responses().remove(0).replies, pyralog_kv::LEASE_LAPSED);
     assert_eq!(partition.line("llen jobs"), Reply::Integer(1));
 }
+
+#[test]
+fn watch_detects_that_a_missing_key_was_created_and_deleted() {
+    for (lines, is_aborted) in [
+        ("set k 1|del k", true),
+        ("set k 1|del k|version k", true),
+        ("rpush k 1|lpop k", true),
+        ("setbit k 1 1|flushdb", true),
+        ("set a 1|rename a k|rename k a", true),
+        ("set k 1 px 1", true),
+        ("set a 1|del a k|version k|flushdb", false),
+    ] {
+        let mut partition = Partition::new(SpaceConfig::default(), false, NOW_MS);
+        let Reply::Integer(version) = partition.line("version k") else { panic!() };
+        lines.split('|').for_each(|line| drop(partition.line(line)));
+        partition.pass(5);
+        let reply = partition.run(&["commit", "*1\r\n$4\r\nping\r\n", "k", &version.to_string()]);
+        assert_eq!(reply == Reply::Null, is_aborted, "{lines}: {reply:?}");
+    }
+}
+
+#[test]
+fn a_script_cannot_flush_only_one_of_several_databases() {
+    let mut partition = Partition::new(SpaceConfig::default(), false, NOW_MS);
+    partition.owner.share_channels(Some(1.into()));
+    partition.line("set k 1");
+    assert!(matches!(partition.line("eval redis.call('flushall') 0"), Reply::Error(_)));
+    assert_eq!(partition.line("dbsize"), Reply::Integer(1));
+}

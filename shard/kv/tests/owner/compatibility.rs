@@ -184,3 +184,19 @@ fn idle_time_counts_from_the_last_use() {
     let idle = ["object idletime a", "object idletime b"].map(|line| partition.line(line));
     assert_eq!(idle, [Reply::Integer(10), Reply::Integer(3)]);
 }
+
+#[test]
+fn a_setting_that_cannot_take_effect_is_refused() {
+    for setting in [
+        "slowlog-max-len 5000",
+        "tracking-table-max-keys 0",
+        "stream-node-max-entries 0",
+        "notify-keyspace-events Km",
+        "appendfsync always",
+    ] {
+        assert!(
+            matches!(empty().line(&format!("config set {setting}")), Reply::Error(_)),
+            "{setting}"
+        );
+    }
+}

@@ -24,8 +24,14 @@ impl RedisConfig {
     /// Returns the default settings for a listener that must get the address `listen`.
     #[must_use]
     pub fn new(listen: SocketAddr) -> Self {
-        let [is_optional, has_core_ports, is_cluster_enabled, flushes_all_databases] = [false; 4];
-        Self { listen, is_optional, has_core_ports, is_cluster_enabled, flushes_all_databases }
+        let [is_optional, has_core_ports, is_cluster_enabled] = [false; 3];
+        Self {
+            listen,
+            is_optional,
+            has_core_ports,
+            is_cluster_enabled,
+            flushes_all_databases: true,
+        }
     }
 
     pub(super) fn validate(&self, server: &ServerConfig) -> Result<(), ConfigError> {

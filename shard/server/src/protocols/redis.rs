@@ -11,7 +11,6 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use futures_util::future::{Either, LocalBoxFuture, select};
-use pyralog_log::durability::Durability;
 use pyralog_log::ids::PartitionId;
 use pyralog_resp::limits::{BACKLOG_BYTES_MAX, STALL_TIME_MAX};
 use pyralog_resp::{
@@ -168,7 +167,6 @@ impl Core for RedisCore {
         }
         let create = CreateSpace {
             partitions: u32::from(!self.is_cluster()),
-            durability: Durability::Written,
             ..CreateSpace::new(name, config)
         };
         let (shard, client) = (Rc::clone(&self.shard), Rc::clone(&self.principal));

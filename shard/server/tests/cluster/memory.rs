@@ -12,7 +12,11 @@ fn connect(servers: &[Server]) -> Client {
 }
 
 fn create(client: &Client) -> Space {
-    let create = CreateSpace { partitions: 1, ..CreateSpace::new("s", SpaceConfig::default()) };
+    let create = CreateSpace {
+        partitions: 1,
+        durability: pyralog_client::Durability::Memory,
+        ..CreateSpace::new("s", SpaceConfig::default())
+    };
     client.create_replicated_space(create, 3).unwrap();
     client.space("s").unwrap()
 }

@@ -92,9 +92,9 @@ keys! {
     /// Let Redis Cluster clients connect to a standalone server. A member of a cluster, and a
     /// server with redis.core_ports, always accepts them.
     "redis.cluster_enabled" = "false", Kind::Flag;
-    /// Make FLUSHALL empty every key-value space that has a database number, as in Redis. By
-    /// default, it empties only the selected space.
-    "redis.flush_all_databases" = "false", Kind::Flag;
+    /// Make FLUSHALL empty every key-value space that has a database number, as in Redis. With
+    /// false, it empties only the selected space.
+    "redis.flush_all_databases" = "true", Kind::Flag;
     /// PEM file with the certificate and its chain. Empty = the one from `pyralog tls init`.
     "tls.certificate" = "", Kind::File;
     /// PEM file with the private key of the certificate.

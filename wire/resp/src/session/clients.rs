@@ -92,7 +92,8 @@ impl RedisConnection {
                 info.borrow_mut().is_protected = on_or_off(mode)?;
                 self.out.ok();
             }
-            (b"no-touch", [mode]) => on_or_off(mode).map(|_| self.out.ok())?,
+            (b"no-touch", [mode]) if !on_or_off(mode)? => self.out.ok(),
+            (b"no-touch", [_]) => return refuse("CLIENT NO-TOUCH ON is not supported"),
             (b"kill", filter @ [_, ..]) => return self.kill(filter).await,
             (b"pause", [time, mode @ ..]) => return self.pause(time, Options(mode)).await,
             (b"unpause", []) => {

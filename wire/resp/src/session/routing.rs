@@ -121,9 +121,9 @@ impl RedisConnection {
     ) -> Result<bool, CommandError> {
         let is_publish = matches!(found.name, "publish" | "spublish") && self.core.is_upgraded();
         let is_flush = found.name == "flushall" && self.core.flushes_all_databases();
-        let is_setting = matches!(words, [_, set, name, _]
-            if found.name == "config" && *lower(set) == *b"set" && *lower(name) == *EVENTS_SETTING);
-        let Some((own, true)) = self.space.clone().filter(|_| is_publish || is_flush || is_setting)
+        let events = events_setting(found, words);
+        let Some((own, true)) =
+            self.space.clone().filter(|_| is_publish || is_flush || events.is_some())
         else {
             return Ok(false);
         };
@@ -146,7 +146,9 @@ impl RedisConnection {
                 self.core.require(Permission::Write, &space.name)?;
                 let targets =
                     (0..space.partitions).map(|it| self.target(space, it, Authority::Client));
-                parts.extend(targets.map(|target| (target, command(words))));
+                // The other settings of a `CONFIG SET` apply only to the selected space.
+                let part = events.as_ref().filter(|_| space.log != own.log).map_or(words, |it| it);
+                parts.extend(targets.map(|target| (target, command(part))));
             }
         }
         self.round
@@ -242,4 +244,15 @@ impl RedisConnection {
         let own = self.space.as_ref().map(|(space, _)| self.core.write_quorum(space));
         own.into_iter().chain(self.earlier_quorum).min().unwrap_or(1)
     }
+}
+
+/// If a command sets `notify-keyspace-events`, returns a command that sets nothing else.
+fn events_setting<'w>(found: &Command, words: Args<'w>) -> Option<[&'w [u8]; 4]> {
+    let [config, set, pairs @ ..] = words else { return None };
+    if found.name != "config" || *lower(set) != *b"set" {
+        return None;
+    }
+    let [name, value] =
+        pairs.as_chunks::<2>().0.iter().rfind(|[name, _]| *lower(name) == *EVENTS_SETTING)?;
+    Some([config, set, name, value])
 }
