@@ -36,7 +36,7 @@ declare_limits! {
     pub const FORWARDED_FETCH_BYTES_MAX: u32 = 1 << 20, "bytes";
     /// The time for which a fetch waits for memory budget on its core before it fails with `Busy`.
     pub const GRANT_WAIT: Duration = Duration::from_secs(5), "ms";
-    /// The time for which a connection's reader waits for room in a partition's buffers before it responds with `Busy`.
+    /// The time for which a connection's reader waits for room in a partition's buffers before it queues the append.
     /// This is long enough for a few group commits.
     pub const APPEND_WAIT: Duration = Duration::from_millis(50), "ms";
     /// The number of bytes that a partition appends to one stripe before it moves to the next. A fetch of 1 MiB then

@@ -49,7 +49,7 @@ use crate::ownership;
 use crate::partitions::disk_space::DiskSpaceMonitor;
 use crate::partitions::growth::{GrowthRate, GrowthSample};
 use crate::request::replica_reads::ConfirmedWatermark;
-use crate::service::leader_wait::LeaderWaitQueue;
+use crate::service::append_queue::AppendQueues;
 use crate::shard::{Shard, shard_number};
 use crate::stripes::{Striping, has_stripes};
 pub(crate) use memory_replicas::{check_first_replicas, require_memory_replicas};
@@ -65,6 +65,8 @@ pub(crate) struct Partitions {
     pub(crate) space: Rc<DiskSpaceMonitor>,
     /// Notified when a reader finds corrupt records of which another replica has a copy.
     pub(crate) corruption_found: Event,
+    /// The appends that wait for a leader or for the disk.
+    pub(crate) waiting: AppendQueues,
     /// Serializes the opening of partitions, so that a partition is opened only once even if two tasks find it missing.
     opening: FairLock,
     owned: RefCell<HashMap<Key, Rc<OwnedPartition>>>,
@@ -82,8 +84,6 @@ pub(crate) struct OwnedPartition {
     state: RefCell<State>,
     /// The epoch that this node leads, if the log is replicated.
     leader_epoch: RefCell<Option<LeaderEpoch>>,
-    /// The appends that wait for the partition's leader.
-    pub(crate) waiting: LeaderWaitQueue,
     /// The lock that a fenced append holds from the check of its fence until the partition has accepted it.
     pub(crate) fencing: FairLock,
     /// Keeps the messages to the next replica of a chain in order.
@@ -278,8 +278,13 @@ impl Partitions {
         self.owned.borrow().len()
     }
 
+    pub(crate) fn is_opening(&self) -> bool {
+        self.opening.try_take().is_none()
+    }
+
     /// Releases all partitions, to break their reference cycles with the core's state.
     pub(crate) fn clear(&self) {
+        self.waiting.clear();
         self.owned.take();
     }
 
@@ -387,7 +392,6 @@ impl Shard {
             space: Rc::clone(&self.partitions.space),
             state: RefCell::new(state),
             leader_epoch: RefCell::default(),
-            waiting: LeaderWaitQueue::default(),
             fencing: FairLock::default(),
             forwarding: FairLock::default(),
             striping,

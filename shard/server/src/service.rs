@@ -14,7 +14,7 @@
 //! allocation. Any other request that must wait gets its own task, so that a fetch at the tail never delays the next
 //! request on its connection. Each caller is responsible for limiting the number of such tasks.
 
-pub(crate) mod leader_wait;
+pub(crate) mod append_queue;
 pub(crate) mod local_requests;
 mod nodes;
 mod pending;
@@ -162,6 +162,12 @@ pub(crate) fn forwarding_error(error: LinkError) -> ErrorReply {
 /// [Authorizes](access) a caller's request and starts it. Resolves when the caller may submit its next request.
 pub(crate) async fn handle_request(pending: PendingRequest, request: Request, payload: &[u8]) {
     let Some(pending) = access::admit(pending, &request, payload).await else { return };
+    if let Some(version) = pending.client_protocol_max()
+        && let Err(error) =
+            request::key_placement::check(pending.shard(), version, &request, payload)
+    {
+        return pending.refuse(error);
+    }
     match request {
         Request::Append(batches) => append(pending, batches, payload).await,
         Request::AskSpace(asked) if asked.client != 0 && pending.visitor().is_some() => {
@@ -171,34 +177,20 @@ pub(crate) async fn handle_request(pending: PendingRequest, request: Request, pa
     }
 }
 
-/// Submits an append, locally or to the core that owns the partition. While buffers are full it waits, which applies
-/// backpressure to the caller. After [`APPEND_WAIT`] it responds with `Busy`.
+/// Submits an append, locally or to the core that owns the partition. While buffers are full, it waits in the caller's
+/// task, which needs no copy. After [`APPEND_WAIT`] it moves to a queue, so that the caller's other requests proceed.
 async fn append(mut pending: PendingRequest, append: Append, payload: &[u8]) {
     let shard = Rc::clone(pending.shard());
     let deadline = pending.started() + APPEND_WAIT;
     loop {
         let relief = shard.capacity_released();
-        let Err(refused) = try_append(pending, append, payload) else { return };
+        let Err(deferred) = append_queue::submit(pending, append, payload) else { return };
         if time::now() >= deadline {
-            return refused.pending.refuse(busy(refused.reason));
+            return append_queue::queue_deferred(deferred, append, payload);
         }
-        pending = refused.pending;
+        pending = deferred.pending;
         // The loop retries after a wakeup and after a timeout alike.
         time::timeout_at(deadline, relief).await.ok();
-    }
-}
-
-/// Submits an append if there is buffer space now. If the partition has no leader, its appends are queued in order
-/// until a leader is chosen.
-fn try_append(
-    pending: PendingRequest,
-    append: Append,
-    payload: &[u8],
-) -> Result<(), DeferredAppend> {
-    let location = pending.shard().leader(append.log, append.partition);
-    match leader_wait::queue(pending.shard(), &append, &location) {
-        Some(owned) => leader_wait::wait(pending, &owned, append, payload),
-        None => dispatch_append(pending, location, append, payload),
     }
 }
 
@@ -411,14 +403,14 @@ async fn reserve_for_forwarding(
     Ok(())
 }
 
-/// Executes a request that another core forwarded. Requests are executed in lane order. An append is accepted or
-/// rejected immediately. If there is no buffer space, the forwarding core does the waiting.
+/// Executes a request that another core forwarded. Requests are executed in lane order. An append for which there
+/// is no buffer space is queued, because the lane must not wait.
 pub(crate) fn handle_forwarded(shard: &Rc<Shard>, from: usize, forward: Forward) {
     let pending = PendingRequest::forwarded(shard, from, &forward);
     let Forward { request, payload, .. } = forward;
     let Request::Append(append) = request else { return start(pending, request, &payload) };
-    if let Err(refused) = try_append(pending, append, &payload) {
-        refused.pending.refuse(busy(refused.reason));
+    if let Err(deferred) = append_queue::submit(pending, append, &payload) {
+        append_queue::queue_deferred(deferred, append, &payload);
     }
 }
 

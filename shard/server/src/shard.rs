@@ -145,7 +145,7 @@ pub(crate) struct Shard {
     calls: RefCell<Slab<OnceSender<ShardResponse>>>,
     /// Messages that are queued because their lane was full. Bounded by the number of requests that other cores may
     /// forward.
-    overflow: RefCell<VecDeque<(usize, Message)>>,
+    overflow: RefCell<VecDeque<Option<(usize, Message)>>>,
     overflow_added: Event,
     /// The number of excess connections that are being sent an error.
     pub(crate) refusing: Cell<usize>,
@@ -331,13 +331,13 @@ impl Shard {
     /// this only where something else limits the number of messages, as for responses and catalog changes.
     pub(crate) fn post(&self, to: usize, message: Message) {
         if !self.overflow.borrow().is_empty() {
-            self.overflow.borrow_mut().push_back((to, message));
+            self.overflow.borrow_mut().push_back(Some((to, message)));
             return;
         }
         match self.lanes.try_send(to, message) {
             Ok(()) => {}
             Err(SendError::Full(message)) => {
-                self.overflow.borrow_mut().push_back((to, message));
+                self.overflow.borrow_mut().push_back(Some((to, message)));
                 self.overflow_added.notify_all();
             }
             Err(SendError::Closed(_)) => {
@@ -355,7 +355,8 @@ impl Shard {
     pub(crate) async fn flush_queued_messages(&self) {
         loop {
             let added = self.overflow_added.listen();
-            let next = self.overflow.borrow_mut().pop_front();
+            // The empty entry stays in the queue until its message is sent, so that no later message overtakes it.
+            let next = self.overflow.borrow_mut().front_mut().and_then(Option::take);
             let Some((to, message)) = next else {
                 added.await;
                 continue;
@@ -363,11 +364,12 @@ impl Shard {
             if self.lanes.send(to, message).await.is_err() {
                 tracing::debug!(to, "dropped a message for a core that has ended");
             }
+            self.overflow.borrow_mut().pop_front();
         }
     }
 
-    /// Forwards a request to the core that executes it. The response arrives asynchronously. Responds with `Busy` if
-    /// the lane is full.
+    /// Forwards a request to the core that executes it. The response arrives asynchronously. If the lane is full, an
+    /// append waits, because the in-flight budget limits appends. Any other request fails with `Busy`.
     pub(crate) fn forward(
         &self,
         to: usize,
@@ -375,9 +377,14 @@ impl Shard {
         request: Request,
         payload: Vec<u8>,
     ) {
-        let is_from_node = pending.is_from_node();
+        let (is_from_node, may_wait) =
+            (pending.is_from_node(), matches!(request, Request::Append(_)));
         let number = self.operations.borrow_mut().insert(PendingOperation::Forwarded(pending));
         let message = Message::Forward(Forward { number, request, payload, is_from_node });
+        if may_wait {
+            self.post(to, message);
+            return self.metrics.add(Counter::Forwarded, 1);
+        }
         let Err(refused) = self.lanes.try_send(to, message) else {
             return self.metrics.add(Counter::Forwarded, 1);
         };

@@ -384,7 +384,7 @@ impl Shard {
             if is_concerned {
                 self.update_leadership(&owned);
             }
-            owned.waiting.notify_leader_change();
+            self.partitions.waiting.notify_leader_change(owned.log(), owned.number());
         }
         self.notify_capacity_released();
     }

@@ -82,7 +82,7 @@ impl Shard {
             self.directory().set_leader(key, leadership);
             if let Some(owned) = self.partitions.get(key.log, key.partition) {
                 self.update_leadership(&owned);
-                owned.waiting.notify_leader_change();
+                self.partitions.waiting.notify_leader_change(owned.log(), owned.number());
                 self.remove_moved_replicas([owned]);
             } else {
                 self.open_unassigned_replica(key);
@@ -151,7 +151,7 @@ impl Shard {
     fn wake_leader_waiters(&self, key: PartitionKey) {
         if let Some(owned) = self.partitions.get(key.log, key.partition) {
             self.note_epoch_joined(&owned);
-            owned.waiting.notify_leader_change();
+            self.partitions.waiting.notify_leader_change(owned.log(), owned.number());
         }
         self.notify_capacity_released();
     }

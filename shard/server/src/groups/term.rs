@@ -14,7 +14,7 @@ use pyralog_wire::{ErrorCode, ErrorReply, Request};
 
 use super::placement::placement;
 use crate::cluster::LeaderEpoch;
-use crate::limits::{APPEND_WAIT, LEADER_WAIT};
+use crate::limits::APPEND_WAIT;
 use crate::partitions::OwnedPartition;
 use crate::service::local_requests::{ResponseFuture, append_here, submit_request};
 use crate::service::{RequestTarget, busy};
@@ -80,11 +80,10 @@ impl CoordinatorTerm {
             self.partition(shard)?;
             return Ok(submit_request(shard, request, payload).await);
         };
-        let deadline = time::now() + LEADER_WAIT;
         // Without this lock, a later append could overtake one that is waiting for buffer space.
         let coordinator = shard.coordinators.at(self.home.partition);
         let _turn = coordinator.appending.take().await;
-        while time::now() < deadline && shard.phase() < Phase::Quiesced {
+        while shard.phase() < Phase::Quiesced {
             let relief = shard.capacity_released();
             if let Some(asked) = append_here(shard, &*self.partition(shard)?, append, &payload) {
                 return Ok(asked);

@@ -99,6 +99,10 @@ pub(crate) fn quiesce(shard: &Shard) {
 /// Syncs everything to stable storage, and completes every append.
 pub(crate) async fn drain(shard: &Rc<Shard>) {
     shard.advance(Phase::Draining);
+    // After a timeout, closing the partitions rejects the remaining appends.
+    time::timeout(shard.config.limits.shutdown_grace, shard.partitions.waiting.until_empty())
+        .await
+        .ok();
     shard.close_partitions().await;
     shard.close_counters().await;
     shard.close_ids().await;

@@ -73,7 +73,9 @@ impl AppendIdSource<'_> {
     /// Returns the outcome if the append was rejected for lack of ids.
     pub(crate) fn id_shortage(&self) -> Option<IdShortage> {
         Some(match self.refusal.as_ref()? {
-            IdGeneratorError::NotReady(_) => IdShortage::Temporary,
+            IdGeneratorError::NotReady(NotReady::NotDurable | NotReady::Ahead { .. }) => {
+                IdShortage::Temporary
+            }
             error => IdShortage::Persistent(mint_error(error)),
         })
     }

@@ -1,33 +1,39 @@
-//! Queues for appends to partitions that currently have no leader.
+//! Queues for appends that their partition cannot accept yet, because it has no leader or waits for the disk.
 //!
-//! A node failure can leave a thousand partitions without a leader. A client may also have records for other
-//! partitions, which must not be delayed. Appends to leaderless partitions therefore wait here, in arrival order for
-//! each partition, instead of blocking their connection.
+//! A node failure can leave a thousand partitions without a leader, and an append from another core or node must not
+//! block its lane or link. Such appends therefore wait here, in arrival order for each partition.
+//!
+//! The wait for a leader has a deadline, because another node may be able to serve the client. The wait for the disk has
+//! none: a Kafka producer with `acks=0` never learns of a rejection. Each queued append holds its share of the core's
+//! in-flight budget, which bounds the queues and stops the connections from reading further requests.
 
 use std::cell::RefCell;
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 
+use pyralog_log::ids::{LogId, PartitionId};
 use pyralog_runtime::channel::Event;
-use pyralog_runtime::{spawn, time};
+use pyralog_runtime::{spawn, time, yield_if_needed};
+use pyralog_wire::ErrorCode;
 use pyralog_wire::message::Append;
 
-use super::{PendingRequest, RequestRoute, busy, dispatch_append};
-use crate::limits::LEADER_WAIT;
-use crate::partitions::OwnedPartition;
+use super::{IN_FLIGHT_FULL, PendingRequest, RequestRoute, busy, dispatch_append};
+use crate::limits::{LEADER_LOOK, LEADER_WAIT};
 use crate::request::append::DeferredAppend;
 use crate::shard::{Phase, Shard};
 
-/// The number of times that the queue polls for a leader within `LEADER_WAIT`. Polling is needed because the queue is
+/// The number of times that a queue polls its partition within `LEADER_WAIT`. Polling is needed because the queue is
 /// not always notified when the node learns of a leader.
-const LEADER_RECHECK_COUNT: u32 = 10;
+const RECHECK_COUNT: u32 = 10;
 
-/// The queue of appends that wait for a partition's leader.
+/// The waiting appends of one core. A partition has a queue only while a task serves that queue.
 #[derive(Debug, Default)]
-pub(crate) struct LeaderWaitQueue {
-    /// The queued appends, or `None` while no append is waiting.
-    appends: RefCell<Option<VecDeque<WaitingAppend>>>,
-    leader_elected: Event,
+pub(crate) struct AppendQueues(RefCell<BTreeMap<(LogId, PartitionId), AppendQueue>>);
+
+#[derive(Debug)]
+struct AppendQueue {
+    appends: VecDeque<WaitingAppend>,
+    leader_changed: Event,
 }
 
 #[derive(Debug)]
@@ -37,80 +43,139 @@ struct WaitingAppend {
     payload: Vec<u8>,
 }
 
-impl LeaderWaitQueue {
-    /// Wakes the queue, because another node now leads the partition or this node has started serving it.
-    pub(crate) fn notify_leader_change(&self) {
-        self.leader_elected.notify_all();
-    }
-
-    fn is_used(&self) -> bool {
-        self.appends.borrow().is_some()
-    }
-}
-
-/// If an append must wait, returns the partition whose queue it must join. An append must wait if the partition has no
-/// leader, or if earlier appends are still queued.
-pub(super) fn queue(
-    shard: &Shard,
-    append: &Append,
-    location: &RequestRoute,
-) -> Option<Rc<OwnedPartition>> {
-    let owned = || shard.partitions.get(append.log, append.partition);
-    match location {
-        RequestRoute::Partition(owned) => owned.waiting.is_used().then(|| Rc::clone(owned)),
-        RequestRoute::OtherNode(_) | RequestRoute::Proxy(_) => {
-            owned().filter(|owned| owned.waiting.is_used())
+impl AppendQueues {
+    /// Wakes a queue, because another node now leads its partition or this node has started serving it.
+    pub(crate) fn notify_leader_change(&self, log: LogId, partition: PartitionId) {
+        if let Some(queue) = self.0.borrow().get(&(log, partition)) {
+            queue.leader_changed.notify_all();
         }
-        RequestRoute::Deferred(_) => owned(),
-        _ => None,
+    }
+
+    /// Resolves when no append is waiting.
+    pub(crate) async fn until_empty(&self) {
+        while !self.0.borrow().is_empty() {
+            time::sleep(LEADER_LOOK).await;
+        }
+    }
+
+    /// Drops the waiting appends, to break their reference cycles with the core's state.
+    pub(crate) fn clear(&self) {
+        self.0.take();
+    }
+
+    /// Removes the oldest append of a partition. If there is none, removes the queue.
+    fn pop(&self, key: (LogId, PartitionId)) -> Option<WaitingAppend> {
+        let mut queues = self.0.borrow_mut();
+        let next = queues.get_mut(&key)?.appends.pop_front();
+        if next.is_none() {
+            queues.remove(&key);
+        }
+        next
     }
 }
 
-/// Queues an append, unless less than half of the core's in-flight budget is free. That half stays reserved for
-/// partitions that have a leader.
-pub(super) fn wait(
-    mut pending: PendingRequest,
-    owned: &Rc<OwnedPartition>,
+/// Submits an append, or queues it if its partition is unavailable or earlier appends are still queued.
+pub(super) fn submit(
+    pending: PendingRequest,
     append: Append,
     payload: &[u8],
 ) -> Result<(), DeferredAppend> {
-    let shard = Rc::clone(pending.shard());
-    if shard.in_flight.free() < shard.in_flight.capacity_bytes() / 2 || !pending.hold(payload.len())
+    let (shard, Append { log, partition, .. }) = (pending.shard(), append);
+    let route = shard.leader(log, partition);
+    // A native client that has reached a core without a replica finds the leader sooner by itself.
+    let awaits_partition = is_unavailable(&route)
+        && (pending.is_paced_by_sender() || shard.partitions.get(log, partition).is_some());
+    if awaits_partition || shard.partitions.waiting.0.borrow().contains_key(&(log, partition)) {
+        enqueue(pending, &route, append, payload)
+    } else {
+        dispatch_append(pending, route, append, payload)
+    }
+}
+
+/// Queues an append that a partition of this core has deferred. Any other deferred append fails with `Busy`.
+pub(super) fn queue_deferred(deferred: DeferredAppend, append: Append, payload: &[u8]) {
+    let route = deferred.pending.shard().leader(append.log, append.partition);
+    let queued = match route {
+        RequestRoute::Partition(_) => enqueue(deferred.pending, &route, append, payload),
+        _ => Err(deferred),
+    };
+    if let Err(DeferredAppend { pending, reason }) = queued {
+        pending.refuse(busy(reason));
+    }
+}
+
+/// Returns whether the partition has no leader, or is being opened.
+fn is_unavailable(route: &RequestRoute) -> bool {
+    match route {
+        RequestRoute::Deferred(_) => true,
+        RequestRoute::Rejected(error) => error.is(ErrorCode::Busy),
+        _ => false,
+    }
+}
+
+/// Queues an append if the core's in-flight budget allows it. Half of the budget stays reserved for partitions that have
+/// a leader.
+fn enqueue(
+    mut pending: PendingRequest,
+    route: &RequestRoute,
+    append: Append,
+    payload: &[u8],
+) -> Result<(), DeferredAppend> {
+    let (shard, key) = (Rc::clone(pending.shard()), (append.log, append.partition));
+    if let RequestRoute::Deferred(reason) = *route
+        && shard.in_flight.free() < shard.in_flight.capacity_bytes() / 2
     {
-        return Err(DeferredAppend { pending, reason: "the partition is changing its leader" });
+        return Err(DeferredAppend { pending, reason });
     }
-    let mut appends = owned.waiting.appends.borrow_mut();
-    if appends.is_none() {
-        spawn(serve(shard, Rc::clone(owned))).detach(); // The task ends when the queue is empty, which always happens because each append has a deadline.
+    if !pending.hold(payload.len()) {
+        return Err(DeferredAppend { pending, reason: IN_FLIGHT_FULL });
     }
-    let payload = payload.to_vec();
-    appends.get_or_insert_default().push_back(WaitingAppend { pending, append, payload });
+    let mut queues = shard.partitions.waiting.0.borrow_mut();
+    let queue = queues.entry(key).or_insert_with(|| {
+        let leader_changed = Event::new();
+        spawn(serve(Rc::clone(&shard), key, leader_changed.clone())).detach(); // The task ends when the queue is empty.
+        AppendQueue { appends: VecDeque::new(), leader_changed }
+    });
+    queue.appends.push_back(WaitingAppend { pending, append, payload: payload.to_vec() });
     Ok(())
 }
 
-/// Executes the queued appends in order, once the partition has a leader.
-async fn serve(shard: Rc<Shard>, owned: Rc<OwnedPartition>) {
-    let next = || {
-        let mut appends = owned.waiting.appends.borrow_mut();
-        let next = appends.as_mut().and_then(VecDeque::pop_front);
-        if next.is_none() {
-            *appends = None;
-        }
-        next
-    };
-    while let Some(WaitingAppend { pending, append, payload }) = next() {
-        let deadline = pending.started() + LEADER_WAIT;
-        let location = loop {
-            let led = owned.waiting.leader_elected.listen();
-            let location = shard.leader(append.log, append.partition);
-            let is_over = time::now() >= deadline || shard.phase() >= Phase::Draining;
-            if is_over || !matches!(location, RequestRoute::Deferred(_)) {
-                break location;
+/// Executes the queued appends of a partition in order.
+async fn serve(shard: Rc<Shard>, key: (LogId, PartitionId), leader_changed: Event) {
+    let recheck = LEADER_WAIT / RECHECK_COUNT;
+    // The time at which the partition was last known to wait only for the disk.
+    let mut available_at = time::Monotonic::ZERO;
+    while let Some(WaitingAppend { mut pending, append, payload }) =
+        shard.partitions.waiting.pop(key)
+    {
+        loop {
+            let route = shard.leader(append.log, append.partition);
+            if matches!(route, RequestRoute::Rejected(_)) && shard.partitions.is_opening() {
+                available_at = time::now();
             }
-            time::timeout(LEADER_WAIT / LEADER_RECHECK_COUNT, led).await.ok(); // Recheck after a timeout too.
-        };
-        if let Err(refused) = dispatch_append(pending, location, append, &payload) {
-            refused.pending.refuse(busy(refused.reason));
+            let deadline = pending.started().max(available_at) + LEADER_WAIT;
+            let wakeup = if is_unavailable(&route)
+                && time::now() < deadline
+                && shard.phase() < Phase::Draining
+            {
+                leader_changed.listen()
+            } else {
+                let is_here = matches!(route, RequestRoute::Partition(_));
+                let Err(deferred) = dispatch_append(pending, route, append, &payload) else {
+                    break;
+                };
+                if !is_here {
+                    deferred.pending.refuse(busy(deferred.reason));
+                    break;
+                }
+                (pending, available_at) = (deferred.pending, time::now());
+                shard.capacity_released()
+            };
+            time::timeout(recheck, wakeup).await.ok(); // Recheck after a timeout too.
         }
+        yield_if_needed().await;
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -16,6 +16,7 @@ use pyralog_runtime::buffer::{self, Slice};
 use pyralog_runtime::channel::{Event, Listener};
 use pyralog_runtime::spawn;
 use pyralog_runtime::time::{self, Monotonic};
+use pyralog_wire::limits::LARGE_RECORDS_VERSION;
 use pyralog_wire::{ErrorCode, ErrorReply, Kind, Response};
 
 use super::busy;
@@ -45,9 +46,9 @@ pub(crate) trait Caller: fmt::Debug {
         false
     }
 
-    /// Returns whether the caller can decode batches with large records.
-    fn reads_large_records(&self) -> bool {
-        true
+    /// Returns the newest protocol version that the caller supports, if it is a native connection.
+    fn protocol_max(&self) -> Option<u16> {
+        None
     }
 
     /// Returns whether the caller accepts batches in their stored form, including those in Kafka's format.
@@ -249,6 +250,11 @@ impl PendingRequest {
         self.caller.visitor().filter(|_| !self.is_from_node)
     }
 
+    /// Returns the newest protocol version of the native client that sent the request, or `None` for any other sender.
+    pub(crate) fn client_protocol_max(&self) -> Option<u16> {
+        self.caller.protocol_max().filter(|_| !self.caller.reads_any_body())
+    }
+
     /// Returns whether the caller no longer wants a response.
     pub(crate) fn is_leaving(&self) -> bool {
         self.caller.is_leaving()
@@ -268,10 +274,19 @@ impl PendingRequest {
         self.started
     }
 
+    /// Returns whether the sender has already waited for a budget of its own: another core or node, or a listener of
+    /// this process. Its client may have no way to learn of a rejection.
+    pub(crate) fn is_paced_by_sender(&self) -> bool {
+        self.was_forwarded || self.is_from_node || self.has_made_batches()
+    }
+
     /// Holds `bytes` of the core's in-flight budget until the response is sent. Returns false if the budget is
-    /// insufficient.
+    /// insufficient. A [paced](Self::is_paced_by_sender) request overdraws the budget instead, which delays the next
+    /// requests of this core's connections. If it waited, two senders could each hold the budget that the other needs.
     pub(crate) fn hold(&mut self, bytes: usize) -> bool {
-        if self.reservation.is_none() {
+        if self.reservation.is_none() && self.is_paced_by_sender() {
+            self.reservation.insert(self.shard.in_flight.empty_reservation()).resize(bytes as u64);
+        } else if self.reservation.is_none() {
             self.reservation = self.shard.in_flight.try_take(bytes as u64);
         }
         self.reservation.is_some()
@@ -373,8 +388,9 @@ impl PendingRequest {
             _ => outcome,
         };
         let reads_all = || self.was_forwarded || self.caller.reads_any_body();
+        let reads_large = self.caller.protocol_max().is_none_or(|it| it >= LARGE_RECORDS_VERSION);
         let outcome = match outcome {
-            Ok(reply) if !self.caller.reads_large_records() && large_records::are_in(&reply) => {
+            Ok(reply) if !reads_large && large_records::are_in(&reply) => {
                 large_records::cut_before_first(reply)
             }
             outcome => outcome,

@@ -132,7 +132,7 @@ async fn submit_when_possible(
     append: Append,
     batches: &[u8],
 ) {
-    let (shard, deadline) = (Rc::clone(pending.shard()), time::now() + APPEND_WAIT);
+    let shard = Rc::clone(pending.shard());
     let epoch = serving_epoch(owned);
     loop {
         if !shard.serves(owned) || serving_epoch(owned) != epoch {
@@ -140,9 +140,7 @@ async fn submit_when_possible(
         }
         let relief = shard.capacity_released();
         let Err(deferred) = submit_batches(pending, owned, append, None, batches) else { return };
-        if time::timeout_at(deadline, relief).await.is_err() {
-            return deferred.pending.refuse(busy(deferred.reason));
-        }
+        time::timeout(APPEND_WAIT, relief).await.ok(); // Retry after a timeout too.
         pending = deferred.pending;
     }
 }
