@@ -102,7 +102,7 @@ async fn compact(shard: &Shard, owned: &OwnedPartition, partition: &Partition, n
         erasable_end: shard.compacted_everywhere(owned, partition).await,
         lag: Duration::from_millis(config.lag_ms),
         tombstones: Duration::from_millis(config.tombstone_ms),
-        dirty_percent: settings.compaction_dirty_percent,
+        dirty_percent: super::settings::prepare_compaction(shard, owned, partition).await,
         memory_bytes: usize::try_from(settings.compaction_memory_bytes).unwrap_or(usize::MAX),
     };
     let before = partition.compaction_stats();

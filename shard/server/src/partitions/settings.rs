@@ -5,13 +5,16 @@ use std::time::Duration;
 
 use pyralog_log::ids::{LogId, PartitionId};
 use pyralog_log::partition::{PartitionConfig, Proofs, Storage};
+use pyralog_log::partition_file::Partition;
 use pyralog_log::proof::NodeKey;
 use pyralog_log::retention::{RetentionLimits, SegmentLifecycle};
+use pyralog_wire::message::LogProperty;
 use pyralog_wire::{Integrity, LogConfig};
 
-use super::tiering;
+use super::{OwnedPartition, tiering};
 use crate::catalog::LogEntry;
 use crate::data_dir::RECYCLE_SHARED;
+use crate::shard::Shard;
 
 /// Returns the directory of recycled segment files, which all cores share. Earlier releases had one such directory per
 /// core. The shared directory has the name of the first core's directory, so earlier releases also find its files.
@@ -45,6 +48,31 @@ pub(crate) fn partition_config(
         tiering: tiering(&entry.config),
         ..PartitionConfig::new(entry.id, partition, storage)
     }
+}
+
+/// Applies the properties of a log that start a compaction run, and returns the percentage of dirty bytes that a run needs.
+///
+/// To keep a maximum lag, the time that remains after the minimum lag is split in two. A record stays in the active
+/// segment for at most one half, and then waits at most one half for a run.
+pub(super) async fn prepare_compaction(
+    shard: &Shard,
+    owned: &OwnedPartition,
+    partition: &Partition,
+) -> u32 {
+    let property = |name| shard.catalog.borrow().property(owned.log(), name).map(str::to_owned);
+    if let Some(max_ms) =
+        property(LogProperty::COMPACTION_LAG_MAX).and_then(|it| it.parse::<u64>().ok())
+    {
+        let half =
+            Duration::from_millis(max_ms.saturating_sub(owned.config().compaction.lag_ms) / 2);
+        partition.roll_if_older_than(half, shard.wall()).await;
+        if Duration::from_micros(shard.wall().since_us(partition.compaction_stats().ran)) >= half {
+            return 0;
+        }
+    }
+    let ratio = property(LogProperty::DIRTY_RATIO).and_then(|it| it.parse::<f64>().ok());
+    let percent = ratio.and_then(|ratio| (0..=100).rfind(|it| f64::from(*it) <= ratio * 100.0));
+    percent.unwrap_or(shard.config.housekeeping.compaction_dirty_percent)
 }
 
 /// Returns the proof settings for a log's partitions, if it has proofs. A memory-only server has none.

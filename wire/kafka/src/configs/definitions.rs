@@ -3,20 +3,25 @@
 use pyralog_wire::limits::{
     LIFE_MS_MAX, RETENTION_BYTES_MAX, SEGMENT_AGE_MS_MIN, SEGMENT_BYTES_UNIT,
 };
+use pyralog_wire::message::LogProperty;
 use pyralog_wire::{LogChanges, LogConfig, LogStorage};
 
 use ValueType::{Boolean, Int, List, Long, Ratio, Word};
 
 pub(crate) const CLEANUP_POLICY: &str = "cleanup.policy";
-pub(crate) const MESSAGE_BYTES: &str = pyralog_wire::message::LogProperty::MESSAGE_BYTES;
+pub(super) const COMPACTION_LAG_MAX: &str = LogProperty::COMPACTION_LAG_MAX;
+pub(super) const FLUSH_MESSAGES: &str = "flush.messages";
+pub(super) const FLUSH_MS: &str = "flush.ms";
+pub(crate) const MESSAGE_BYTES: &str = LogProperty::MESSAGE_BYTES;
 pub(crate) const MIN_IN_SYNC: &str = "min.insync.replicas";
 pub(crate) const TIERED: &str = "remote.storage.enable";
 pub(crate) const TIMESTAMP_AFTER: &str = "message.timestamp.after.max.ms";
 pub(crate) const TIMESTAMP_BEFORE: &str = "message.timestamp.before.max.ms";
 pub(crate) const TIMESTAMP_TYPE: &str = "message.timestamp.type";
+pub(super) const UNCLEAN_ELECTION: &str = "unclean.leader.election.enable";
 pub(crate) const APPEND_TIME: &str = "LogAppendTime";
 
-const NEVER: &str = "9223372036854775807";
+pub(super) const NEVER: &str = "9223372036854775807";
 
 /// The type of a config. Numbers have their smallest valid value, and words their valid values.
 #[derive(Clone, Copy, Debug)]
@@ -34,6 +39,26 @@ pub(super) enum ValueType {
 /// the server's default for that setting.
 pub(super) const DEFINITIONS: &[(&str, ValueType, &str)] = &[
     (CLEANUP_POLICY, List(&["compact", "delete"]), ""),
+    ("delete.retention.ms", Long(0), ""),
+    (FLUSH_MESSAGES, Long(1), NEVER),
+    (FLUSH_MS, Long(0), NEVER),
+    ("local.retention.bytes", Long(-2), ""),
+    ("local.retention.ms", Long(-2), ""),
+    (COMPACTION_LAG_MAX, Long(1), NEVER),
+    (MESSAGE_BYTES, Int(0), "4194304"),
+    (TIMESTAMP_AFTER, Long(0), NEVER),
+    (TIMESTAMP_BEFORE, Long(0), NEVER),
+    (TIMESTAMP_TYPE, Word(&["CreateTime", APPEND_TIME]), "CreateTime"),
+    (LogProperty::DIRTY_RATIO, Ratio, "0.5"),
+    ("min.compaction.lag.ms", Long(0), ""),
+    (MIN_IN_SYNC, Int(1), "1"),
+    (TIERED, Boolean, ""),
+    ("retention.bytes", Long(i64::MIN), ""),
+    ("retention.ms", Long(-1), ""),
+    ("segment.bytes", Int(1 << 20), ""),
+    ("segment.ms", Long(1), ""),
+    (UNCLEAN_ELECTION, Boolean, "false"),
+    // The remaining configs are the only ones without an effect. They are tuning hints, and cannot change a result.
     ("compression.gzip.level", Int(-1), "-1"),
     ("compression.lz4.level", Int(1), "9"),
     (
@@ -42,32 +67,13 @@ pub(super) const DEFINITIONS: &[(&str, ValueType, &str)] = &[
         "producer",
     ),
     ("compression.zstd.level", Int(-131_072), "3"),
-    ("delete.retention.ms", Long(0), ""),
     ("file.delete.delay.ms", Long(0), "60000"),
-    ("flush.messages", Long(1), NEVER),
-    ("flush.ms", Long(0), NEVER),
     ("follower.replication.throttled.replicas", List(&[]), ""),
     ("index.interval.bytes", Int(0), "4096"),
     ("leader.replication.throttled.replicas", List(&[]), ""),
-    ("local.retention.bytes", Long(-2), ""),
-    ("local.retention.ms", Long(-2), ""),
-    ("max.compaction.lag.ms", Long(1), NEVER),
-    (MESSAGE_BYTES, Int(0), "4194304"),
-    (TIMESTAMP_AFTER, Long(0), NEVER),
-    (TIMESTAMP_BEFORE, Long(0), NEVER),
-    (TIMESTAMP_TYPE, Word(&["CreateTime", APPEND_TIME]), "CreateTime"),
-    ("min.cleanable.dirty.ratio", Ratio, "0.5"),
-    ("min.compaction.lag.ms", Long(0), ""),
-    (MIN_IN_SYNC, Int(1), "1"),
     ("preallocate", Boolean, "false"),
-    (TIERED, Boolean, ""),
-    ("retention.bytes", Long(i64::MIN), ""),
-    ("retention.ms", Long(-1), ""),
-    ("segment.bytes", Int(1 << 20), ""),
     ("segment.index.bytes", Int(4), "10485760"),
     ("segment.jitter.ms", Long(0), "0"),
-    ("segment.ms", Long(1), ""),
-    ("unclean.leader.election.enable", Boolean, "false"),
 ];
 
 impl ValueType {

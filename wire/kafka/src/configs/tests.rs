@@ -97,13 +97,27 @@ fn a_later_change_of_the_log_overrides_the_stored_config() {
 }
 
 #[test]
-fn flushing_every_message_raises_the_durability() {
+fn any_limit_on_unsynced_records_raises_the_durability() {
     let written = LogConfig { durability: Durability::Written, ..LogConfig::default() };
     let durability = |config| Stored(written, Vec::new()).set(config).unwrap().0.durability;
     assert_eq!(
-        ["flush.messages=1", "flush.ms=9"].map(durability),
-        [Durability::Synced, Durability::Written]
+        ["flush.messages=100", "flush.ms=9", "preallocate=true"].map(durability),
+        [Durability::Synced, Durability::Synced, Durability::Written]
     );
+    assert_eq!(Stored(written, set("flush.ms=9").1).configs().properties(), []);
+}
+
+#[test]
+fn a_config_that_cannot_take_effect_is_rejected() {
+    let tiered = LogConfig { is_tiered: true, ..log(true, 0) };
+    for (log, config) in [
+        (LogConfig::default(), "unclean.leader.election.enable=true"),
+        (LogConfig::memory(), "flush.messages=1"),
+        (tiered, "max.compaction.lag.ms=1000"),
+    ] {
+        let message = Stored(log, Vec::new()).set(config).unwrap_err();
+        assert!(message.starts_with(config), "{message}");
+    }
 }
 
 #[test]

@@ -13,8 +13,9 @@ use pyralog_wire::message::LogProperty;
 use pyralog_wire::{LogChanges, LogConfig, LogOptions, LogStorage};
 
 use super::definitions::{
-    CLEANUP_POLICY, DEFINITIONS, MESSAGE_BYTES, NUMERIC_SETTINGS, NumericSetting, TIERED,
-    ValueType, cleanup_policy, has_retention, words,
+    CLEANUP_POLICY, COMPACTION_LAG_MAX, DEFINITIONS, FLUSH_MESSAGES, FLUSH_MS, MESSAGE_BYTES,
+    MIN_IN_SYNC, NEVER, NUMERIC_SETTINGS, NumericSetting, TIERED, UNCLEAN_ELECTION, ValueType,
+    cleanup_policy, has_retention, words,
 };
 use crate::limits::MESSAGE_BYTES_MAX;
 use crate::messages::admin::DescribeConfigsResourceResult;
@@ -70,7 +71,34 @@ impl TopicConfigs {
                 configs.explicit.insert(setting.name.to_owned(), setting.value_in(&log));
             }
         }
+        // A stored config that the log does not follow is reported with its default.
+        while let Some((name, _)) = configs.unenforceable() {
+            configs.explicit.remove(name);
+        }
+        if log.durability < Durability::Synced {
+            configs.explicit.retain(|name, _| !matches!(&**name, FLUSH_MESSAGES | FLUSH_MS));
+        }
         configs
+    }
+
+    /// Returns a config whose value cannot take effect, and the reason.
+    fn unenforceable(&self) -> Option<(&'static str, &'static str)> {
+        let is_in_memory = self.log.storage == LogStorage::Memory;
+        let is_uploaded = self.is_tiered() && self.has_policy("compact");
+        [
+            (UNCLEAN_ELECTION, "false", true, "only a replica with all committed records can lead"),
+            (FLUSH_MESSAGES, NEVER, is_in_memory, "the topic is in memory"),
+            (FLUSH_MS, NEVER, is_in_memory, "the topic is in memory"),
+            (
+                COMPACTION_LAG_MAX,
+                NEVER,
+                is_uploaded,
+                "records in the object store are not compacted",
+            ),
+        ]
+        .into_iter()
+        .find(|(name, default, is_fixed, _)| *is_fixed && self.value(name) != *default)
+        .map(|(name, .., reason)| (name, reason))
     }
 
     /// Returns the value of a config, which may be its default.
@@ -146,10 +174,12 @@ impl TopicConfigs {
         if self.number(MESSAGE_BYTES) > MESSAGE_BYTES_MAX as u64 {
             return Err(format!("{MESSAGE_BYTES} can be at most {MESSAGE_BYTES_MAX}"));
         }
-        if self.number("min.compaction.lag.ms") > self.number("max.compaction.lag.ms") {
+        if self.number("min.compaction.lag.ms") > self.number(COMPACTION_LAG_MAX) {
             return Err("min.compaction.lag.ms must not exceed max.compaction.lag.ms".to_owned());
         }
-        Ok(())
+        self.unenforceable().map_or(Ok(()), |(name, reason)| {
+            Err(format!("{name}={} is not supported: {reason}", self.value(name)))
+        })
     }
 
     /// Returns the changes that make the log follow the configs.
@@ -174,7 +204,8 @@ impl TopicConfigs {
             let is_changed = wanted != (setting.get)(&self.log) || is_included(setting.name);
             *(setting.set)(&mut changes) = is_changed.then_some(wanted);
         }
-        let syncs_each_append = self.number("flush.messages") == 1 || self.number("flush.ms") == 0;
+        // A sync for each append satisfies every limit on unsynced records.
+        let syncs_each_append = [FLUSH_MESSAGES, FLUSH_MS].iter().any(|it| self.value(it) != NEVER);
         if self.log.storage == LogStorage::Memory {
             changes.ttl_ms = changes.retention_ms.take();
             changes.memory_bytes_max = changes.retention_bytes.take().filter(|bytes| *bytes > 0);
@@ -211,7 +242,9 @@ impl TopicConfigs {
             config_type: kind.code(),
             ..Default::default()
         };
-        DEFINITIONS.iter().map(entry).collect()
+        let mut entries: Vec<_> = DEFINITIONS.iter().map(entry).collect();
+        entries.sort_by(|one, other| one.name.cmp(&other.name));
+        entries
     }
 }
 
@@ -276,7 +309,12 @@ pub fn import_topic_configs(settings: &[source::Setting]) -> ImportedConfigs<'_>
         let is_too_high =
             name == MESSAGE_BYTES && setting.value.parse().ok() > Some(MESSAGE_BYTES_MAX);
         let value = if is_too_high { &MESSAGE_BYTES_MAX.to_string() } else { &setting.value };
-        if is_tiered(name) || alone.apply(&[(name, Operation::Set(value))]).is_err() {
+        // A new log has the default write quorum, which is at most two.
+        let raises_quorum = name == MIN_IN_SYNC && value.parse().ok() > Some(2_u32);
+        if is_tiered(name)
+            || raises_quorum
+            || alone.apply(&[(name, Operation::Set(value))]).is_err()
+        {
             rejected.push(setting);
         } else {
             imported.explicit.append(&mut alone.explicit);
