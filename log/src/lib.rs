@@ -32,7 +32,9 @@ mod testing;
 mod transactions;
 
 pub use pyralog_formats::layout::FormatError;
-pub use pyralog_formats::{backoff, batch, durability, hex, ids, layout, mark, proof, segment};
+pub use pyralog_formats::{
+    backoff, batch, durability, hex, ids, layout, mark, partitioner, proof, segment,
+};
 
 use std::pin::Pin;
 

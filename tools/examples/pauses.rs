@@ -25,7 +25,7 @@ use std::time::{Duration, Instant};
 
 use pyralog_client::blocking::{Client, Producer};
 use pyralog_client::{
-    ClientConfig, ClusterMember, LogConfig, MemberHealth, ProducerConfig, Record, partition_of_key,
+    ClientConfig, ClusterMember, KeyPartitioner, LogConfig, MemberHealth, ProducerConfig, Record,
 };
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
@@ -296,7 +296,7 @@ fn pause_many(
 fn key_of_each_partition() -> Vec<String> {
     let mut keys = BTreeMap::new();
     for key in (0_u64..).map(|number| number.to_string()) {
-        keys.insert(partition_of_key(key.as_bytes(), PARTITIONS), key);
+        keys.insert(KeyPartitioner::default().partition_of(key.as_bytes(), PARTITIONS), key);
         if keys.len() == PARTITIONS as usize {
             break;
         }

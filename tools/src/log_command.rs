@@ -124,6 +124,9 @@ fn describe(session: &Session, name: &str, client: &ClientArgs) -> Result<(), Fa
         if let Some(master) = master {
             document["master_key"] = master.into();
         }
+        if let Ok(partitioner) = LogProperty::partitioner(&properties) {
+            document["partitioner"] = partitioner.name().into();
+        }
         if LogProperty::allow_large_records(&properties) {
             document["large_records"] = true.into();
         }

@@ -8,9 +8,11 @@ use pyralog_formats::limits::{COMPARED, declare_limits};
 /// Oldest protocol version that this build supports.
 pub const PROTOCOL_VERSION_MIN: u16 = 1;
 /// Newest protocol version that this build supports.
-pub const PROTOCOL_VERSION_MAX: u16 = 3;
+pub const PROTOCOL_VERSION_MAX: u16 = 4;
 /// Oldest protocol version whose clients can decode batches with large records.
 pub const LARGE_RECORDS_VERSION: u16 = 3;
+/// Oldest protocol version whose clients follow the partitioner that a log names.
+pub const PARTITIONER_VERSION: u16 = 4;
 
 const HEADER_LEN: u32 = 32;
 

@@ -169,8 +169,7 @@ pub enum CatalogError {
         /// The current number of partitions.
         now: u32,
     },
-    /// Partitions cannot be added, because the log indexes or compacts by key. Both features require all records of a
-    /// key to be in one partition.
+    /// Partitions cannot be added, because a feature of the log requires all records of a key to be in one partition.
     WouldSplitKeys {
         /// The feature of the log that prevents the change.
         feature: &'static str,
@@ -420,12 +419,10 @@ impl Catalog {
         if let Some((field, _)) = fixed.into_iter().find(|(_, changes)| *changes) {
             return Err(CatalogError::Immutable { field });
         }
-        match key_based_feature(config) {
-            Some(feature) if self.repartitioned.contains(&id) => {
-                Err(CatalogError::KeysSplit { feature })
-            }
-            _ => Ok(()),
+        if config.key_index && self.is_repartitioned(id) {
+            return Err(CatalogError::KeysSplit { feature: "a key index" });
         }
+        Ok(())
     }
 
     fn check_add(&self, id: LogId, partitions: u32) -> Result<(), CatalogError> {
@@ -435,10 +432,10 @@ impl Catalog {
             return Err(CatalogError::FewerPartitions { now: now.partitions });
         }
         let added = partitions - now.partitions;
-        match key_based_feature(&now) {
-            Some(feature) if added > 0 => Err(CatalogError::WouldSplitKeys { feature }),
-            _ => self.check_room(added),
+        if now.key_index && added > 0 {
+            return Err(CatalogError::WouldSplitKeys { feature: "a key index" });
         }
+        self.check_room(added)
     }
 
     /// Checks that `added` more partitions stay within the node's limit.
@@ -468,6 +465,12 @@ impl Catalog {
         let replaced = self.logs.insert(id, entry.clone());
         assert!(replaced.is_none(), "id {id} was allocated twice");
         Applied::Created(entry)
+    }
+
+    /// Returns whether a log has gained partitions.
+    #[must_use]
+    pub fn is_repartitioned(&self, id: LogId) -> bool {
+        self.repartitioned.contains(&id)
     }
 
     /// Returns the wrapped key of a log, if the log is encrypted.
@@ -547,15 +550,6 @@ impl Catalog {
     #[must_use]
     pub fn version(&self) -> u64 {
         self.version
-    }
-}
-
-/// Returns the feature of a log, if any, that requires all records of a key in one partition.
-const fn key_based_feature(config: &LogConfig) -> Option<&'static str> {
-    match (config.compaction.is_on, config.key_index) {
-        (true, _) => Some("compaction"),
-        (false, true) => Some("a key index"),
-        (false, false) => None,
     }
 }
 

@@ -76,23 +76,23 @@ fn partitions_are_added_and_never_removed() {
 #[test]
 fn all_records_of_a_key_stay_in_one_partition_where_that_matters() {
     let compaction = Compaction { is_on: true, ..Compaction::default() };
-    let by_key = [
-        LogConfig { key_index: true, ..LogConfig::default() },
-        LogConfig { compaction, ..LogConfig::default() },
-    ];
-    for config in by_key {
+    for key_index in [true, false] {
+        let config = LogConfig { key_index, compaction, ..LogConfig::default() };
         let mut catalog = Catalog::default();
         let (created, name) = (Timestamp::ZERO, "keyed".to_owned());
         catalog.apply(&Command::Create { name, config, created }).unwrap();
         let add = |id, partitions| Command::AddPartitions { id, partitions };
-        let keyed = LogId::new(1);
-        assert!(matches!(catalog.apply(&add(keyed, 2)), Err(CatalogError::WouldSplitKeys { .. })));
-        // Conversely, a log to which partitions were added cannot enable a key-based feature.
+        let feature = "a key index";
+        let refused = key_index.then_some(CatalogError::WouldSplitKeys { feature });
+        assert_eq!(catalog.apply(&add(LogId::new(1), 2)).err(), refused);
+        // Conversely, a log to which partitions were added cannot get a key index.
         let plain = created_log(&mut catalog, "plain");
         catalog.apply(&add(plain, 2)).unwrap();
-        let config = LogConfig { partitions: 2, ..config };
-        let alter = Command::Alter { id: plain, config };
-        assert!(matches!(catalog.apply(&alter), Err(CatalogError::KeysSplit { .. })));
+        let alter = Command::Alter { id: plain, config: LogConfig { partitions: 2, ..config } };
+        assert_eq!(
+            catalog.apply(&alter).err(),
+            key_index.then_some(CatalogError::KeysSplit { feature })
+        );
     }
 }
 

@@ -27,7 +27,6 @@ use pyralog_links::outbox::{Outbox, OutboxChunk};
 use pyralog_runtime::channel::{Event, Listener};
 use pyralog_runtime::net::PeerKey;
 use pyralog_runtime::time::{self, Monotonic};
-use pyralog_wire::limits::LARGE_RECORDS_VERSION;
 use pyralog_wire::message::Relay;
 use pyralog_wire::message::{Hello, Welcome};
 use pyralog_wire::server::{
@@ -84,7 +83,8 @@ pub(crate) struct Connection {
     /// Notified when `end` or `shrink` has changed.
     wake: Event,
     end: Cell<CloseState>,
-    reads_large_records: Cell<bool>,
+    /// The newest protocol version that the peer supports.
+    protocol_max: Cell<u16>,
     accepted: Monotonic,
     received: Cell<Monotonic>,
     frame_since: Cell<Option<Monotonic>>,
@@ -131,7 +131,7 @@ impl Connection {
             capacity_freed: Event::new(),
             wake: Event::new(),
             end: Cell::new(CloseState::Open),
-            reads_large_records: Cell::new(false),
+            protocol_max: Cell::new(0),
             accepted: now,
             received: Cell::new(now),
             frame_since: Cell::new(None),
@@ -212,7 +212,7 @@ impl Connection {
 
     /// Responds to the `Hello`.
     pub(crate) fn welcome(&self, hello: &Hello, welcome: Welcome) {
-        self.reads_large_records.set(hello.protocol_max >= LARGE_RECORDS_VERSION);
+        self.protocol_max.set(hello.protocol_max);
         let mut protocol = self.protocol.borrow_mut();
         let Protocol { machine, outbox } = &mut *protocol;
         machine.welcome(welcome, outbox.tail());
@@ -423,8 +423,8 @@ impl Caller for Connection {
         self.is_member() && !self.is_proxy()
     }
 
-    fn reads_large_records(&self) -> bool {
-        self.reads_large_records.get()
+    fn protocol_max(&self) -> Option<u16> {
+        Some(self.protocol_max.get())
     }
 
     fn reads_any_body(&self) -> bool {

@@ -20,6 +20,7 @@ pub(crate) mod append_in_transaction;
 pub(crate) mod errors;
 mod export;
 mod fetch;
+pub(crate) mod key_placement;
 mod keys;
 pub(crate) mod large_records;
 mod logs;

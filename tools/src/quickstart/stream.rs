@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use hdrhistogram::Histogram;
 use pyralog_client::blocking::{Client, Producer};
-use pyralog_client::{ConsumerConfig, ProducerConfig, Record, Stop, partition_of_key};
+use pyralog_client::{ConsumerConfig, KeyPartitioner, ProducerConfig, Record, Stop};
 use pyralog_formats::quantity::{bytes_human, counted, seconds_human};
 use pyralog_text::exit::{Failure, Status};
 
@@ -151,7 +151,7 @@ impl Stream {
     fn send(&mut self, producer: &mut Producer) -> Result<u64, Failure> {
         let line = self.log.next_line();
         let partitions = u32::try_from(self.digests.len()).expect("a handful");
-        let partition = partition_of_key(line.client, partitions);
+        let partition = KeyPartitioner::default().partition_of(line.client, partitions);
         let index = usize::try_from(partition.get()).expect("a handful");
         self.digests[index].add(Some(line.client), Some(line.line));
         producer

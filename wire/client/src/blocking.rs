@@ -128,6 +128,7 @@ waits! { Client(&self) {
     rewrap_key(log: &str, master: &str) -> LogDescription;
     wrapped_key(log: &str, id: LogId) -> Option<WrappedKey>;
     log_properties(log: &str) -> Vec<crate::LogProperty>;
+    key_partitioner(log: &str) -> crate::KeyPartitioner;
     set_log_property(log: &str, name: &str, value: Option<&str>) -> ();
     allow_large_records(log: &str, allows: bool) -> ();
     describe_log(log: &str) -> LogDescription;

@@ -363,7 +363,8 @@ impl Client {
         if log.route.config.storage == LogStorage::Memory {
             config = config.for_memory(log.route.config.memory_bytes_max);
         }
-        Producer::start(self.clone(), log, config, fence)
+        let partitioner = self.key_partitioner(log.name()).await?;
+        Producer::start(self.clone(), log, partitioner, config, fence)
     }
 
     /// Creates a consumer of a log. A consumer that starts at [`StartFrom::Latest`] receives every record that is

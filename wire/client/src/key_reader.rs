@@ -14,7 +14,7 @@ use crate::fetched::{FetchedBatch, FetchedRecord};
 use crate::limits::RETRY_AFTER_MAX;
 use crate::requests::RoutedLog;
 use crate::session_token::SessionToken;
-use pyralog_formats::partitioner::partition_of_key;
+use pyralog_formats::partitioner::KeyPartitioner;
 
 /// The newest record for a key. It shares the buffer into which its batch was received.
 #[derive(Clone, Debug)]
@@ -73,7 +73,12 @@ impl Client {
         self.check_session(&log)?;
         let (client, decoder, rng) = (self.clone(), Decoder::new(), self.rng());
         let token = self.token(&log);
-        Ok(KeyReader { client, log, decoder, rng, token })
+        // A log with a key index gains no partitions, so with one partition all partitioners agree.
+        let partitioner = match log.partitions() {
+            1 => KeyPartitioner::default(),
+            _ => self.key_partitioner(log.name()).await?,
+        };
+        Ok(KeyReader { client, log, partitioner, decoder, rng, token })
     }
 }
 
@@ -81,6 +86,7 @@ impl Client {
 pub struct KeyReader {
     client: Client,
     log: RoutedLog,
+    partitioner: KeyPartitioner,
     decoder: Decoder,
     rng: Rng,
     /// The offsets seen so far. They ensure that no lookup returns older data than an earlier lookup did.
@@ -110,7 +116,7 @@ enum LookupOutcome {
 }
 
 impl KeyReader {
-    /// Returns the newest record with this key, from the partition that [`crate::partition_of_key`] selects.
+    /// Returns the newest record with this key, from the partition that the log's [`KeyPartitioner`] selects.
     ///
     /// The client validates the response. It checks that the batch's checksums are valid, that the record has the key,
     /// and that no later record in the batch has the key.
@@ -126,7 +132,7 @@ impl KeyReader {
         if partitions == 0 {
             return Err(ClientError::Unexpected { expected: "a log with partitions" });
         }
-        self.latest_in(partition_of_key(key, partitions), key).await
+        self.latest_in(self.partitioner.partition_of(key, partitions), key).await
     }
 
     /// Returns the newest record with this key in `partition`. Use it if the producers choose partitions themselves.

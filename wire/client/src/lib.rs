@@ -105,7 +105,7 @@ pub use ids::{IdConfig, IdSource, Ids, Timestamps};
 pub use key_reader::{KeyReader, LatestRecord};
 pub use leases::{Lease, LeaseConfig};
 pub use ledger::ProducerStats;
-pub use partitioner::{Partitioner, partition_of_key};
+pub use partitioner::{KeyPartitioner, Partitioner};
 #[doc(hidden)]
 pub use pinned_log::{AppendFailure, AppendNumber, PinnedLog};
 pub use producer::Producer;

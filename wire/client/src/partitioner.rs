@@ -1,12 +1,17 @@
 //! Selects the partition of a record.
 
 use pyralog_formats::ids::PartitionId;
+pub use pyralog_formats::partitioner::KeyPartitioner;
+use pyralog_wire::message::LogProperty;
+
+use crate::client::Client;
+use crate::error::ClientError;
 
 /// The strategy by which a producer chooses the partition of a record that does not specify one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Partitioner {
-    /// Partition keyed records by [`partition_of_key`], so that records with the same key stay in order. Records
+    /// Partition keyed records by the log's [`KeyPartitioner`], so that records with the same key stay in order. Records
     /// without a key go to one partition until its batch is sent, and then to the next partition.
     #[default]
     KeyHash,
@@ -16,13 +21,12 @@ pub enum Partitioner {
     Fixed(PartitionId),
 }
 
-/// Returns the partition for a key; see [`pyralog_formats::partitioner::partition_of_key`].
-///
-/// # Panics
-/// Panics if `partitions` is zero. Every log has at least one partition.
-#[must_use]
-pub fn partition_of_key(key: &[u8], partitions: u32) -> PartitionId {
-    // This is a wrapper instead of a re-export, because the tool that compares this crate with released versions does
-    // not follow re-exports into other packages.
-    pyralog_formats::partitioner::partition_of_key(key, partitions)
+impl Client {
+    /// Returns the function that maps the keys of a log to its partitions.
+    ///
+    /// # Errors
+    /// Fails like [`Client::log_properties`], or if this release does not support the log's partitioner.
+    pub async fn key_partitioner(&self, log: &str) -> Result<KeyPartitioner, ClientError> {
+        LogProperty::partitioner(&self.log_properties(log).await?).map_err(ClientError::Server)
+    }
 }

@@ -18,7 +18,7 @@ use crate::config::{ConsumerConfig, StartFrom};
 use crate::consumer::Consumer;
 use crate::error::ClientError;
 use crate::limits::BATCH_BYTES_MAX;
-use crate::partitioner::partition_of_key;
+use crate::partitioner::KeyPartitioner;
 use crate::record::Record;
 use crate::requests::{RoutedLog, answer};
 
@@ -66,8 +66,8 @@ impl AppendNumber {
         Session { id: SessionId::new(id), epoch, first_sequence: 0 }
     }
 
-    fn partition_of(self, record: &Record<'_>) -> PartitionId {
-        let by_key = || record.key.map(|key| partition_of_key(key, self.partitions));
+    fn partition_of(self, partitioner: KeyPartitioner, record: &Record<'_>) -> PartitionId {
+        let by_key = || record.key.map(|key| partitioner.partition_of(key, self.partitions));
         record.partition.or_else(by_key).unwrap_or_else(|| {
             let turn = self.session.get().wrapping_add(self.sequence) % u64::from(self.partitions);
             PartitionId::new(u32::try_from(turn).expect("the remainder of a u32 is a u32"))
@@ -136,7 +136,13 @@ impl PinnedLog {
             let problem = format!("expected a number from 1 to {}", self.partitions());
             return Err(ClientError::config("partitions", problem).into());
         }
-        let partitions: Vec<_> = records.iter().map(|it| number.partition_of(it)).collect();
+        let partitioner = if number.partitions > 1 && records.iter().any(|it| it.key.is_some()) {
+            self.client.key_partitioner(self.log.name()).await?
+        } else {
+            KeyPartitioner::default()
+        };
+        let partitions: Vec<_> =
+            records.iter().map(|it| number.partition_of(partitioner, it)).collect();
         let mut appends = Vec::new();
         for (partition, batch) in self.encode(number, &partitions, records)? {
             appends.push(self.append_batch(partition, batch));

@@ -29,7 +29,7 @@ use crate::error::ClientError;
 use crate::host::Host;
 use crate::ledger::{ProducerCounters, ProducerStats};
 use crate::limits::SPARE_BUILDERS_MAX;
-use crate::partitioner::Partitioner;
+use crate::partitioner::{KeyPartitioner, Partitioner};
 use crate::record::Record;
 use crate::requests::RoutedLog;
 use crate::session_token::SessionToken;
@@ -47,6 +47,7 @@ pub(crate) struct ProducerShared {
     slots: Vec<OnceLock<Box<Slot>>>,
     /// The number of partitions that the task knows. It increases when partitions are added to the log.
     partitions: AtomicU32,
+    key_partitioner: KeyPartitioner,
     /// Empty batch builders kept for reuse.
     pub(crate) spares: ArrayQueue<Box<OpenBatchBuilder>>,
     /// The buffer accounting and statistics.
@@ -120,6 +121,7 @@ impl Producer {
     pub(crate) fn start(
         client: Client,
         log: RoutedLog,
+        key_partitioner: KeyPartitioner,
         config: ProducerConfig,
         fence: Option<Fence>,
     ) -> Result<Self, ClientError> {
@@ -136,6 +138,7 @@ impl Producer {
         let shared = Arc::new(ProducerShared {
             slots: (0..PARTITIONS_MAX.max(partitions)).map(|_| OnceLock::new()).collect(),
             partitions: AtomicU32::new(partitions),
+            key_partitioner,
             spares: ArrayQueue::new(SPARE_BUILDERS_MAX),
             ledger: ProducerCounters::default(),
             host: Arc::clone(client.host()),

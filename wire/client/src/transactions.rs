@@ -21,9 +21,10 @@ use pyralog_wire::message::{
 use pyralog_wire::{ErrorCode, ErrorReply, Request, Response, Retry};
 
 use crate::client::Client;
+use crate::directory::LogIdentity;
 use crate::error::ClientError;
 use crate::groups::GroupMember;
-use crate::partitioner::partition_of_key;
+use crate::partitioner::KeyPartitioner;
 use crate::record::Record;
 use crate::requests::{RetrySafety, RoutedLog, answer, is_transient};
 
@@ -70,6 +71,8 @@ pub struct TransactionalProducer {
     state: State,
     /// The logs that the current transaction has used, by name.
     logs: BTreeMap<String, RoutedLog>,
+    /// The partitioner of each log that has got a record with a key.
+    partitioners: BTreeMap<LogIdentity, KeyPartitioner>,
     partitions: BTreeMap<(LogId, PartitionId), PartitionWriter>,
     buffered: usize,
     /// Selects the partition for records without a key. It advances with each flush.
@@ -113,6 +116,7 @@ impl Client {
             epoch: TransactionEpoch { producer: -1, epoch: 0, session: 0, session_epoch: 0 },
             state: State::Fresh,
             logs: BTreeMap::new(),
+            partitioners: BTreeMap::new(),
             partitions: BTreeMap::new(),
             buffered: 0,
             sticky: self.rng().u32(..),
@@ -241,7 +245,11 @@ impl TransactionalProducer {
         self.start_step()?;
         let routed = self.route(log).await?;
         let (id, count) = (routed.route.id, routed.partitions().max(1));
-        let by_key = record.key.map(|key| partition_of_key(key, count));
+        let identity = routed.identity();
+        if record.key.is_some() && !self.partitioners.contains_key(&identity) {
+            self.partitioners.insert(identity, self.client.key_partitioner(log).await?);
+        }
+        let by_key = record.key.map(|key| self.partitioners[&identity].partition_of(key, count));
         let partition =
             record.partition.or(by_key).unwrap_or(PartitionId::new(self.sticky % count));
         self.logs[log].check(partition)?;

@@ -14,7 +14,7 @@ use pyralog_formats::batch::{Batch, Session};
 use pyralog_formats::ids::{LogId, Offset, Timestamp};
 use pyralog_http::limits::{APPEND_LINES_MAX, RECORD_CALLS_MAX};
 use pyralog_http::{AdminSource, HttpConfig, HttpServer, Readiness, Unavailable};
-use pyralog_wire::message::{Append, Appended, LogRoute, Pong, Routes};
+use pyralog_wire::message::{Append, Appended, LogProperties, LogRoute, Pong, Routes};
 use pyralog_wire::rights::Rights;
 use pyralog_wire::service::{Guest, PendingReply, ServiceReply};
 use pyralog_wire::{ErrorCode, ErrorReply, LogConfig, Request, Response, Service};
@@ -55,6 +55,10 @@ impl Answers for Node {
                 let log = LogRoute { id: LogId::new(1), name, config, shards: vec![0, 0] };
                 let (shards, unknown) = (Vec::new(), Vec::new());
                 Ok(Response::Metadata(Routes { version: 1, shards, logs: vec![log], unknown }))
+            }
+            Request::DescribeProperties(_) => {
+                let (log, config, properties) = (LogId::new(1), LogConfig::default(), Vec::new());
+                Ok(Response::DescribeProperties(LogProperties { log, config, properties }))
             }
             Request::Append(append) => self.append(&append, &payload),
             other => panic!("{other:?}"),

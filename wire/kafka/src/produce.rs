@@ -167,6 +167,9 @@ pub(crate) async fn produce(
                         Err(refused)
                     }
                 };
+                if !expects_response {
+                    log_failure(&broker, appended.as_ref().err());
+                }
                 let mut answer = partition_response(index, appended, rules.append_time_ms);
                 answer.error_code =
                     broker.partition_code(answer.error_code, topic.topic_id, head.version >= 4);
@@ -194,6 +197,13 @@ pub(crate) async fn produce(
             Reply::Nothing
         }
     }))
+}
+
+/// Logs the failure of records with `acks=0`, of which their producer never learns.
+fn log_failure(broker: &Broker, failure: Option<&ProduceError>) {
+    if let Some((code, text)) = failure {
+        broker.log_client_error(&format!("records with acks=0 failed with error {code}: {text}"));
+    }
 }
 
 fn acks(acks: i16) -> Result<Acks, ProduceError> {

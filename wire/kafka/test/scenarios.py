@@ -189,7 +189,7 @@ def configs(run: Run) -> None:
         flush.messages=1 flush.ms=0 index.interval.bytes=512 local.retention.ms=5000 max.compaction.lag.ms=86400000
         max.message.bytes=1000 min.cleanable.dirty.ratio=0.01 min.compaction.lag.ms=9 min.insync.replicas=2
         preallocate=false retention.bytes=-1 retention.ms=9223372036854775807 segment.bytes=10000000 segment.ms=1
-        segment.index.bytes=1024 segment.jitter.ms=0 unclean.leader.election.enable=true"""
+        segment.index.bytes=1024 segment.jitter.ms=0 unclean.leader.election.enable=false"""
     run.create("everyday", everyday, "everyday configs")
     run.describe("everyday configs", "everyday", " ".join(it.split("=")[0] for it in everyday.split()))
     invalid = """retention.ms=soon retention.ms=-2 segment.bytes=1 cleanup.policy=shred compression.type=rar colour=red

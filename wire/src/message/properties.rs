@@ -5,9 +5,11 @@
 
 use pyralog_formats::ids::LogId;
 use pyralog_formats::limits::VALUE_BYTES_MAX;
+use pyralog_formats::partitioner::KeyPartitioner;
 use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::config::{LogConfig, LogOptions};
+use crate::{ErrorCode, ErrorReply};
 
 /// A named setting of a log. The catalog stores this type unchanged.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
@@ -22,6 +24,15 @@ impl LogProperty {
     /// The name of the property that limits the size of a Kafka batch, in bytes.
     pub const MESSAGE_BYTES: &str = "max.message.bytes";
 
+    /// The name of the property that limits the time for which compaction keeps a superseded record, in milliseconds.
+    pub const COMPACTION_LAG_MAX: &str = "max.compaction.lag.ms";
+
+    /// The name of the property that sets the share of new bytes, from 0 to 1, at which a compaction run starts.
+    pub const DIRTY_RATIO: &str = "min.cleanable.dirty.ratio";
+
+    /// The name of the property that names the log's [`KeyPartitioner`]. It is fixed at creation.
+    pub const PARTITIONER: &str = "pyralog.partitioner";
+
     /// The name of the property that makes a log a mirror, which accepts only batches that specify their offsets. The
     /// value tells a rejected producer where the records come from.
     pub const MIRROR: &str = "pyralog.mirror";
@@ -33,6 +44,21 @@ impl LogProperty {
     /// The name of the property that lets writers without an account append with a proof of work. The value is the
     /// maximum number of such records per second on each node.
     pub const PUBLIC: &str = "pyralog.public";
+
+    /// Returns the partitioner of a log with these properties.
+    ///
+    /// # Errors
+    /// Fails if the partitioner is unknown to this release.
+    pub fn partitioner(properties: &[Self]) -> Result<KeyPartitioner, ErrorReply> {
+        let Some(Self { value, .. }) = properties.iter().find(|it| it.name == Self::PARTITIONER)
+        else {
+            return Ok(KeyPartitioner::Crc32c);
+        };
+        KeyPartitioner::from_name(value).ok_or_else(|| {
+            let text = format!("this release does not support the partitioner {value:.64}: it has murmur2 and crc32c");
+            ErrorReply::new(ErrorCode::InvalidConfig, text)
+        })
+    }
 
     /// Returns the value of [`Self::PUBLIC`], unless it is missing, invalid or zero.
     #[must_use]
@@ -54,6 +80,12 @@ impl LogProperty {
     pub fn total_bytes(properties: &[Self]) -> usize {
         let fixed = size_of::<ArchivedLogProperty>();
         properties.iter().map(|it| fixed + it.name.len() + it.value.len()).sum()
+    }
+}
+
+impl From<KeyPartitioner> for LogProperty {
+    fn from(partitioner: KeyPartitioner) -> Self {
+        Self { name: Self::PARTITIONER.to_owned(), value: partitioner.name().to_owned() }
     }
 }
 

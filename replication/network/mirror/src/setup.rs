@@ -1,7 +1,7 @@
 //! Executes the plan for a log: creates the mirror, fences it, attaches it to its source, and copies the settings.
 
 use pyralog_client::{
-    ClientError, ErrorCode, Integrity, LogChanges, LogConfig, LogDescription, LogOptions,
+    ClientError, ErrorCode, Integrity, KeyPartitioner, LogChanges, LogConfig, LogDescription, LogOptions,
     LogProperty, PublicKey,
 };
 use pyralog_network_program::{Failure, Status, random};
@@ -101,7 +101,8 @@ impl Link {
         let (ticket, prefix_of) = (u64::from_le_bytes(random()), Some(source.facts.identity));
         let role = Role::Mirror(MirrorRole { ticket, prefix_of, successor: None });
         let state = source.facts.state.with_role(role);
-        let properties = with_state(merge(&[], &source.properties), &state, &self.source.address());
+        let properties = merge(&[partitioner_of(source)], &source.properties);
+        let properties = with_state(properties, &state, &self.source.address());
         let (client, master_key) = (&self.local.client, master_key.as_deref());
         let created = client.create_log_with_properties(log, options, properties, master_key).await;
         unless_existing(created, &self.local, master_key)
@@ -119,9 +120,9 @@ impl Link {
     async fn update(&self, pair: &LogPair, role: MirrorRole) -> Result<bool, Failure> {
         let LogPair { local, source } = pair;
         let (ours, theirs) = (local.description.config, source.description.config);
-        if !is_compatible(ours, theirs) {
-            let text =
-                "the log here has more partitions or another integrity level than the source";
+        let moves_keys = theirs.partitions > 1 && partitioner_of(local) != partitioner_of(source);
+        if !is_compatible(ours, theirs) || moves_keys {
+            let text = "the log here has more partitions or another integrity level or partitioner than the source";
             return Err(Failure::failed(text).hint(rejoin_hint(local.name())));
         }
         let role = MirrorRole { prefix_of: Some(source.facts.identity), ..role };
@@ -204,6 +205,12 @@ pub(crate) fn explain(obstacle: Obstacle, log: &str) -> Failure {
         ),
     };
     Failure::failed(text).hint(hint)
+}
+
+/// Returns the property that gives a new log the partitioner of `log`.
+fn partitioner_of(log: &Snapshot) -> LogProperty {
+    let named = log.properties.iter().find(|it| it.name == LogProperty::PARTITIONER);
+    named.cloned().unwrap_or_else(|| KeyPartitioner::Crc32c.into())
 }
 
 /// Returns the changeable settings, except for tiering, which depends on the cluster's object store.

@@ -3,6 +3,7 @@
 
 mod accounts;
 mod client;
+mod keys;
 mod permissions;
 
 use std::io::{Read, Write};

@@ -11,7 +11,7 @@ use crate::delivery::{Delivery, Promise};
 use crate::dispatch::Ordinal;
 use crate::driver::Handoff;
 use crate::error::ClientError;
-use crate::partitioner::{Partitioner, partition_of_key};
+use crate::partitioner::Partitioner;
 use crate::record::Record;
 use crate::slot::OpenBatchBuilder;
 
@@ -113,7 +113,7 @@ impl<'p> BatchFiller<'p> {
             named.unwrap_or_else(|| match (shared.config.partitioner, record.key) {
                 (Partitioner::Fixed(partition), _) => (partition, false),
                 (Partitioner::KeyHash, Some(key)) if partitions > 1 => {
-                    (partition_of_key(key, partitions), false)
+                    (shared.key_partitioner.partition_of(key, partitions), false)
                 }
                 _ => (PartitionId::new(sticky), true),
             });

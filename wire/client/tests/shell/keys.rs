@@ -21,7 +21,10 @@ async fn value(client: &Client, key: &str) -> Result<Option<String>, ClientError
     let value = |found: pyralog_client::LatestRecord| {
         let record = found.record();
         assert_eq!(record.key, Some(key.as_bytes()));
-        assert_eq!(found.partition(), pyralog_client::partition_of_key(key.as_bytes(), 3));
+        assert_eq!(
+            found.partition(),
+            pyralog_client::KeyPartitioner::Crc32c.partition_of(key.as_bytes(), 3)
+        );
         assert!(record.offset < found.high_watermark());
         String::from_utf8(record.value.unwrap().to_vec()).unwrap()
     };
@@ -37,7 +40,9 @@ fn the_newest_record_with_a_key_is_found() {
         assert_eq!(value(&client, "c").await.unwrap(), None);
         let mut keys = client.keys("events").await.unwrap();
         assert!(keys.latest(b"a").await.unwrap().is_some());
-        let elsewhere = PartitionId::new((pyralog_client::partition_of_key(b"a", 3).get() + 1) % 3);
+        let elsewhere = PartitionId::new(
+            (pyralog_client::KeyPartitioner::Crc32c.partition_of(b"a", 3).get() + 1) % 3,
+        );
         assert!(keys.latest_in(elsewhere, b"a").await.unwrap().is_none());
         let beyond = keys.latest_in(PartitionId::new(3), b"a").await;
         assert!(matches!(beyond, Err(ClientError::Partition { partitions: 3, .. })));

@@ -21,8 +21,10 @@ use futures_util::future::join_all;
 use pyralog_formats::batch::{BuilderConfig, PushError, Record, RowsBuilder, Session};
 use pyralog_formats::ids::{LogId, Offset, PartitionId};
 use pyralog_formats::limits::{BATCH_BYTES_DEFAULT, BATCH_BYTES_MAX, RECORD_BYTES_MAX};
-use pyralog_formats::partitioner::partition_of_key;
-use pyralog_wire::message::{Acks, Append, AppendIf, Appended, LogRoute};
+use pyralog_formats::partitioner::KeyPartitioner;
+use pyralog_wire::message::{
+    Acks, Append, AppendIf, Appended, DescribeProperties, LogProperty, LogRoute,
+};
 use pyralog_wire::rights::{Permission, Scope};
 use pyralog_wire::{ErrorCode, ErrorDetail, ErrorReply, LogStorage, Retry};
 use serde_json::{Map, Value, json};
@@ -148,6 +150,7 @@ pub(super) struct Upload<'r> {
     clock: NodeClock,
     content: LineContent,
     key_field: Option<KeyPath>,
+    partitioner: KeyPartitioner,
     /// The digest of the request, if it has an idempotency key.
     digest: Option<RequestDigest>,
     /// The partition for all records if `is_fixed`, otherwise for records without a key.
@@ -211,8 +214,19 @@ impl<'r> Upload<'r> {
             Some(digest) => digest.partition(partitions),
             None => records.turn.fetch_add(1, Ordering::Relaxed) % partitions,
         };
+        let partitioner = if key_field.is_some() && partitions > 1 {
+            let (found, _) = ask!(
+                records.service,
+                DescribeProperties,
+                DescribeProperties { name: name.clone() }
+            )?;
+            LogProperty::partitioner(&found.properties)?
+        } else {
+            KeyPartitioner::default()
+        };
         Ok(Self {
             records,
+            partitioner,
             clock: NodeClock::from_service(&*records.service).await?,
             content: if key_field.is_some() { LineContent::Json } else { content },
             key_field,
@@ -352,7 +366,9 @@ impl<'r> Upload<'r> {
             return Ok(());
         };
         let partition = match &key {
-            Some(key) if !self.is_fixed => partition_of_key(key, self.log.config.partitions).get(),
+            Some(key) if !self.is_fixed => {
+                self.partitioner.partition_of(key, self.log.config.partitions).get()
+            }
             _ => self.partition,
         };
         let create_time = self.clock.now();

@@ -7,6 +7,7 @@
 use pyralog_groups::limits::COORDINATORS;
 use pyralog_log::durability::Durability;
 use pyralog_log::limits::MEMORY_BYTES_MIN;
+use pyralog_log::partitioner::KeyPartitioner;
 use pyralog_wire::limits::MEMORY_BYTES_DEFAULT;
 use pyralog_wire::message::{
     AddPartitions, ConfigureLog, CreateReplicatedSpace, CreateSpace, LogProperty,
@@ -16,13 +17,14 @@ use pyralog_wire::{
     ErrorCode, ErrorReply, LogChanges, LogConfig, LogStorage, Quorums, ReplicationMode, Request,
 };
 
-use crate::catalog::{Command, LogEntry, is_new_name};
+use crate::catalog::{CatalogError, Command, LogEntry, is_new_name};
 use crate::cluster::Directory;
 use crate::config::DataConfig;
 use crate::data_dir::membership::FEATURE_LEVEL;
 use crate::groups::placement::SPREAD_FEATURE_LEVEL;
 use crate::partitions::disk_space;
 use crate::request::errors::{refusal, unknown_log};
+use crate::request::key_placement::splits_compacted_keys;
 use crate::service::busy;
 use crate::shard::Shard;
 use crate::stripes;
@@ -38,6 +40,12 @@ const SPACES_FEATURE_LEVEL: u32 = 5;
 
 /// The first [`FEATURE_LEVEL`] that supports the properties of logs.
 pub(crate) const PROPERTIES_FEATURE_LEVEL: u32 = 6;
+
+/// The first [`FEATURE_LEVEL`] that follows the partitioner of a log, and lets a compacted log gain partitions.
+const PARTITIONER_FEATURE_LEVEL: u32 = 10;
+
+/// The prefix of the names of the logs that hold the databases of query servers.
+const DATABASE_LOG_PREFIX: &str = "_db.";
 
 /// Builds and validates the command for a request, without changing any state.
 ///
@@ -93,11 +101,56 @@ pub(crate) async fn command(shard: &Shard, request: &Request) -> Result<Command,
             return Err(ErrorReply::new(ErrorCode::Internal, text));
         }
     };
+    let command = with_partitioner(shard, command)?;
     shard.catalog.borrow().check(&command).map_err(|error| refusal(&error))?;
+    if splits_compacted_keys(&shard.catalog.borrow(), request).is_some() {
+        let what = "compaction together with added partitions";
+        require_level(shard, PARTITIONER_FEATURE_LEVEL, what, ErrorCode::InvalidConfig)?;
+    }
     shard.catalog.borrow().check_size(&command).map_err(|error| refusal(&error))?;
     stripes::rules::check(&shard.catalog.borrow(), &command)?;
     require_space(shard, &command).await?;
     Ok(command)
+}
+
+/// Makes a new log record its partitioner, and an altered log keep its partitioner. Key-value spaces and internal logs
+/// place their keys themselves.
+fn with_partitioner(shard: &Shard, command: Command) -> Result<Command, ErrorReply> {
+    let (inner, mut properties) = match &command {
+        Command::WithProperties(inner, properties) => (&**inner, properties.clone()),
+        command => (command, Vec::new()),
+    };
+    let is_named = properties.iter().any(|it| it.name == LogProperty::PARTITIONER);
+    let named = is_named.then(|| LogProperty::partitioner(&properties)).transpose()?;
+    let partitioner = match inner {
+        Command::Create { name, .. } | Command::CreateEncrypted { name, .. }
+            if !name::is_internal(name) =>
+        {
+            match require_level(
+                shard,
+                PARTITIONER_FEATURE_LEVEL,
+                "this partitioner",
+                ErrorCode::InvalidConfig,
+            ) {
+                Ok(()) => named.unwrap_or_default(),
+                Err(error) if named == Some(KeyPartitioner::Murmur2) => return Err(error),
+                Err(_) => KeyPartitioner::Crc32c,
+            }
+        }
+        Command::Alter { id, .. } if *inner != command => {
+            let current = LogProperty::partitioner(shard.catalog.borrow().properties(*id))?;
+            if named.is_some_and(|it| it != current) {
+                return Err(refusal(&CatalogError::Immutable { field: "the partitioner" }));
+            }
+            current
+        }
+        _ => return Ok(command),
+    };
+    if is_named || partitioner == KeyPartitioner::Crc32c {
+        return Ok(command);
+    }
+    properties.push(partitioner.into());
+    Ok(inner.clone().with_properties(&properties))
 }
 
 /// Returns the configuration of the log that stores a key-value space. A durable key-value space gets a compacted log.
@@ -237,6 +290,12 @@ fn alter_command(shard: &Shard, name: &str, changes: &LogChanges) -> Result<Comm
 fn add_command(shard: &Shard, add: &AddPartitions) -> Result<Command, ErrorReply> {
     let LogEntry { id, config, .. } = entry_of(shard, &add.name)?;
     let partitions = add.partitions;
+    let is_state = name::is_internal(&add.name) && config.compaction.is_on;
+    if partitions > config.partitions && (is_state || add.name.starts_with(DATABASE_LOG_PREFIX)) {
+        return Err(refusal(&CatalogError::WouldSplitKeys {
+            feature: "a database or internal state",
+        }));
+    }
     require_memory(shard, &LogConfig { partitions, ..config }, Some(&config))?;
     require_members(shard, partitions)?;
     Ok(Command::AddPartitions { id, partitions })
