@@ -95,7 +95,7 @@ fn the_manual_works() {
     let Some([east, west]) = hosts(&shell) else { return };
     let mut tunnels = [east.start_tunnel(&shell, "east"), west.start_tunnel(&shell, "west")];
     assert_eq!(tunnels.each_mut().map(Running::line), ["west is up", "east is up"]);
-    let flags = "--json --data-dir data --shards 1 --set server.pin=false";
+    let flags = "--json --insecure --data-dir data --shards 1 --set server.pin=false";
     let mut server = west.start(&shell, &format!("pyralog serve --listen {SERVER} {flags}"));
     server.line();
     let client = |arguments| east.enter(&format!("$PYRALOG {arguments} --timeout 60s"));

@@ -1,7 +1,7 @@
 //! `mirror follow`: the service that keeps mirrors up to date.
 //!
-//! One task lists the logs of the source, one copies the consumer groups, one supervises each log, and one copies each
-//! partition. Another one checks the deletions of each log. A task reports its failures and retries forever, so
+//! One task lists the logs of the source, one copies the consumer groups, one the schemas, one supervises each log, and one
+//! copies each partition. Another one checks the deletions of each log. A task reports its failures and retries forever, so
 //! a problem in one log does not delay the others.
 
 use std::collections::BTreeMap;
@@ -22,6 +22,7 @@ use crate::deletions;
 use crate::groups::GroupCopier;
 use crate::metrics::Metrics;
 use crate::progress::{Progress, SharedProgress};
+use crate::schemas::SchemaCopier;
 use crate::selection::{Pattern, Selection};
 use crate::setup::{Link, LogPair, SettingsArgs};
 use crate::site::{Site, Snapshot};
@@ -48,7 +49,10 @@ pub struct FollowArgs {
     /// Do not copy the offsets of consumer groups
     #[arg(long)]
     no_groups: bool,
-    /// Time between checks for new logs, settings and group offsets, and between retries. Records are copied continuously
+    /// Do not copy the schema registry
+    #[arg(long)]
+    no_schemas: bool,
+    /// Time between checks for new logs, settings, schemas and group offsets, and between retries. Records are copied continuously
     #[arg(long, value_name = "DURATION", default_value = "1s", value_parser = parse_interval)]
     interval: Duration,
     #[command(flatten)]
@@ -67,7 +71,7 @@ struct Service {
     link: Link,
     interval: Duration,
     metrics: Metrics,
-    /// The logs that are being copied, for the task that copies their groups.
+    /// The logs that are being copied, for the tasks that copy their groups and schemas.
     active: watch::Sender<BTreeMap<String, (Arc<LogPair>, SharedProgress)>>,
 }
 
@@ -111,6 +115,9 @@ async fn serve(arguments: FollowArgs, metrics: Metrics) -> Result<(), Failure> {
     if !arguments.no_groups {
         tasks.spawn(copy_groups(Arc::clone(&service)));
     }
+    if !arguments.no_schemas {
+        tasks.spawn(copy_schemas(Arc::clone(&service)));
+    }
     loop {
         for (log, reason) in &selection.rejected {
             problems.report(log, log, Some(&Failure::failed(*reason)));
@@ -137,7 +144,12 @@ async fn serve(arguments: FollowArgs, metrics: Metrics) -> Result<(), Failure> {
                 return Err(Failure::failed("a task has panicked"));
             }
         }
-        let listed = Selection::of(&service.link.source, patterns).await;
+        let Link { local, source, .. } = &service.link;
+        let listed = match arguments.source.check_protection(local, source).await {
+            Ok(()) => Selection::of(source, patterns).await,
+            Err(failure) if failure.status() == Status::Usage => return Err(failure),
+            Err(failure) => Err(failure),
+        };
         problems.report("*", "listing", listed.as_ref().err());
         selection = listed.unwrap_or(selection);
     }
@@ -169,6 +181,19 @@ async fn copy_groups(service: Arc<Service>) {
             let failure = refreshed.as_ref().err().or(copied.as_ref().err());
             progress.send_modify(|it| it.report(&log, "groups", failure));
         }
+    }
+}
+
+/// Copies the schemas while this cluster mirrors any log, and reports a failure as a problem of each such log.
+async fn copy_schemas(service: Arc<Service>) {
+    let (mut schemas, mut changes) = (SchemaCopier::default(), service.active.subscribe());
+    while changes.wait_for(|active| !active.is_empty()).await.is_ok() {
+        let copied = Box::pin(schemas.copy(&service.link)).await;
+        let active = service.active.borrow().clone();
+        for (log, (_, progress)) in active {
+            progress.send_modify(|it| it.report(&log, "schemas", copied.as_ref().err()));
+        }
+        sleep(service.interval).await;
     }
 }
 

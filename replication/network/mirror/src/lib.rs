@@ -18,6 +18,7 @@ mod progress;
 mod promote;
 mod proofs;
 mod rejoin;
+mod schemas;
 mod selection;
 mod setup;
 mod site;

@@ -1,7 +1,7 @@
 //! `mirror promote`: moves the home of logs to this cluster.
 //!
-//! A planned promotion catches up, fences the old home, drains it, copies the group offsets, and opens the mirror. At no
-//! time do both clusters accept writes. A forced promotion closes the mirror, clamps the group offsets, and opens the log
+//! A planned promotion catches up, fences the old home, drains it, copies the group offsets and schemas, and opens the
+//! mirror. At no time do both clusters accept writes. A forced promotion closes the mirror, clamps the group offsets, and opens the log
 //! in a new generation. Each step runs for all logs before the next one, so that the logs move at nearly the same time.
 
 use std::sync::Arc;
@@ -19,6 +19,7 @@ use crate::deletions;
 use crate::groups::{ClampedOffset, GroupCopier, clamp};
 use crate::nodes::Nodes;
 use crate::progress::Progress;
+use crate::schemas::SchemaCopier;
 use crate::selection::{Pattern, Selection, mirrored};
 use crate::setup::{Link, LogPair, SettingsArgs};
 use crate::site::{Site, Snapshot};
@@ -45,6 +46,9 @@ pub struct PromoteArgs {
     /// Do not copy or clamp the offsets of consumer groups
     #[arg(long)]
     no_groups: bool,
+    /// Do not copy the schema registry
+    #[arg(long, conflicts_with = "force")]
+    no_schemas: bool,
     /// Do not wait until this node of the old home confirms the fence. It must stay stopped until producers have left that cluster
     #[arg(long, value_name = "ID", conflicts_with = "force")]
     ignore_node: Vec<u64>,
@@ -55,6 +59,26 @@ pub struct PromoteArgs {
     cluster: ClusterArgs,
     #[command(flatten)]
     source: SourceArgs,
+}
+
+/// Copies what the readers of the promoted logs need besides the records.
+struct MetadataCopier {
+    groups: Option<GroupCopier>,
+    schemas: Option<SchemaCopier>,
+}
+
+impl MetadataCopier {
+    async fn copy(&mut self, link: &Link, pairs: &[LogPair]) -> Result<(), Failure> {
+        if let Some(schemas) = self.schemas.as_mut().filter(|_| !pairs.is_empty()) {
+            schemas.copy(link).await?;
+        }
+        let Some(groups) = &mut self.groups else { return Ok(()) };
+        groups.refresh(link).await?;
+        for pair in pairs {
+            groups.copy(&link.local, pair).await?;
+        }
+        Ok(())
+    }
 }
 
 pub(crate) async fn run(arguments: PromoteArgs) -> Result<(), Failure> {
@@ -76,11 +100,7 @@ pub(crate) async fn run(arguments: PromoteArgs) -> Result<(), Failure> {
         return Ok(());
     }
     if arguments.force {
-        for_each(&logs, |log| close(&local, log)).await?;
-        for log in &logs {
-            force(&local, log, &arguments).await.map_err(|it| it.with_context(log))?;
-        }
-        return Ok(());
+        return force_all(&local, &logs, &arguments).await;
     }
     let hint = "if the old home is lost, promote with --force";
     let source = arguments.source.connect(&local).await;
@@ -107,9 +127,12 @@ pub(crate) async fn run(arguments: PromoteArgs) -> Result<(), Failure> {
     let link = Link { local, source, keys: arguments.source.keys.clone(), settings };
     // This first pass also finds missing permissions while the old home still accepts writes.
     let pairs = for_each(&logs, |log| catch_up(&link, log)).await?;
-    let mut groups = (!arguments.no_groups).then(GroupCopier::default);
-    copy_groups(&link, groups.as_mut(), &pairs).await?;
-    Box::pin(hand_over(&link, &nodes, &logs, groups, arguments.timeout)).await.map_err(|failure| {
+    let mut metadata = MetadataCopier {
+        groups: (!arguments.no_groups).then(GroupCopier::default),
+        schemas: (!arguments.no_schemas).then(SchemaCopier::default),
+    };
+    Box::pin(metadata.copy(&link, &pairs)).await?;
+    Box::pin(hand_over(&link, &nodes, &logs, metadata, arguments.timeout)).await.map_err(|failure| {
         failure.hint(
             "the old home may be fenced: repeat this command; to cancel the promotion, run `promote --force` on the old home",
         )
@@ -120,13 +143,13 @@ async fn hand_over(
     link: &Link,
     nodes: &Nodes,
     logs: &[String],
-    mut groups: Option<GroupCopier>,
+    mut metadata: MetadataCopier,
     timeout: Duration,
 ) -> Result<(), Failure> {
     for_each(logs, |log| fence_home(link, log)).await?;
     nodes.confirm(logs).await?;
     let pairs = for_each(logs, |log| drain(link, log, timeout)).await?;
-    copy_groups(link, groups.as_mut(), &pairs).await?;
+    Box::pin(metadata.copy(link, &pairs)).await?;
     for log in logs {
         Box::pin(open(link, log)).await.map_err(|it| it.with_context(log))?;
     }
@@ -214,17 +237,20 @@ async fn drain(link: &Link, log: &str, timeout: Duration) -> Result<LogPair, Fai
     Err(Failure::failed("the logs have different end offsets after the drain"))
 }
 
-async fn copy_groups(
-    link: &Link,
-    groups: Option<&mut GroupCopier>,
-    pairs: &[LogPair],
-) -> Result<(), Failure> {
-    let Some(groups) = groups else { return Ok(()) };
-    groups.refresh(link).await?;
-    for pair in pairs {
-        groups.copy(&link.local, pair).await?;
+/// Promotes logs without their old home. A log that fails does not keep the others read-only.
+async fn force_all(local: &Site, logs: &[String], arguments: &PromoteArgs) -> Result<(), Failure> {
+    let closed = for_each(logs, |log| async move { Ok(close(local, log).await) }).await?;
+    let mut outcome = Ok(());
+    for (log, mut promoted) in logs.iter().zip(closed) {
+        if promoted.is_ok() {
+            promoted = force(local, log, arguments).await;
+        }
+        if let Err(failure) = promoted {
+            print(format!("{log}: not promoted: {}", failure.message()))?;
+            outcome = outcome.and(Err(failure.with_context(log)));
+        }
     }
-    Ok(())
+    outcome
 }
 
 /// Makes a mirror reject copied batches too, because a process may still be following the old home.

@@ -10,6 +10,9 @@ use crate::progress::PROGRESS_LOG;
 use crate::site::{At as _, Site, stored_state};
 use crate::state::LogState;
 
+/// The prefix of the logs that store databases. They accept only the commits of a query server.
+const DATABASE_PREFIX: &str = "_db.";
+
 /// An argument that selects logs.
 #[derive(Clone, Debug)]
 pub(crate) enum Pattern {
@@ -63,6 +66,8 @@ impl Selection {
             for LogDescription { id, name, config, .. } in matching(source, pattern).await? {
                 let reason = if spaces.iter().any(|space| space.log == id) {
                     "a key-value space cannot be mirrored"
+                } else if name.starts_with(DATABASE_PREFIX) {
+                    "a database cannot be mirrored"
                 } else if config.storage == LogStorage::Memory {
                     "an in-memory log cannot be mirrored"
                 } else {
@@ -94,6 +99,9 @@ pub(crate) async fn mirrored(
     for pattern in patterns {
         let before = found.len();
         for LogDescription { name, .. } in matching(local, pattern).await? {
+            if name.starts_with(DATABASE_PREFIX) {
+                continue;
+            }
             let properties = local.client.log_properties(&name).await.at(local)?;
             found.extend(stored_state(&properties)?.map(|state| (name, state)));
         }

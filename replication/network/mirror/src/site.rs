@@ -78,7 +78,7 @@ impl Site {
             return Err(ClientError::LogReplaced { name: log.to_owned() }).at(self);
         }
         let state = stored_state(&properties).map_err(|it| it.with_context(self.label))?;
-        let state = state.unwrap_or_else(|| LogState::initial(identity));
+        let state = state.unwrap_or_else(|| LogState::initial(identity, description.created.get()));
         let ends = description.partitions.iter().map(|it| it.end.get()).collect();
         Ok(Some(Snapshot { facts: LogFacts { identity, state, ends }, description, properties }))
     }
@@ -95,7 +95,8 @@ impl Site {
         state: &LogState,
         peer: &str,
     ) -> Result<(), Failure> {
-        let properties = with_state(log.properties.clone(), state, peer);
+        let state = state.stored_in(log.facts.identity.cluster);
+        let properties = with_state(log.properties.clone(), &state, peer);
         self.configure(log, LogChanges::default(), properties).await
     }
 

@@ -7,7 +7,7 @@ use pyralog_client::{ClientError, PublicKey, Security, Tls};
 use pyralog_network_program::Failure;
 use pyralog_network_program::cluster::{connect, explain};
 
-use crate::site::Site;
+use crate::site::{At as _, Site};
 
 const LABEL: &str = "the source";
 
@@ -36,6 +36,9 @@ pub(crate) struct SourceArgs {
     /// key seen is trusted
     #[arg(long = "key", value_name = "HEX", value_parser = PublicKey::parse)]
     pub(crate) keys: Vec<PublicKey>,
+    /// Copy from a source with accounts although this cluster has none, so that anyone who reaches it can read the copies
+    #[arg(long)]
+    allow_anonymous: bool,
 }
 
 impl SourceArgs {
@@ -49,7 +52,28 @@ impl SourceArgs {
         if client.server().cluster == local.client.server().cluster {
             return Err(Failure::usage("--source and --server have the same cluster id"));
         }
-        Ok(Site { client, label: LABEL })
+        let source = Site { client, label: LABEL };
+        self.check_protection(local, &source).await?;
+        Ok(source)
+    }
+
+    /// Fails with [`Status::Usage`](pyralog_network_program::Status::Usage) if the source requires a login and this
+    /// cluster does not.
+    pub(crate) async fn check_protection(
+        &self,
+        local: &Site,
+        source: &Site,
+    ) -> Result<(), Failure> {
+        let has_accounts = async |site: &Site| {
+            site.client.rights().await.at(site).map(|rights| !rights.account.is_empty())
+        };
+        if self.allow_anonymous || has_accounts(local).await? || !has_accounts(source).await? {
+            return Ok(());
+        }
+        let text =
+            "the source has accounts, but this cluster has none, so its copies would need no login";
+        Err(Failure::usage(text)
+            .hint("run `pyralog user add NAME` here, or pass --allow-anonymous"))
     }
 
     pub(crate) fn security(&self) -> Result<Security, ClientError> {

@@ -25,6 +25,10 @@ pub(crate) struct Generation {
     id: String,
     /// The first offset of this generation in each partition. Partitions that were added later are missing.
     starts: Vec<u64>,
+    /// The creation time of the log that started the first generation, in microseconds since 1970. Unlike the log's
+    /// identity, it survives a restore from a backup.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    created_us: Option<i64>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -54,6 +58,9 @@ pub(crate) struct LogState {
     pub(crate) role: Role,
     /// The generations, oldest first.
     history: Vec<Generation>,
+    /// The cluster that has promoted this log. A log in any other cluster has this state from a backup.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    promoted_in: Option<u64>,
 }
 
 /// The facts about a log that [`plan`] needs.
@@ -70,7 +77,7 @@ pub(crate) struct LogFacts {
 pub(crate) enum Plan {
     /// The local log is the home, so there is nothing to copy.
     StayHome,
-    /// The local log was the home of an earlier generation, and must stop accepting writes.
+    /// The local log was the home before a promotion, and must stop accepting writes.
     Fence,
     /// The source has all local records. Record this fact, and then copy.
     Attach,
@@ -102,9 +109,10 @@ impl Role {
 
 impl LogState {
     /// Returns the state of a log that has no stored state. Mirroring therefore needs no write access to the source.
-    pub(crate) fn initial(identity: LogIdentity) -> Self {
+    pub(crate) fn initial(identity: LogIdentity, created_us: i64) -> Self {
         let id = format!("{:x}-{}", identity.cluster, identity.log);
-        Self { role: Role::Home, history: vec![Generation { number: 1, id, starts: Vec::new() }] }
+        let first = Generation { number: 1, id, starts: Vec::new(), created_us: Some(created_us) };
+        Self { role: Role::Home, history: vec![first], promoted_in: None }
     }
 
     pub(crate) fn decode(text: &str) -> Option<Self> {
@@ -120,7 +128,12 @@ impl LogState {
     }
 
     pub(crate) fn with_role(&self, role: Role) -> Self {
-        Self { role, history: self.history.clone() }
+        Self { role, history: self.history.clone(), promoted_in: None }
+    }
+
+    /// Returns this state as a log of `cluster` stores it.
+    pub(crate) fn stored_in(&self, cluster: u64) -> Self {
+        Self { promoted_in: (self.role == Role::Home).then_some(cluster), ..self.clone() }
     }
 
     /// Returns the state after a forced promotion at `starts`. If the history becomes too long, its oldest generations
@@ -128,7 +141,7 @@ impl LogState {
     pub(crate) fn with_new_generation(&self, id: u64, starts: Vec<u64>) -> Self {
         let mut state = self.with_role(Role::Home);
         let number = self.generation().number.saturating_add(1);
-        state.history.push(Generation { number, id: format!("{id:x}"), starts });
+        state.history.push(Generation { number, id: format!("{id:x}"), starts, created_us: None });
         while state.history.len() > 2 && state.encode().len() > STATE_BYTES_MAX {
             state.history.remove(0);
             state.history[0].starts.clear(); // Only a comparison with an earlier generation reads them.
@@ -168,6 +181,7 @@ pub(crate) fn plan(local: &LogFacts, source: &LogFacts) -> Plan {
         match (ours.role, ours.continues(theirs), theirs.continues(ours)) {
             (Role::Promoting, ..) => Obstacle::UnfinishedPromotion,
             (Role::Home, false, true) => return Plan::Fence,
+            (Role::Home, ..) if local.is_restored_predecessor_of(source) => return Plan::Fence,
             (Role::Home, true, is_same) if !is_same || theirs.role != Role::Home => {
                 return Plan::StayHome;
             }
@@ -191,6 +205,21 @@ pub(crate) fn plan(local: &LogFacts, source: &LogFacts) -> Plan {
 }
 
 impl LogFacts {
+    /// Returns whether this home was restored from a backup that predates the promotion of `source`.
+    fn is_restored_predecessor_of(&self, source: &Self) -> bool {
+        let (ours, theirs) = (self.state.generation(), &source.state);
+        let is_promoted = theirs.promoted_in == Some(source.identity.cluster);
+        if let Some(cluster) = self.state.promoted_in {
+            let is_restored = cluster != self.identity.cluster;
+            return is_restored && is_promoted && ours.id == theirs.generation().id;
+        }
+        // The log has never been promoted, so the restore has given its only generation a new id.
+        let is_original = |it: &Generation| {
+            it.id != ours.id && it.created_us.is_some() && it.created_us == ours.created_us
+        };
+        (is_promoted || theirs.history.len() > 1) && theirs.history.iter().any(is_original)
+    }
+
     /// Returns the end offset of a partition, or 0 if the log lacks the partition.
     pub(crate) fn end(&self, partition: usize) -> u64 {
         self.ends.get(partition).copied().unwrap_or(0)

@@ -262,6 +262,8 @@ fn logs_that_cannot_be_mirrored_are_rejected() {
     sites.run("east log create cache --memory; east kv create space -d synced; east log create own; west log create own");
     sites.fails("mirror follow cache --source $EAST", 2, "in-memory");
     sites.fails("mirror follow space --source $EAST", 2, "key-value space");
+    sites.run("east log create _db.shop --compact on");
+    sites.fails("mirror follow _db.shop --source $EAST", 2, "database");
     sites.fails("mirror follow _positions --source $EAST", 2, "internal");
     sites.fails("mirror follow own --source $WEST", 2, "same cluster");
     sites.fails("mirror follow own", 2, "--source");
@@ -270,6 +272,8 @@ fn logs_that_cannot_be_mirrored_are_rejected() {
     let _follower = sites.follow("'*'");
     sites.await_equal("zebra");
     sites.run("echo still writable | west produce own");
+    sites.run("mirror promote '*' --force; echo promoted | west produce zebra");
+    sites.fails("west log describe _db.shop", 1, "_db.shop");
 }
 
 #[test]
@@ -279,8 +283,8 @@ fn the_documented_grants_suffice_with_tls() {
     sites.east[0].restart();
     sites.run("east log create orders; seq 3 | east produce orders; east consume orders -g billing -n 1
         for site in east west; do $site user add admin; done
-        echo source-password | east user add reader 'read:log:orders*' 'read:group:*' read:server --password-stdin
-        echo local-password | west user add writer 'manage:log:orders*' manage:log:pyralog.mirrors 'manage:group:*' --password-stdin");
+        echo source-password | east user add reader 'read:log:orders*' 'read:group:*' read:log:_schemas read:server --password-stdin
+        echo local-password | west user add writer 'manage:log:orders*' manage:log:pyralog.mirrors manage:log:_schemas 'manage:group:*' --password-stdin");
     let login = "export PYRALOG_USER=writer PYRALOG_PASSWORD=local-password PYRALOG_SOURCE_USER=reader PYRALOG_SOURCE_PASSWORD";
     let (valid, ca) = (format!("{login}=source-password;"), "--source-ca $EAST_DATA/tls/ca.pem");
     sites.fails(
@@ -298,4 +302,54 @@ fn the_documented_grants_suffice_with_tls() {
     sites.run("echo 4 | east produce orders; east grant reader 'manage:log:orders*'");
     sites.run(&promote);
     assert_eq!(sites.run("west consume orders -g billing"), "2\n3\n4\n");
+}
+
+#[test]
+fn a_cluster_without_accounts_copies_protected_logs_only_on_request() {
+    let sites = Sites::start(&[]);
+    sites.run("east log create pay; echo 1 | east produce pay; echo a-password | east user add ann --password-stdin");
+    let follow = "export PYRALOG_SOURCE_USER=ann PYRALOG_SOURCE_PASSWORD=a-password; pyralog network mirror follow pay -s $WEST --source $EAST";
+    sites.fails(follow, 2, "this cluster has none");
+    sites.fails("west log describe pay", 1, "pay");
+    let _follower = sites.shell.start(&format!("{follow} --allow-anonymous"));
+    sites.await_equal("pay");
+}
+
+#[test]
+fn a_schema_id_names_the_same_schema_in_both_clusters() {
+    let mut sites = Sites::start(&["--http", "127.0.0.1:0"]);
+    for (name, server) in [("HTTP_EAST", &sites.east[0]), ("HTTP_WEST", &sites.west[0])] {
+        sites.shell.set(name, server.ready["http"].as_str().unwrap());
+    }
+    let register = |site: &str, subject: &str, schema: &str| {
+        let body = serde_json::json!({ "schema": format!("\"{schema}\"") });
+        let reply = sites.run(&format!(
+            "curl -sf -H 'Content-Type: application/json' -d '{body}' http://$HTTP_{site}/subjects/{subject}/versions"
+        ));
+        serde_json::from_str::<serde_json::Value>(&reply).unwrap()["id"].as_u64().unwrap()
+    };
+    let await_schema = |site: &str, id: u64, schema: &str| {
+        sites.until(&format!("curl -sf http://$HTTP_{site}/schemas/ids/{id} | grep {schema}"));
+    };
+    sites.run("east log create orders; echo 1 | east produce orders");
+    let first = register("EAST", "a", "int");
+    let follower = sites.follow("orders");
+    await_schema("WEST", first, "int");
+    drop(follower);
+
+    // The standby issues an id while it lacks the newest schema of the home.
+    let (missed, own) = (register("EAST", "b", "long"), register("WEST", "c", "float"));
+    assert!(own > missed, "{own}");
+    register("EAST", "d", "double");
+    register("WEST", "d", "string");
+    let promote = "mirror promote orders --source $EAST";
+    sites.fails(promote, 1, "ids {3} are not copied");
+    sites.run("for permanent in false true; do curl -sf -X DELETE http://$HTTP_WEST/subjects/d?permanent=$permanent; done");
+    sites.run(promote);
+    await_schema("WEST", missed, "long");
+    await_schema("WEST", 3, "double");
+
+    let _follower = sites.follow_back("orders");
+    await_schema("EAST", own, "float");
+    assert_ne!(register("EAST", "e", "bytes"), register("WEST", "f", "boolean"));
 }

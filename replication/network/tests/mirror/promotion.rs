@@ -243,7 +243,6 @@ fn mistaken_commands_change_nothing() {
     sites.fails("mirror promote 'orders*' --source $EAST", 1, "orders2, which has no mirror");
     sites.run("echo 4 | east produce orders");
 
-    // An unrelated log of generation 1 is what a restored backup of the old home looks like.
     sites.run("mirror promote orders --force; east log delete orders --yes; east log create orders -p 1; seq 3 | east produce orders");
     sites.fails("mirror rejoin orders --source $EAST --yes", 1, "older generation");
     sites.run(&format!("{swapped} --yes"));
@@ -286,4 +285,26 @@ fn a_new_mirror_is_never_writable() {
         assert_eq!(sites.run(all), "");
         (sites.run("mirror status --json").lines().count() == 8).then_some(())
     });
+}
+
+#[test]
+fn an_old_home_that_was_restored_from_a_backup_is_fenced() {
+    for promotion in ["--force", "--source $EAST"] {
+        let mut sites = Sites::start(&[]);
+        sites.run("east log create orders; seq 3 | east produce orders; east backup saved");
+        let follower = sites.follow("orders");
+        sites.await_equal("orders");
+        drop(follower);
+        sites.run(&format!("mirror promote orders {promotion}; echo 4 | west produce orders"));
+        sites.east[0].kill();
+        sites.run(
+            "find $EAST_DATA -mindepth 1 -delete; pyralog restore saved --data-dir $EAST_DATA",
+        );
+        sites.east[0].restart();
+        let _follower = sites.follow_back("orders");
+        sites.await_status("east", r#""role":"fenced""#);
+        sites.fails("echo x | east produce orders", 1, "read-only");
+        sites.run("east network mirror rejoin orders --source $WEST");
+        assert_eq!(sites.await_equal("orders"), 4);
+    }
 }

@@ -35,7 +35,11 @@ impl ModelLog {
 
 fn home(cluster: u64) -> ModelLog {
     let identity = LogIdentity { cluster, log: 1 };
-    ModelLog { identity, state: LogState::initial(identity), records: Vec::new() }
+    ModelLog {
+        identity,
+        state: LogState::initial(identity, cluster.cast_signed()),
+        records: Vec::new(),
+    }
 }
 
 fn mirror(cluster: u64, of: &ModelLog) -> ModelLog {
@@ -90,6 +94,25 @@ fn an_old_home_follows_unless_it_has_diverged() {
 #[test]
 fn an_independent_log_with_the_same_name_is_not_fenced() {
     assert_eq!(home(1).follow(&home(2), 0), Plan::Reject(Obstacle::Unrelated));
+}
+
+#[test]
+fn a_restored_home_is_fenced_only_by_a_promotion() {
+    let (original, promoted) = (home(1), home(1).state.stored_in(1));
+    let restored = |state| ModelLog { state, ..home(2) };
+    let standby = |state: LogState| ModelLog { state: state.stored_in(3), ..home(3) };
+    for state in [LogState::initial(home(2).identity, 1), promoted] {
+        let sources = [
+            (mirror(3, &original), false),
+            (standby(original.state.with_role(Role::Home)), true),
+            (standby(original.state.with_new_generation(7, vec![0])), true),
+            (standby(home(4).state.with_new_generation(7, vec![0])), false),
+        ];
+        for (source, is_fenced) in sources {
+            assert_eq!(restored(state.clone()).follow(&source, 0) == Plan::Fence, is_fenced);
+        }
+        assert_ne!(original.clone().follow(&restored(state), 0), Plan::Fence);
+    }
 }
 
 #[test]
