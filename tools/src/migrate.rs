@@ -42,6 +42,10 @@ use topic::{TopicMigration, tombstone_retention};
 const LEADER_ATTEMPTS_MAX: u32 = 10;
 const LEADER_RETRY_BACKOFF: Duration = Duration::from_secs(1);
 
+/// The number of request timeouts for which a broker may return no records although it has some. With the default
+/// timeout, this outlasts the 11 s over which Kafka measures its quotas.
+const EMPTY_FETCH_TIMEOUTS: u32 = 3;
+
 /// Runs `migrate`.
 ///
 /// # Errors
@@ -110,6 +114,7 @@ fn kafka(session: &Session, args: &MigrateKafkaArgs) -> Result<(), Failure> {
         brokers,
         follows: args.follow,
         skips_unsupported: args.skip_unfit,
+        patience: connected.config.request_timeout.saturating_mul(EMPTY_FETCH_TIMEOUTS),
         tombstone_retentions: retentions.collect(),
         stop: &stop,
         has_moved: AtomicBool::new(false),

@@ -6,19 +6,22 @@ use std::time::Duration;
 
 use pyralog_client::Offset;
 use pyralog_client::blocking::Client;
-use pyralog_kafka::source::{Fetched, OffsetSpec, Source, SourceError, Topology};
+use pyralog_kafka::source::{OffsetSpec, Source, SourceError, Topology};
 use pyralog_runtime::rng;
 use pyralog_wire::message::Mechanism;
 
 use super::connector::{Connector, Stream};
 use super::partition::{MigrationError, PartitionMigrator};
-use crate::stopwatch::pause;
+use crate::stopwatch::{Stopwatch, pause};
 
 /// Number of concurrent connections that copy from one broker.
 const WORKERS_PER_BROKER: usize = 4;
 
 /// Maximum time that a broker waits for new records in a fetch. A worker may take this long to notice a stop request.
 const FETCH_WAIT_MAX: Duration = Duration::from_millis(500);
+
+/// The pause before a fetch is repeated because the broker has returned none of the records that it has.
+const REFETCH_BACKOFF: Duration = Duration::from_millis(50);
 
 /// A topic name and a partition number.
 pub(super) type TopicPartitionKey = (String, i32);
@@ -30,6 +33,8 @@ pub(super) struct MigrationContext<'a> {
     /// Whether to keep copying new records after reaching the current end.
     pub(super) follows: bool,
     pub(super) skips_unsupported: bool,
+    /// The time for which a broker may return none of the records that it has.
+    pub(super) patience: Duration,
     /// The time for which each compacted topic keeps its tombstones.
     pub(super) tombstone_retentions: BTreeMap<String, Duration>,
     /// Set when the user requests a stop.
@@ -91,6 +96,20 @@ impl PartitionCopyResult {
 
 /// A connection to a broker.
 pub(super) type BrokerConnection = Source<Box<dyn Stream>>;
+
+/// Returns the error for a partition that has offsets from `next` on, for which the broker returns no records.
+pub(super) fn withheld(next: Offset, end: Offset) -> SourceError {
+    SourceError::Withheld(format!(
+        "offsets {next} to {end}; if its tiered storage is slow, raise --timeout, and if compaction \
+         has removed them, append a record to the partition"
+    ))
+}
+
+/// Waits before a fetch is repeated. Returns `false` if the fetches have been in vain for longer than `patience`.
+pub(super) fn may_refetch(idle: &Stopwatch, patience: Duration) -> bool {
+    pause(REFETCH_BACKOFF);
+    idle.elapsed() < patience
+}
 
 /// The settings for connections to brokers.
 pub(super) struct BrokerConnector {
@@ -169,14 +188,15 @@ impl MigrationContext<'_> {
                 Err(trouble) => outcomes.push(PartitionCopyResult::stopped(part, trouble)),
             }
         }
-        while !self.is_over() && self.step(&mut source, &mut copies) {}
+        self.copy_records(&mut source, &mut copies);
         // A stop request is the normal end of `--follow`.
         let is_complete =
             !self.has_moved.load(Relaxed) && (self.follows || !self.stop.load(Relaxed));
         for copy in copies.iter_mut().filter(|it| is_complete && it.error.is_none()) {
             let retention = self.tombstone_retentions.get(&copy.migrator.topic);
-            copy.error =
-                retention.and_then(|it| copy.migrator.check_deletions(&mut source, *it).err());
+            copy.error = retention.and_then(|it| {
+                copy.migrator.check_deletions(&mut source, *it, self.patience).err()
+            });
         }
         outcomes.extend(copies.into_iter().map(PartitionCopyState::outcome));
         outcomes
@@ -195,6 +215,25 @@ impl MigrationContext<'_> {
             PartitionCopyResult::stopped(part, error.into())
         };
         parts.into_iter().map(outcome).collect()
+    }
+
+    /// Copies until all partitions are complete. Only a batch moves a partition forward, never the lack of one.
+    fn copy_records(&self, source: &mut BrokerConnection, copies: &mut [PartitionCopyState]) {
+        let positions = |copies: &[PartitionCopyState]| -> Vec<Offset> {
+            copies.iter().map(|copy| copy.migrator.next).collect()
+        };
+        let (mut idle, mut before) = (Stopwatch::start(), positions(copies));
+        while !self.is_over() && self.step(source, copies) {
+            // A response is limited in size, so one partition may get nothing for as long as the others advance.
+            let now = positions(copies);
+            if now != before || !copies.iter().any(PartitionCopyState::is_behind) {
+                (idle, before) = (Stopwatch::start(), now);
+            } else if !may_refetch(&idle, self.patience) {
+                for copy in copies.iter_mut().filter(|copy| copy.is_behind()) {
+                    copy.error = Some(withheld(copy.migrator.next, copy.until).into());
+                }
+            }
+        }
     }
 
     /// Fetches and copies the next records from all partitions. Returns `false` if there is nothing left to do.
@@ -225,7 +264,6 @@ impl MigrationContext<'_> {
                 return false;
             }
         };
-        let is_silent = fetched.iter().flatten().all(Fetched::is_empty);
         for answer in fetched {
             let part = match &answer {
                 Ok(fetched) => (&fetched.topic, fetched.partition),
@@ -239,11 +277,10 @@ impl MigrationContext<'_> {
             let taken = match answer {
                 Ok(fetched) => {
                     copy.end = fetched.high;
-                    if is_silent {
-                        copy.migrator.skip_to(fetched.stable)
-                    } else {
-                        copy.migrator.copy_fetched(&fetched)
+                    if self.follows {
+                        copy.until = copy.until.max(fetched.stable);
                     }
+                    if fetched.is_empty() { Ok(()) } else { copy.migrator.copy_fetched(&fetched) }
                 }
                 Err((.., error)) => Err(error.into()),
             };
@@ -268,7 +305,7 @@ impl MigrationContext<'_> {
 /// The state of one partition's copy.
 struct PartitionCopyState {
     migrator: PartitionMigrator,
-    /// The partition's last stable offset in Kafka when the copy started.
+    /// The partition's last stable offset in Kafka when the copy started. With `--follow`, every fetch updates it.
     until: Offset,
     /// The partition's high watermark in Kafka, updated with every fetch.
     end: Offset,
@@ -276,6 +313,10 @@ struct PartitionCopyState {
 }
 
 impl PartitionCopyState {
+    fn is_behind(&self) -> bool {
+        self.error.is_none() && self.migrator.next < self.until
+    }
+
     fn outcome(self) -> PartitionCopyResult {
         let PartitionMigrator { topic, partition, records, skipped, missed, older, next, .. } =
             self.migrator;

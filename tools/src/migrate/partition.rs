@@ -170,7 +170,7 @@ impl PartitionMigrator {
         Ok(first.min(last).max(self.start))
     }
 
-    /// Copies the fetched records, unless they were fetched for comparison with the log's existing records.
+    /// Copies the records of a response that is not empty, unless they were fetched for comparison with the log's existing records.
     pub(super) fn copy_fetched(&mut self, fetched: &Fetched) -> Result<(), MigrationError> {
         if !self.is_known {
             self.compare(fetched)?;
@@ -185,18 +185,6 @@ impl PartitionMigrator {
         chunk.placer.finish(end, &mut chunk.batches);
         self.write(&mut chunk)?;
         self.next = next;
-        Ok(())
-    }
-
-    /// Advances the log to `offset`, because Kafka has no records before it.
-    pub(super) fn skip_to(&mut self, offset: Offset) -> Result<(), MigrationError> {
-        if !std::mem::replace(&mut self.is_known, true) {
-            return Ok(()); // The fetch was for the comparison with the log's existing records, and Kafka has deleted those records.
-        }
-        if offset > self.next {
-            self.write(&mut self.chunk(offset))?;
-            self.next = offset;
-        }
         Ok(())
     }
 

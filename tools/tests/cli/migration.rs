@@ -1,6 +1,10 @@
 //! Tests of migration from Kafka. The source is a Pyralog server, which implements the Kafka protocol.
 
 use std::collections::BTreeMap;
+use std::io::{self, Read as _, Write as _};
+use std::net::{TcpListener, TcpStream};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 
 use pyralog_client::blocking::Client;
 use pyralog_client::{
@@ -214,4 +218,53 @@ fn the_source_may_require_tls_and_a_login() {
     }
     assert!(migrate("plain", "wrong").failed(1).contains("authentication failed"));
     assert_eq!(read(&connect(&to)), expected);
+}
+
+/// Relays requests to a broker. While `empty` is above zero, counts it down by removing the records from a fetch response.
+fn relay(mut client: TcpStream, broker: &str, empty: &AtomicU32) -> io::Result<()> {
+    let receive = |stream: &mut TcpStream| {
+        let mut len = [0; 4];
+        stream.read_exact(&mut len)?;
+        let mut frame = vec![0; u32::from_be_bytes(len) as usize];
+        stream.read_exact(&mut frame).map(|()| frame)
+    };
+    let framed = |body: &[u8]| [&u32::try_from(body.len()).unwrap().to_be_bytes(), body].concat();
+    let mut broker = TcpStream::connect(broker)?;
+    loop {
+        let request = receive(&mut client)?;
+        broker.write_all(&framed(&request))?;
+        let mut response = receive(&mut broker)?;
+        let is_fetch = request.starts_with(&[0, 1]);
+        if is_fetch && empty.fetch_update(Relaxed, Relaxed, |it| it.checked_sub(1)).is_ok() {
+            // The aborted transactions and the records follow the offsets of the only partition.
+            response.truncate(54 + LOG.len());
+            response.extend([0; 8]);
+        }
+        client.write_all(&framed(&response))?;
+    }
+}
+
+#[test]
+fn a_fetch_without_records_is_repeated_and_is_never_a_gap() {
+    let (data, proxy) = (tempfile::tempdir().unwrap(), TcpListener::bind("127.0.0.1:0").unwrap());
+    let address = proxy.local_addr().unwrap().to_string();
+    let flags = ["--kafka", "127.0.0.1:0", "--set", &format!("kafka.advertised={address}")];
+    let (from, to) = (RunningTestServer::start(data.path(), &flags), RunningTestServer::fresh());
+    let empty = Arc::new(AtomicU32::new(u32::MAX));
+    let (broker, shared) = (from.ready["kafka"].as_str().unwrap().to_owned(), Arc::clone(&empty));
+    std::thread::spawn(move || {
+        for client in proxy.incoming() {
+            let (broker, empty) = (broker.clone(), Arc::clone(&shared));
+            std::thread::spawn(move || relay(client?, &broker, &empty));
+        }
+    });
+    from.run(&["log", "create", LOG, "-p", "1"]).text();
+    from.run_with(&["produce", LOG], b"a\nb\n").text();
+    let failed = to.run(&["migrate", "kafka", "--from", &address, "--timeout", "2s"]);
+    assert!(String::from_utf8_lossy(&failed.stdout).contains("offsets 0 to 2"), "{failed:?}");
+    assert_eq!(failed.code, 1);
+
+    empty.store(3, Relaxed);
+    to.run(&["migrate", "kafka", "--from", &address]).text();
+    assert_eq!(to.run(&["consume", LOG]).text(), "a\nb\n");
 }

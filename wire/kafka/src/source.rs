@@ -58,6 +58,8 @@ pub enum SourceError {
     },
     /// The broker responded with this Kafka error code.
     Refused(i16),
+    /// The broker reported no error, but left this out of its response.
+    Withheld(String),
     /// SASL authentication has failed for this reason.
     Login(String),
 }
@@ -88,6 +90,7 @@ impl fmt::Display for SourceError {
             Self::Corrupt { offset, problem } => {
                 write!(formatter, "the batch at offset {offset} cannot be read: {problem}")
             }
+            Self::Withheld(what) => write!(formatter, "the broker does not return {what}"),
             Self::Login(problem) => write!(formatter, "authentication failed: {problem}"),
             Self::Refused(29..=31) => {
                 formatter.write_str("the broker denied permission for the request")
@@ -174,10 +177,11 @@ pub struct Fetched {
 pub type FetchOutcome = Result<Fetched, (String, i32, SourceError)>;
 
 impl Fetched {
-    /// Returns whether the fetch found no data at the requested offset.
+    /// Returns whether the response has no complete batch. That does not prove that the partition has no more records:
+    /// a broker also responds like this if a read from tiered storage is slow or exceeds a quota.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.records.is_empty()
+        records::split(&self.records).is_none()
     }
 }
 
@@ -263,6 +267,9 @@ impl<S: Read + Write> Source<S> {
         };
         let answer: DescribeConfigsResponse =
             self.send_request((&api::DESCRIBE_CONFIGS, 1), &request)?;
+        if answer.results.len() < request.resources.len() {
+            return Err(SourceError::Withheld("the configs of every topic".to_owned()));
+        }
         let described = answer.results.into_iter().map(|topic| {
             check(topic.error_code)?;
             let settings = topic.configs.into_iter().map(|it| Setting {
@@ -276,7 +283,7 @@ impl<S: Read + Write> Source<S> {
     }
 
     /// Looks up the position `at` in partitions that this broker leads. Returns the topic, partition and offset for
-    /// each.
+    /// each, in ascending order.
     ///
     /// # Errors
     /// Fails if the request fails, or if the broker does not lead one of the partitions.
@@ -306,10 +313,16 @@ impl<S: Read + Write> Source<S> {
         for topic in answer.topics {
             for partition in topic.partitions {
                 check(partition.error_code)?;
-                let at = offset(partition.offset);
-                found.push((topic.name.clone(), partition.partition_index, at));
+                if partition.offset >= 0 {
+                    let at = offset(partition.offset);
+                    found.push((topic.name.clone(), partition.partition_index, at));
+                }
             }
         }
+        if found.len() < request.topics.iter().map(|topic| topic.partitions.len()).sum() {
+            return Err(SourceError::Withheld("the offsets of every partition".to_owned()));
+        }
+        found.sort_unstable();
         Ok(found)
     }
 
@@ -383,11 +396,14 @@ impl<S: Read + Write> Source<S> {
             self.send_request((&api::DESCRIBE_GROUPS, 2), &request)?;
         let mut groups = Vec::new();
         for group in described.groups {
+            check(group.error_code)?;
             let request =
                 OffsetFetchRequest { group_id: group.group_id.clone(), ..Default::default() };
             let answer: OffsetFetchResponse =
                 self.send_request((&api::OFFSET_FETCH, 5), &request)?;
             check(answer.error_code)?;
+            let mut partitions = answer.topics.iter().flat_map(|topic| &topic.partitions);
+            partitions.try_for_each(|partition| check(partition.error_code))?;
             let positions = answer.topics.into_iter().flat_map(|topic| {
                 let name = topic.name;
                 let committed = topic.partitions.into_iter().filter(|it| it.committed_offset >= 0);

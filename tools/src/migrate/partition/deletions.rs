@@ -4,16 +4,15 @@
 //! later than that, would keep the key forever.
 
 use std::collections::{BTreeSet, HashMap};
-use std::io;
 use std::time::Duration;
 
 use pyralog_client::{Offset, StartFrom};
 use pyralog_formats::quantity::counted;
-use pyralog_kafka::source::SourceError;
 use pyralog_text::exit::Failure;
 
 use super::{MigrationError, PartitionMigrator, delete_hint, hash_of};
-use crate::migrate::copy::BrokerConnection;
+use crate::migrate::copy::{BrokerConnection, may_refetch, withheld};
+use crate::stopwatch::Stopwatch;
 
 impl PartitionMigrator {
     /// Compares the keys of the log with those of the topic, unless all records were copied well within `retention`.
@@ -21,6 +20,7 @@ impl PartitionMigrator {
         &mut self,
         source: &mut BrokerConnection,
         retention: Duration,
+        patience: Duration,
     ) -> Result<(), MigrationError> {
         let low = self.client.find_offset(&self.topic, self.number(), StartFrom::Earliest)?.offset;
         let from = low.max(self.start);
@@ -40,10 +40,10 @@ impl PartitionMigrator {
             return Ok(());
         }
         // The log may compact a value and its tombstone during a comparison, so a second one must agree.
-        if self.count_deleted_keys(source, from)? == 0 {
+        if self.count_deleted_keys(source, from, patience)? == 0 {
             return Ok(());
         }
-        match self.count_deleted_keys(source, from)? {
+        match self.count_deleted_keys(source, from, patience)? {
             0 => Ok(()),
             count => {
                 let text = format!(
@@ -62,20 +62,22 @@ impl PartitionMigrator {
         &mut self,
         source: &mut BrokerConnection,
         mut from: Offset,
+        patience: Duration,
     ) -> Result<usize, MigrationError> {
-        let mut suspects = BTreeSet::new();
+        let (mut suspects, mut idle) = (BTreeSet::new(), Stopwatch::start());
         loop {
             let wanted = std::iter::once((&*self.topic, self.partition, from));
-            let omitted =
-                || SourceError::Lost(io::Error::other("the response lacks the partition"));
-            let fetched = source.fetch(wanted, Duration::ZERO)?.pop().ok_or_else(omitted)?;
-            let fetched = fetched.map_err(|(.., error)| error)?;
+            let fetched = source.fetch(wanted, Duration::ZERO)?.pop().transpose();
+            let fetched = match fetched.map_err(|(.., error)| error)? {
+                Some(fetched) if !fetched.is_empty() => fetched,
+                _ if may_refetch(&idle, patience) => continue,
+                _ => return Err(withheld(from, self.end.max(from)).into()),
+            };
             let mut theirs = HashMap::new();
             let next = fetched.each(from, |(offset, _, record)| {
                 theirs.insert(offset, record.ok().map(|it| hash_of(&it.key)));
                 Ok::<_, MigrationError>(())
             })?;
-            let next = if fetched.is_empty() { fetched.stable } else { next };
             self.visit(from..next.min(self.end), |offset, record| {
                 if record.value.is_none() {
                     suspects.remove(&hash_of(&record.key));
@@ -89,7 +91,7 @@ impl PartitionMigrator {
             if next >= fetched.stable || next >= self.end && suspects.is_empty() {
                 return Ok(suspects.len());
             }
-            from = next;
+            (from, idle) = (next, Stopwatch::start());
         }
     }
 }

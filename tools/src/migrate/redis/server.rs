@@ -52,7 +52,11 @@ impl RedisServer {
             let (database, rest) = line.strip_prefix("db")?.split_once(":keys=")?;
             Some((database.parse().ok()?, rest.split(',').next()?.parse().ok()?))
         };
-        let key_counts = text.lines().filter_map(key_count).collect();
+        let key_counts: BTreeMap<_, _> = text.lines().filter_map(key_count).collect();
+        if key_counts.is_empty() && text.contains("master_link_status:down") {
+            let text = format!("Redis at {} is a replica that has not synchronized", self.address);
+            return Err(Failure::new(Status::Unavailable, plain(&text)).hint("copy its primary"));
+        }
         Ok(ServerInfo { key_counts, is_cluster: text.contains("cluster_enabled:1") })
     }
 

@@ -70,7 +70,7 @@ impl Fetched {
 }
 
 /// Splits off the first complete batch. The last batch of a response may be truncated.
-fn split(records: &[u8]) -> Option<(&[u8], &[u8])> {
+pub(super) fn split(records: &[u8]) -> Option<(&[u8], &[u8])> {
     let len = records.get(8..PREFIX_BYTES)?.first_chunk()?;
     let len = usize::try_from(i32::from_be_bytes(*len)).ok()?;
     records.split_at_checked(PREFIX_BYTES + len).filter(|(batch, _)| batch.len() > FORMAT_AT)
