@@ -3,11 +3,11 @@
 mod format;
 pub(crate) mod last;
 mod member;
+mod pipe;
 mod source;
 mod template;
 
 use std::collections::BTreeMap;
-use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -20,7 +20,6 @@ use pyralog_client::{
 use pyralog_formats::quantity::counted;
 use pyralog_http::start::Start;
 use pyralog_text::exit::{Failure, Status};
-use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use crate::args::{ConsumeArgs, OutputFormat};
 use crate::connect::{connect, explain};
@@ -78,6 +77,7 @@ pub(crate) fn run(session: &Session, mut args: ConsumeArgs) -> Result<(), Failur
         formatter: Formatter::new(args.format, args.template),
         remaining: args.max.unwrap_or(u64::MAX),
         follow: args.follow,
+        awaits_reader: args.group.is_some() && pipe::is_pipe(),
         buffer: Vec::with_capacity(WRITE_BYTES + WRITE_BYTES / 4),
         buffered_until: BTreeMap::new(),
         corrupt_ranges: 0,
@@ -245,6 +245,8 @@ struct ConsumeLoop {
     /// Number of records that may still be written before `--max` is reached.
     remaining: u64,
     follow: bool,
+    /// Whether records count as written only when the reader of the pipe has taken them.
+    awaits_reader: bool,
     buffer: Vec<u8>,
     /// For each partition, the offset up to which records have been buffered or written.
     buffered_until: BTreeMap<PartitionId, Offset>,
@@ -273,7 +275,7 @@ impl ConsumeLoop {
     /// Called when no records arrive. Flushes the buffer, and ends the command if its output was closed.
     fn wait(&mut self) -> Result<(), Failure> {
         self.flush()?;
-        if is_closed(&io::stdout()) { Err(Failure::output_closed()) } else { Ok(()) }
+        if pipe::is_closed() { Err(Failure::output_closed()) } else { Ok(()) }
     }
 
     fn commit_or_stop(&mut self) -> Result<(), Failure> {
@@ -378,7 +380,11 @@ impl ConsumeLoop {
 
     fn flush(&mut self) -> Result<(), Failure> {
         if !self.buffer.is_empty() {
-            let written = self.output.bytes(&self.buffer);
+            let written = if self.awaits_reader {
+                pipe::deliver(self.output, &self.buffer)
+            } else {
+                self.output.bytes(&self.buffer)
+            };
             self.buffer.clear();
             written?;
         }
@@ -416,13 +422,4 @@ impl ConsumeLoop {
         Err(Failure::failed(format!("{} {were} skipped", ranges.join(" and ")))
             .hint("the skipped ranges are listed above; all other records were written"))
     }
-}
-
-/// Returns whether the other end of the pipe or terminal has closed. Without this check, only the next write would
-/// detect it.
-fn is_closed(output: &io::Stdout) -> bool {
-    let mut polled = [PollFd::new(output, PollFlags::empty())];
-    // If `poll` fails, the output counts as open. The next write still detects a closed output.
-    poll(&mut polled, Some(&Timespec::default()))
-        .is_ok_and(|_| polled[0].revents().intersects(PollFlags::ERR | PollFlags::HUP))
 }

@@ -33,6 +33,20 @@ fn following(served: &RunningTestServer, count: u32) -> (Child, impl Iterator<It
 }
 
 #[test]
+fn records_are_not_committed_if_the_reader_of_the_pipe_stops_early() {
+    for flags in [&[][..], &["--follow"], &["--split"]] {
+        let served = served(1000);
+        let mut command = served.command(&[&READ[..], flags].concat());
+        let mut child = command.stdout(Stdio::piped()).spawn().unwrap();
+        // Like `head`, the reader takes more from the pipe than it uses.
+        let lines = BufReader::new(child.stdout.take().unwrap()).lines();
+        assert_eq!(lines.take(5).count(), 5);
+        assert!(child.wait().unwrap().success());
+        assert!(served.run(&READ).text().ends_with(&numbers(5..1000)), "{flags:?}");
+    }
+}
+
+#[test]
 fn a_group_goes_on_where_it_stopped() {
     let served = served(5);
     let max = [&READ[..], &["--max", "3"]].concat();
