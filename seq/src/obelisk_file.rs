@@ -3,6 +3,7 @@
 //! ```text
 //! <directory>/<name>/0000002a.obelisk   empty but for its length: value = generation * stride + length
 //! <directory>/<name>/sidecar            what it is, and a value that it has been at
+//! <directory>/<name>/restored           empty; exists from a restore until the obelisk is raised
 //! ```
 //!
 //! Counting extends the file (`ftruncate`) and syncs it (`fdatasync`). The file uses no blocks and has no bytes that
@@ -107,7 +108,7 @@ impl ObeliskFile {
     /// obelisk has ever issued is below it.
     ///
     /// # Errors
-    /// Returns `AlreadyOpen`, `BadName` or `OpenFailed`. Returns `RolledBack`, `Unverifiable` or `NewerVersion` if the
+    /// Returns `AlreadyOpen`, `BadName` or `OpenFailed`. Returns `RolledBack`, `Restored`, `Unverifiable` or `NewerVersion` if the
     /// files were altered since they were last used. Nothing has changed on error, except that a directory may have
     /// been created.
     ///
@@ -148,7 +149,7 @@ impl ObeliskFile {
     /// Resolves when the new value is durable and recorded in the sidecar.
     ///
     /// # Errors
-    /// Fails like [`open`](Self::open), but never with `RolledBack` or `Unverifiable`. May also return `Refused` or
+    /// Fails like [`open`](Self::open), but never with `RolledBack`, `Restored` or `Unverifiable`. May also return `Refused` or
     /// `Unsynced`. Returns `Exhausted` if `value` exceeds [`VALUE_MAX`](crate::limits::VALUE_MAX). The obelisk may have
     /// been raised despite an error.
     ///
@@ -317,6 +318,19 @@ pub async fn survey(
     let (directory, name) = (directory.as_ref().to_owned(), name.to_owned());
     let surveyed = spawn_blocking(move || store::survey(&directory, &name));
     surveyed.await.map_err(ObeliskError::Broken)?
+}
+
+/// Marks the existing obelisk `name` in `directory` as restored from a backup. It then opens only with
+/// [`ObeliskFile::raise_to`]. Resolves when the mark is durable.
+///
+/// # Errors
+/// Returns `OpenFailed` if the mark cannot be written.
+///
+/// # Panics
+/// Panics if called outside a core.
+pub async fn mark_restored(directory: impl AsRef<Path>, name: &str) -> Result<(), ObeliskError> {
+    let directory = directory.as_ref().join(name);
+    spawn_blocking(move || store::add_marker(&directory)).await.map_err(ObeliskError::Broken)?
 }
 
 /// Returns whether `name` is a valid counter name: 1 to [`NAME_BYTES_MAX`] characters from a-z, A-Z, 0-9, `.`, `_` and

@@ -101,13 +101,7 @@ fn backup(session: &Session, args: &BackupArgs, dir: &Path) -> Result<(), Failur
             }
         }
     }
-    manifest.counters = source.counters()?;
-    if source.rights.are_unlimited() && !args.no_accounts {
-        manifest.accounts = source.accounts()?;
-        if manifest.accounts.is_none() && !source.rights.account.is_empty() {
-            output.note("warning: the accounts are not copied, because a node runs a release that cannot export them");
-        }
-    }
+    source.copy_catalog(args, &mut manifest)?;
     // Check the grants again. If a grant was revoked during the backup, some data may have been hidden.
     require_grants(&connected.client, args)?;
     require_same_cluster(&connected, cluster)?;
@@ -322,6 +316,7 @@ fn back_up_log(
         name: log.name.clone(),
         create: to_hex(&create),
         replication: *replication,
+        repartitioned: None,
         skipped: Vec::new(),
         unconfirmed: Some(*unconfirmed).filter(|it| *it > 0),
         partitions: Vec::new(),
@@ -573,6 +568,7 @@ mod tests {
             name,
             create,
             replication: None,
+            repartitioned: None,
             skipped: Vec::new(),
             unconfirmed: None,
             partitions: Vec::new(),

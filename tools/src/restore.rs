@@ -7,7 +7,7 @@ use pyralog_shard::data_dir::offline::restore::{
     RestoreCounter, RestoreLog, RestorePartition, RestorePlan, RestoreTree, restore,
 };
 use pyralog_text::exit::Failure;
-use pyralog_wire::message::CounterConfig;
+use pyralog_wire::message::{CounterConfig, CounterMode};
 use pyralog_wire::name::is_internal;
 use serde_json::json;
 
@@ -91,7 +91,7 @@ pub(crate) fn run(session: &Session, args: &RestoreArgs) -> Result<(), Failure> 
     ))
 }
 
-/// Reports how the accounts and the replica counts were restored.
+/// Reports how the accounts, the counters and the replica counts were restored.
 fn report_catalog(output: Output, manifest: &Manifest) {
     let most = manifest.logs.iter().filter_map(restored_replication).map(|it| it.replicas).max();
     match manifest.accounts.as_ref().map(Vec::len) {
@@ -102,6 +102,12 @@ fn report_catalog(output: Output, manifest: &Manifest) {
         Some(0) => {}
         Some(_) if output.json() => {}
         Some(count) => output.note(&format!("{} restored, with the passwords from the backup", counted(count as u64, "account"))),
+    }
+    if manifest.counters.iter().any(|it| it.mode() != Ok(CounterMode::Memory)) && !output.json() {
+        output.note(
+            "each counter issues numbers again after `pyralog obelisk raise NAME VALUE`, where \
+             VALUE is at least the last number that it has ever issued",
+        );
     }
     if let Some(most) = most.filter(|_| !output.json()) {
         output.note(&format!(
@@ -161,7 +167,11 @@ fn log(dir: &std::path::Path, log: &LogBackup) -> Result<RestoreLog, String> {
     });
     let partitions = partitions.collect::<Result<_, String>>()?;
     let replicas = restored_replication(log).map(|it| (it.replicas, it.quorum));
+    // If the backup does not say whether the log has gained partitions, only its settings can rule that out.
+    let is_keyed = entry.config.key_index || entry.config.compaction.is_on;
+    let may_have_grown = log.partitions.len() > 1 && !is_keyed && !is_internal(&log.name);
     Ok(RestoreLog {
+        is_repartitioned: log.repartitioned.unwrap_or(may_have_grown),
         entry,
         key,
         space: log.space(),

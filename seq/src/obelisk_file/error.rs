@@ -38,6 +38,12 @@ pub enum ObeliskError {
         /// The obelisk's directory.
         directory: PathBuf,
     },
+    /// The obelisk comes from a backup, and may have issued more numbers after that backup. To recover, raise the obelisk
+    /// above every number that was ever issued.
+    Restored {
+        /// The value in the backup.
+        value: u64,
+    },
     /// A newer release wrote the sidecar.
     NewerVersion {
         /// The obelisk's directory.
@@ -98,6 +104,10 @@ impl fmt::Display for ObeliskError {
                 f,
                 "the sidecar file of {} is missing or corrupt: numbers might be issued twice",
                 directory.display()
+            ),
+            Self::Restored { value } => write!(
+                f,
+                "it was restored from a backup at {value}, and later numbers might be issued twice"
             ),
             Self::NewerVersion { directory, version } => write!(
                 f,

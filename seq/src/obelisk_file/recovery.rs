@@ -17,6 +17,8 @@ pub(crate) struct DirectoryContents {
     /// The generation files, in ascending order.
     pub(crate) generations: Vec<Generation>,
     pub(crate) sidecar: SidecarState,
+    /// Whether the directory has the marker of a restore.
+    pub(crate) is_restored: bool,
 }
 
 /// The outcome of recovery.
@@ -28,6 +30,8 @@ pub(crate) enum Decision {
     Resume { value: u64, sidecar: Sidecar },
     /// The obelisk's value is lower than it was before.
     RolledBack { found: u64, at_least: u64 },
+    /// The obelisk had `value` in a backup, and its later value is unknown.
+    Restored { value: u64 },
     /// The value cannot be verified, because the sidecar is missing or corrupt.
     Unverifiable,
     /// A newer release wrote the sidecar.
@@ -45,6 +49,7 @@ impl DirectoryContents {
     /// | any others | missing | the sidecar was lost, so the stride is unknown | `Unverifiable` |
     /// | none | valid | the generation file was lost: it is always created before the sidecar | `RolledBack` |
     /// | value below the bound | valid | the file was truncated, or an old one was restored | `RolledBack` |
+    /// | value at or above the bound, and the marker | valid | a restore from a backup | `Restored` |
     /// | value at or above the bound | valid | normal operation, or a crash at any point | `Resume` |
     pub(crate) fn decide(&self) -> Decision {
         let untouched = match self.generations[..] {
@@ -60,6 +65,8 @@ impl DirectoryContents {
                 let value = self.value(sidecar.stride);
                 if self.generations.is_empty() || value < sidecar.bound {
                     Decision::RolledBack { found: value, at_least: sidecar.bound }
+                } else if self.is_restored {
+                    Decision::Restored { value }
                 } else {
                     Decision::Resume { value, sidecar }
                 }
@@ -104,7 +111,7 @@ mod tests {
     }
 
     fn facts(generations: &[(u32, u64)], sidecar: SidecarState) -> DirectoryContents {
-        DirectoryContents { generations: files(generations), sidecar }
+        DirectoryContents { generations: files(generations), sidecar, is_restored: false }
     }
 
     #[test]
@@ -134,6 +141,11 @@ mod tests {
             for (sidecar, decision) in sidecars.into_iter().zip(decisions) {
                 let facts = facts(generations, sidecar);
                 assert_eq!(facts.decide(), decision, "{facts:?}");
+                let restored = match decision {
+                    Decision::Resume { value, .. } => Decision::Restored { value },
+                    other => other,
+                };
+                assert_eq!(DirectoryContents { is_restored: true, ..facts }.decide(), restored);
             }
             assert_eq!(facts(generations, SidecarState::Corrupt).decide(), Decision::Unverifiable);
             assert_eq!(

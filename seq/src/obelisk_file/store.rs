@@ -40,6 +40,8 @@ const SUFFIX: &str = ".obelisk";
 const SIDECAR: &str = "sidecar";
 /// The temporary name of a new sidecar. Only the owner writes it, so one name is enough.
 const SIDECAR_STAGED: &str = "sidecar.tmp";
+/// The empty file that marks an obelisk as restored from a backup, until it is raised.
+const RESTORED: &str = "restored";
 
 /// An open obelisk.
 ///
@@ -120,6 +122,12 @@ impl Store {
             return Err(ObeliskError::Exhausted);
         }
         let mut stock = LockedFiles::lock_and_read(parent, name)?;
+        // The extension below would skip a number, although nothing was issued after the backup.
+        if matches!(stock.facts.decide(), Decision::Restored { value: found } if value <= found) {
+            remove_marker(&stock.directory)?;
+            drop(stock);
+            return Self::open(parent, name, None);
+        }
         let sidecar = match stock.facts.sidecar {
             SidecarState::NewerVersion { version } => {
                 return Err(decision_error(stock.directory, Decision::NewerVersion { version }));
@@ -151,6 +159,9 @@ impl Store {
         }
         store.record_bound().map_err(ObeliskError::OpenFailed)?;
         remove_all(stock.files);
+        if stock.facts.is_restored {
+            remove_marker(&store.directory)?;
+        }
         Ok(store)
     }
 
@@ -310,10 +321,11 @@ impl LockedFiles {
                     len: file.len(),
                 };
                 let generations = files.iter().map(generation).collect();
+                let is_restored = has_marker(&directory)?;
                 return Ok(Self {
                     directory,
                     files,
-                    facts: DirectoryContents { generations, sidecar },
+                    facts: DirectoryContents { generations, sidecar, is_restored },
                 });
             }
         }
@@ -376,7 +388,7 @@ pub(super) fn survey(parent: &Path, name: &str) -> Result<Option<ObeliskState>, 
     let is_behind = match facts.decide() {
         Decision::Create => return Ok(None),
         Decision::Resume { .. } => false,
-        Decision::RolledBack { .. } | Decision::Unverifiable => true,
+        Decision::RolledBack { .. } | Decision::Restored { .. } | Decision::Unverifiable => true,
         refused @ Decision::NewerVersion { .. } => return Err(decision_error(directory, refused)),
     };
     let mode = match facts.sidecar {
@@ -397,7 +409,23 @@ fn read_directory(directory: &Path) -> Result<DirectoryContents, ObeliskError> {
     });
     let mut generations: Vec<_> = generations.collect();
     generations.sort_unstable_by_key(|generation| generation.number);
-    Ok(DirectoryContents { generations, sidecar })
+    Ok(DirectoryContents { generations, sidecar, is_restored: has_marker(directory)? })
+}
+
+/// Marks an obelisk as restored from a backup.
+pub(super) fn add_marker(directory: &Path) -> Result<(), ObeliskError> {
+    let written = blocking::write_atomic(&directory.join(RESTORED), "restored.tmp", &[]);
+    written.map_err(|error| unopened("write to", directory, error))
+}
+
+fn has_marker(directory: &Path) -> Result<bool, ObeliskError> {
+    blocking::exists(&directory.join(RESTORED)).map_err(|error| unopened("list", directory, error))
+}
+
+fn remove_marker(directory: &Path) -> Result<(), ObeliskError> {
+    let removed = blocking::remove_file(&directory.join(RESTORED));
+    let synced = removed.and_then(|()| blocking::sync_dir(directory));
+    synced.map_err(|error| unopened("write to", directory, error))
 }
 
 fn decision_error(directory: PathBuf, decision: Decision) -> ObeliskError {
@@ -405,6 +433,7 @@ fn decision_error(directory: PathBuf, decision: Decision) -> ObeliskError {
         Decision::RolledBack { found, at_least } => {
             ObeliskError::RolledBack { directory, found, at_least }
         }
+        Decision::Restored { value } => ObeliskError::Restored { value },
         Decision::Unverifiable => ObeliskError::Unverifiable { directory },
         Decision::NewerVersion { version } => ObeliskError::NewerVersion { directory, version },
         Decision::Create | Decision::Resume { .. } => {

@@ -112,12 +112,7 @@ fn permit(kind: Kind, role: Role) -> Result<(), ErrorReply> {
                 "a node with the role {role} stores no records: send the request to a pyramid node"
             )
         }
-        Kind::DealIds
-        | Kind::CreateCounter
-        | Kind::TakeNumbers
-        | Kind::DescribeCounter
-        | Kind::ListCounters
-        | Kind::RaiseCounter
+        Kind::DealIds | Kind::CreateCounter | Kind::TakeNumbers | Kind::RaiseCounter
             if !role.serves_ids() =>
         {
             format!(
@@ -434,11 +429,10 @@ impl Shard {
     /// the log may have just been created.
     fn locate(&self, pending: &PendingRequest, request: &Request) -> RequestRoute {
         let (kind, subject) = (request.kind(), RequestTarget::of(request));
-        // Skip the role check for counter requests from other nodes. The cluster leader issues counter numbers
-        // regardless of its own role. It does so on behalf of the nodes whose role is to serve counters.
-        let is_for_others = pending.is_from_node() && is_about_counters(request);
-        let permitted = if is_for_others { Ok(()) } else { permit(kind, self.config.role) };
         let is_member = self.links.is_some();
+        // The counters of a cluster belong to its leader, whatever the roles, so every member accepts requests for them.
+        let is_for_leader = is_member && is_about_counters(request);
+        let permitted = if is_for_leader { Ok(()) } else { permit(kind, self.config.role) };
         let permitted =
             permitted.and_then(|()| permit_in_cluster(kind, is_member, pending.is_from_node()));
         // Check this before routing, so that an older node never receives these requests.

@@ -2,7 +2,7 @@
 //! atomically.
 //!
 //! ```text
-//! PYRALOG-BACKUP 2
+//! PYRALOG-BACKUP 3
 //! { one line of JSON }
 //! blake3 <64 hex digits, of everything before this line>
 //! ```
@@ -32,7 +32,9 @@ use crate::limits::BACKUP_MANIFEST_BYTES_MAX;
 /// The file name of the manifest in a backup directory.
 pub(crate) const MANIFEST_NAME: &str = "manifest";
 
-const FIRST_LINE: &str = "PYRALOG-BACKUP 2";
+const FIRST_LINE: &str = "PYRALOG-BACKUP 3";
+/// The first line of format version 2, which does not say whether logs have gained partitions.
+const FIRST_LINE_2: &str = "PYRALOG-BACKUP 2";
 /// The first line of format version 1, which has no accounts or replica counts.
 const FIRST_LINE_1: &str = "PYRALOG-BACKUP 1";
 
@@ -85,6 +87,9 @@ pub(crate) struct LogBackup {
     /// The replica count, if the log has several replicas.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) replication: Option<Replication>,
+    /// Whether a log with several partitions has gained any. `None` if the server did not tell.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) repartitioned: Option<bool>,
     /// The partitions that were unavailable. For these partitions, the backup has only what an earlier run copied.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) skipped: Vec<u32>,
@@ -221,7 +226,12 @@ impl Manifest {
                 .logs
                 .iter()
                 .any(|log| log.replication.is_some() || log.omissions().next().is_some());
-        let mut text = format!("{}\n{json}\n", if is_new { FIRST_LINE } else { FIRST_LINE_1 });
+        let first = match (self.logs.iter().any(|log| log.repartitioned.is_some()), is_new) {
+            (true, _) => FIRST_LINE,
+            (false, true) => FIRST_LINE_2,
+            (false, false) => FIRST_LINE_1,
+        };
+        let mut text = format!("{first}\n{json}\n");
         let hash = blake3::hash(text.as_bytes()).to_hex();
         text.push_str("blake3 ");
         text.push_str(&hash);
@@ -236,7 +246,7 @@ impl Manifest {
             return Err(format!("the file is longer than {BACKUP_MANIFEST_BYTES_MAX} bytes"));
         }
         let first = text.lines().next().unwrap_or_default();
-        if first != FIRST_LINE && first != FIRST_LINE_1 {
+        if ![FIRST_LINE, FIRST_LINE_2, FIRST_LINE_1].contains(&first) {
             return Err(match first.strip_prefix("PYRALOG-BACKUP ") {
                 Some(version) => {
                     format!(

@@ -12,6 +12,7 @@ use pyralog_client::{
     ClientError, ErrorCode, LogDescription, LogStorage, PartitionId, ReadLevel, StartFrom,
 };
 use pyralog_formats::hex::to_hex;
+use pyralog_formats::ids::LogId;
 use pyralog_shard::catalog::{self, Accounts, Command};
 use pyralog_text::exit::Failure;
 use pyralog_wire::Integrity;
@@ -23,7 +24,7 @@ use pyralog_wire::name::{
 };
 use pyralog_wire::rights::{Grant, Permission, Rights, Scope};
 
-use super::manifest::{CounterBackup, Replication};
+use super::manifest::{CounterBackup, Manifest, Replication};
 use crate::args::BackupArgs;
 use crate::connect::{Connected, explain};
 use crate::log_command::describe_available;
@@ -104,6 +105,40 @@ impl<'c> BackupSource<'c> {
 
     fn export(&self, section: CatalogSection) -> Result<Option<CatalogExport>, Failure> {
         self.connected.client.export_catalog(section).map_err(|error| explain(&error))
+    }
+
+    /// Adds the counters and the accounts to a manifest, and records which of its logs have gained partitions.
+    pub(super) fn copy_catalog(
+        &self,
+        args: &BackupArgs,
+        manifest: &mut Manifest,
+    ) -> Result<(), Failure> {
+        let grown = self.repartitioned_logs()?;
+        for log in manifest.logs.iter_mut().filter(|log| log.partitions.len() > 1) {
+            log.repartitioned = grown.as_ref().map(|it| it.contains(&LogId::new(log.id)));
+        }
+        manifest.counters = self.counters()?;
+        if self.rights.are_unlimited() && !args.no_accounts {
+            manifest.accounts = self.accounts()?;
+            if manifest.accounts.is_none() && !self.rights.account.is_empty() {
+                let text = "a node runs a release that cannot export the accounts";
+                return Err(Failure::failed(text).hint("use --no-accounts to skip the accounts"));
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the logs that have gained partitions, or `None` if the server does not tell.
+    fn repartitioned_logs(&self) -> Result<Option<BTreeSet<LogId>>, Failure> {
+        if self.exported.is_none() {
+            return Ok(None);
+        }
+        let export = match self.connected.client.export_catalog(CatalogSection::RepartitionedLogs) {
+            // An older server does not know this section.
+            Err(error) if error.code() == Some(ErrorCode::MalformedBody) => None,
+            export => export.map_err(|error| explain(&error))?,
+        };
+        Ok(export.map(|it| it.logs.iter().map(|log| log.description.id).collect()))
     }
 
     /// Returns whether the node has no quorum, in which case its replicas may lack the newest records.
@@ -306,7 +341,7 @@ impl<'c> BackupSource<'c> {
     }
 
     /// Returns the counters that the account may see.
-    pub(super) fn counters(&self) -> Result<Vec<CounterBackup>, Failure> {
+    fn counters(&self) -> Result<Vec<CounterBackup>, Failure> {
         let backup = |name, config: CounterConfig, value| CounterBackup {
             name,
             mode: config.mode.to_string(),
@@ -320,19 +355,28 @@ impl<'c> BackupSource<'c> {
             let counters = export.flatten().unwrap_or_default().counters.into_iter();
             return Ok(counters.map(|it| backup(it.name, it.config, it.value)).collect());
         }
-        match self.connected.client.list_counters("") {
-            Ok(all) => Ok(all
-                .into_iter()
-                .map(|it| backup(it.name, it.config, it.durable.max(it.last)))
-                .collect()),
-            // The node's role does not include counters.
-            Err(error) if error.code() == Some(ErrorCode::WrongRole) => Ok(Vec::new()),
-            Err(error) => Err(explain(&error)),
+        let (client, mut counters) = (&self.connected.client, Vec::new());
+        for mut info in client.list_counters("").map_err(|error| explain(&error))? {
+            if !info.problem.is_empty() {
+                info = match client.describe_counter(&info.name) {
+                    // Its creation was interrupted.
+                    Err(error) if error.code() == Some(ErrorCode::UnknownCounter) => continue,
+                    described => described.map_err(|error| explain(&error))?,
+                };
+            }
+            let value = info.durable.max(info.last);
+            if value == 0 && !info.problem.is_empty() {
+                let text =
+                    format!("the backup would lack the value of a counter: {}", info.problem);
+                return Err(Failure::failed(text));
+            }
+            counters.push(backup(info.name, info.config, value));
         }
+        Ok(counters)
     }
 
     /// Returns the catalog commands that add the accounts, in hex; `None` if the server is too old to export them.
-    pub(super) fn accounts(&self) -> Result<Option<Vec<String>>, Failure> {
+    fn accounts(&self) -> Result<Option<Vec<String>>, Failure> {
         let Some(export) = self.export(CatalogSection::Accounts)? else { return Ok(None) };
         let ordered = Accounts::order_for_import(export.accounts).map_err(|problem| {
             Failure::failed(format!("the accounts changed while they were copied: {problem}"))

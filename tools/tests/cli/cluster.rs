@@ -292,6 +292,8 @@ fn the_last_node_is_backed_up_and_its_restore_gets_its_replicas_again() {
     let cluster = Cluster::three_in(place);
     let first = &cluster.nodes[0];
     eventually(|| replicas(first, "a").iter().filter(|it| it["committed"] == 3).count() == 3);
+    assert!(run_on_node(first, &["obelisk", "next", "orders"]).failed(1).contains("raise"));
+    run_on_node(first, &["obelisk", "raise", "orders", "1"]).text();
     assert_ne!(run_on_node(first, &["obelisk", "next", "orders"]).text().trim(), "1");
 }
 

@@ -138,12 +138,70 @@ fn what_was_backed_up_under_load_comes_back_to_the_record() {
             assert_eq!((&is["low"], &is["high"]), (&was["low"], &was["high"]));
         }
     }
+    served.run(&["obelisk", "raise", "orders", "0"]).text();
     let next: u64 = served.run(&["obelisk", "next", "orders"]).text().trim().parse().unwrap();
     assert!(dealt.iter().all(|number| *number < next), "{next} after {dealt:?}");
     let new = served.run(&["log", "create", "new", "--json"]).json();
     assert_eq!(new["id"], 4, "new log ids continue after the ids in the backup");
     served.run_with(&["produce", "events"], &lines(16_000, 16_100)).text();
     assert_eq!(records(&served, "events").len(), 16_100);
+}
+
+/// Backs up a server, and starts another one on the restored data.
+fn restored(served: &RunningTestServer, place: &Path) -> RunningTestServer {
+    let (copy, data) = (place.join("backup"), place.join("data"));
+    served.run(&["backup", path(&copy)]).text();
+    run(&["restore", path(&copy), "--data-dir", path(&data)]).text();
+    RunningTestServer::start(&data, &[])
+}
+
+#[test]
+fn a_restored_counter_waits_until_it_is_raised() {
+    let (place, served) = (tempfile::tempdir().unwrap(), RunningTestServer::fresh());
+    for name in ["idle", "used"] {
+        served.run(&["obelisk", "create", name, "--mode", "always"]).text();
+        served.run(&["obelisk", "next", name, "-n", "3"]).text();
+    }
+    // The second backup must keep the values of the waiting counters.
+    let served = restored(&restored(&served, &place.path().join("1")), &place.path().join("2"));
+    for (name, last, next) in [("idle", "0", "4\n"), ("used", "70", "71\n")] {
+        assert!(served.run(&["obelisk", "next", name]).failed(1).contains("obelisk raise"));
+        served.run(&["obelisk", "raise", name, last]).text();
+        assert_eq!(served.run(&["obelisk", "next", name]).text(), next);
+    }
+    served.kill();
+    let served = RunningTestServer::start(&place.path().join("2/data"), &[]);
+    assert_eq!(served.run(&["obelisk", "next", "used"]).text(), "72\n");
+}
+
+#[test]
+fn a_backup_fails_without_the_value_of_a_counter() {
+    let place = tempfile::tempdir().unwrap();
+    let data = place.path().join("data");
+    let served = RunningTestServer::start(&data, &[]);
+    served.run(&["obelisk", "create", "orders"]).text();
+    served.stop();
+    let (served, copy) =
+        (RunningTestServer::start(&data, &["--role", "pyramid"]), place.path().join("backup"));
+    assert_eq!(served.run(&["backup", path(&copy), "--json"]).json()["counters"], 1);
+    served.stop();
+    std::fs::write(data.join("obelisk/orders/sidecar"), "corrupt").unwrap();
+    let refusal = RunningTestServer::start(&data, &[]).run(&["backup", path(&copy)]).failed(1);
+    assert!(refusal.contains("would lack the value of a counter"), "{refusal}");
+}
+
+#[test]
+fn a_restored_log_remembers_that_it_gained_partitions() {
+    let (place, served) = (tempfile::tempdir().unwrap(), RunningTestServer::fresh());
+    served.run(&["log", "create", "grown", "-p", "1"]).text();
+    served.run(&["log", "alter", "grown", "-p", "3"]).text();
+    served.run_with(&["produce", "grown", "--partition", "2"], b"last\n").text();
+    served.run(&["log", "create", "same", "-p", "3"]).text();
+    let served = restored(&served, place.path());
+    assert_eq!(served.run(&["consume", "grown"]).text(), "last\n");
+    served.run(&["log", "alter", "same", "--key-index", "on"]).text();
+    let refused = served.run(&["log", "alter", "grown", "--key-index", "on"]);
+    assert!(refused.stderr.contains("partitions were added"), "{refused:?}");
 }
 
 #[test]

@@ -14,6 +14,8 @@ pub enum CatalogSection {
     /// The counters whose values the nodes of a cluster have agreed on. A single server has none. Requires
     /// `read:counter:*`.
     Counters,
+    /// The logs that have gained partitions. Requires `read:log:*`.
+    RepartitionedLogs,
 }
 
 /// Requests a page of the catalog. Normally the cluster's leader responds. If the receiving node cannot reach a quorum,

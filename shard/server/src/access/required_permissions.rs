@@ -252,7 +252,7 @@ impl PermissionChecker<'_> {
             }
             Request::ChangeAccount(change) => self.check_account_change(change),
             Request::ExportCatalog(export) => match export.section {
-                CatalogSection::Logs => on_log(Read)("*"),
+                CatalogSection::Logs | CatalogSection::RepartitionedLogs => on_log(Read)("*"),
                 CatalogSection::Counters => rights.require(Read, Scope::Counter, "*"),
                 CatalogSection::Accounts => on_server(Admin),
             },

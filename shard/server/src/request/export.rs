@@ -34,6 +34,13 @@ pub(super) async fn page(
             page.logs = logs.into_iter().map(|entry| log(shard, entry, &pending)).collect();
             page.logs.get(entries - 1).map(|it| &*it.description.name)
         }
+        CatalogSection::RepartitionedLogs => {
+            let (logs, _) = catalog.page("", after, PAGE_ENTRIES);
+            let last = logs.get(entries - 1).copied();
+            let grown = logs.into_iter().filter(|entry| catalog.is_repartitioned(entry.id));
+            page.logs = grown.map(|entry| log(shard, entry, &pending)).collect();
+            last.map(|it| &*it.name)
+        }
         CatalogSection::Accounts => {
             page.accounts = catalog.accounts().export(after).take(entries).collect();
             page.accounts.get(entries - 1).map(ChangeAccount::name)

@@ -260,8 +260,26 @@ impl Shard {
             Ok(counter) => Ok(self.info(name, &counter)),
             Err(error) if error.is(ErrorCode::UnknownCounter) => Err(error),
             Err(error) if error.retry == Retry::AfterRefresh => Err(error),
+            Err(error) if error.is(ErrorCode::CounterBehind) => {
+                let info = self.unopened(name, error);
+                Ok(match self.last_known_reservation(name).await {
+                    Some((mode, durable)) => {
+                        CounterInfo { config: config_of(mode), durable, ..info }
+                    }
+                    None => info,
+                })
+            }
             Err(error) => Ok(self.unopened(name, error)),
         }
+    }
+
+    /// Returns the mode and the highest known value of a counter that waits to be raised.
+    async fn last_known_reservation(self: &Rc<Self>, name: &str) -> Option<(Mode, u64)> {
+        if self.directory.is_some() {
+            return self.agreed_reservation(name).await.ok().map(|it| (it.mode, it.value));
+        }
+        let found = obelisk_file::survey(self.obelisk_directory()?, name).await;
+        found.ok().flatten().map(|it| (it.mode, it.value))
     }
 
     /// Returns the description of a counter that cannot be opened.
@@ -482,9 +500,9 @@ fn counter_error(name: &str, error: &CounterError) -> ErrorReply {
 
 fn obelisk_error(name: &str, error: &ObeliskError) -> ErrorReply {
     let code = match error {
-        ObeliskError::RolledBack { .. } | ObeliskError::Unverifiable { .. } => {
-            ErrorCode::CounterBehind
-        }
+        ObeliskError::RolledBack { .. }
+        | ObeliskError::Unverifiable { .. }
+        | ObeliskError::Restored { .. } => ErrorCode::CounterBehind,
         ObeliskError::NotCreated { .. } => return unknown(name),
         ObeliskError::Refused(_) => ErrorCode::NoSpace,
         ObeliskError::OpenFailed(cause) if cause.kind() == IoErrorKind::NoSpace => {
@@ -500,7 +518,7 @@ fn obelisk_error(name: &str, error: &ObeliskError) -> ErrorReply {
     let way_out = match code {
         ErrorCode::CounterBehind => format!(
             ". Raise it above every number that was ever issued (`pyralog obelisk raise {name} \
-             VALUE`), or restore the newer file"
+             VALUE`)"
         ),
         ErrorCode::StorageFailed => "; it issues no numbers until the server restarts".to_owned(),
         _ => String::new(),

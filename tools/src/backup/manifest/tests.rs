@@ -39,6 +39,7 @@ fn manifest() -> Manifest {
             name: "events".to_owned(),
             create: to_hex(&catalog::encode(&command).unwrap()),
             replication: None,
+            repartitioned: None,
             skipped: Vec::new(),
             unconfirmed: None,
             partitions: vec![partition],
@@ -173,6 +174,6 @@ fn a_manifest_whose_logs_no_catalog_could_hold_is_refused() {
 #[test]
 fn a_later_version_is_called_one() {
     let text = String::from_utf8(manifest().encode()).unwrap();
-    let later = text.replace("PYRALOG-BACKUP 1", "PYRALOG-BACKUP 3");
-    assert!(Manifest::decode(later.as_bytes()).unwrap_err().contains("version 3"));
+    let later = text.replace("PYRALOG-BACKUP 1", "PYRALOG-BACKUP 4");
+    assert!(Manifest::decode(later.as_bytes()).unwrap_err().contains("version 4"));
 }

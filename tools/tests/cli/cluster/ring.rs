@@ -77,6 +77,22 @@ fn an_obelisk_node_issues_unique_ids_while_the_storage_nodes_are_down() {
 }
 
 #[test]
+fn counters_and_their_backups_work_through_every_node() {
+    let mut cluster = Cluster::three();
+    let obelisk = cluster.add_obelisk();
+    cluster.nodes.remove(2).stop();
+    let flags = ["--set", "cluster.listen=127.0.0.1:0", "--name", "node-2", "--role", "pyramid"];
+    let pyramid = RunningTestServer::start(&cluster.path(2), &flags);
+    run_on_node(&pyramid, &["obelisk", "create", "invoices", "--mode", "always"]).text();
+    for (number, node) in [("1", &pyramid), ("2", &obelisk)] {
+        assert_eq!(run_on_node(node, &["obelisk", "next", "invoices"]).text().trim(), number);
+        let saved = tempfile::tempdir().unwrap();
+        let backup = run_on_node(node, &["backup", saved.path().to_str().unwrap(), "--json"]);
+        assert_eq!(backup.json()["counters"], 1);
+    }
+}
+
+#[test]
 fn an_obelisk_node_stores_nothing_and_can_be_removed_while_it_runs() {
     let cluster = Cluster::three();
     let (first, obelisk) = (&cluster.nodes[0], cluster.add_obelisk());

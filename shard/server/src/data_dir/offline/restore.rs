@@ -20,7 +20,7 @@ use pyralog_log::proof::{Checkpoint, NodeKey};
 use pyralog_log::restore::{PartitionRestore, RestoredPartition};
 use pyralog_runtime::{file, rng, spawn_blocking, time};
 use pyralog_seq::obelisk::Mode;
-use pyralog_seq::obelisk_file::{ObeliskFile, Options};
+use pyralog_seq::obelisk_file::{ObeliskFile, Options, mark_restored};
 use pyralog_seq::scarab::EPOCH_UNIX_MS;
 use pyralog_wire::LogConfig;
 use pyralog_wire::message::{ChangeAccount, CounterConfig, LogProperty, SpaceConfig, WrappedKey};
@@ -66,6 +66,8 @@ pub struct RestoreLog {
     /// The log's replica count and write quorum, if it had several replicas. They are applied once the server has grown
     /// into a cluster.
     pub replicas: Option<(u32, u32)>,
+    /// Whether the log has gained partitions, so that a key may have records in two of them.
+    pub is_repartitioned: bool,
     /// The log's partitions that have files.
     pub partitions: Vec<RestorePartition>,
 }
@@ -143,8 +145,8 @@ fn failed(place: impl fmt::Display) -> impl FnOnce(String) -> RestoreFailed {
 type Outcome<T> = Result<T, RestoreFailed>;
 
 /// Creates a data directory from the restore plan `order`. Logs keep their ids, records, configurations and watermarks.
-/// Counters and record ids continue after everything that the former cluster may have issued. The cluster gets a new
-/// id.
+/// Record ids continue after everything that the former cluster may have issued, and counters wait to be raised. The
+/// cluster gets a new id.
 ///
 /// # Errors
 /// Fails if the directory exists and is not empty, or if a file cannot be read or written. A partly restored directory
@@ -188,8 +190,7 @@ async fn fill(maker: &RestoreTarget, order: &RestorePlan) -> Outcome<RestoreSumm
         }
     }
     for counter in &order.counters {
-        let mode = mode_of(&counter.config);
-        raise(&data.join(OBELISK_DIR), &counter.name, mode, counter.value)
+        fill_counter(&data.join(OBELISK_DIR), counter)
             .await
             .map_err(failed(format_args!("counter {}", counter.name)))?;
     }
@@ -217,6 +218,16 @@ async fn save_replica_counts(data: &Path, logs: &[RestoreLog]) -> Result<(), Str
     }
     let written = file::write_small_atomic(data.join(restored::FILE), restored::encode(&counts));
     written.await.map_err(|error| error.to_string())
+}
+
+/// Creates a counter that issues nothing until it is raised, because the backup cannot know the later numbers.
+async fn fill_counter(folder: &Path, counter: &RestoreCounter) -> Result<(), String> {
+    let mode = mode_of(&counter.config);
+    raise(folder, &counter.name, mode, counter.value).await?;
+    if mode == Mode::Memory {
+        return Ok(()); // This mode repeats its numbers after every restart.
+    }
+    mark_restored(folder, &counter.name).await.map_err(|error| error.to_string())
 }
 
 /// Creates an obelisk (a durable counter) with the given value.
@@ -354,10 +365,16 @@ fn commands(logs: &[RestoreLog], accounts: &[ChangeAccount]) -> Result<Vec<Comma
             push(Command::Create { name, config, created: *created })?;
             push(Command::Delete { id: LogId::new(missing) })?;
         }
-        let create = Command::create(name.clone(), *config, *created, log.key.clone())
+        // The catalog remembers only whether a log has gained partitions, so the log gains its last one again.
+        let partitions = config.partitions.saturating_sub(log.is_repartitioned.into());
+        let first = LogConfig { partitions, ..*config };
+        let create = Command::create(name.clone(), first, *created, log.key.clone())
             .of_space(log.space)
             .with_properties(&log.properties);
-        push(create).map_err(|refusal| format!("log {name}: {refusal}"))?;
+        let add = Command::AddPartitions { id: *id, partitions: config.partitions };
+        for command in std::iter::once(create).chain(log.is_repartitioned.then_some(add)) {
+            push(command).map_err(|refusal| format!("log {name}: {refusal}"))?;
+        }
         next = LogId::new(id.get() + 1);
     }
     for change in accounts {
@@ -460,6 +477,7 @@ mod tests {
             space: None,
             properties: Vec::new(),
             replicas: None,
+            is_repartitioned: false,
             partitions: Vec::new(),
         }
     }

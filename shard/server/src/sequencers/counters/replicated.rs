@@ -181,15 +181,12 @@ impl Shard {
             }
             CounterOpenMode::Raise(_) => return Err(obelisk_error(name, &ObeliskError::Exhausted)),
         }
-        let reserved = self.query_cluster_core(ShardRequest::GetReservation(name.to_owned())).await;
-        let Some(ShardResponse::Reservation(reserved)) = reserved else { return Err(superseded()) };
-        let CounterReservation { mode, value, is_behind } =
-            reserved.ok_or_else(|| unknown(name))?;
+        let CounterReservation { mode, value, is_behind } = self.agreed_reservation(name).await?;
         if is_behind {
             let text = format!(
-                "counter {name}: its latest reservations may have been lost in a cluster recovery \
-                 or through a corrupt file. Raise it above every number that was ever issued \
-                 (`pyralog obelisk raise {name} VALUE`)"
+                "counter {name}: its latest reservations may have been lost in a restore, in a \
+                 cluster recovery or through a corrupt file. Raise it above every number that was \
+                 ever issued (`pyralog obelisk raise {name} VALUE`)"
             );
             return Err(ErrorReply::new(ErrorCode::CounterBehind, text));
         }
@@ -201,6 +198,16 @@ impl Shard {
             mode,
             ReplicatedReservations { shard, name, value, is_lost: false },
         ))
+    }
+
+    /// Returns the reservation of a counter that the global Raft group has committed.
+    pub(super) async fn agreed_reservation(
+        self: &Rc<Self>,
+        name: &str,
+    ) -> Result<CounterReservation, ErrorReply> {
+        let reserved = self.query_cluster_core(ShardRequest::GetReservation(name.to_owned())).await;
+        let Some(ShardResponse::Reservation(reserved)) = reserved else { return Err(superseded()) };
+        reserved.ok_or_else(|| unknown(name))
     }
 
     /// Commits a counter change through the global Raft group.
