@@ -62,7 +62,7 @@ fn print_verification(
     let before = receipt.before.as_ref().map(|(before, _)| before.checkpoint().time.get());
     if output.json() {
         return output.document(&json!({
-            "verified": true,
+            "verified": is_pinned,
             "name": receipt.committed.name,
             "note": receipt.committed.note,
             "length": receipt.committed.length,
@@ -78,9 +78,13 @@ fn print_verification(
             "key_pinned": is_pinned,
         }));
     }
-    let strong = output.paint(TextStyle::Good, "verified");
+    let (verdict, reservation) = if is_pinned {
+        (output.paint(TextStyle::Good, "verified  "), "")
+    } else {
+        (output.paint(TextStyle::Caution, "matches   "), ", but the signer was not checked")
+    };
     output.line(&format!(
-        "{strong}   `{}`, {} bytes, unchanged",
+        "{verdict} `{}`, {} bytes, unchanged{reservation}",
         plain(&receipt.committed.name),
         receipt.committed.length
     ))?;

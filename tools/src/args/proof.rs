@@ -27,7 +27,7 @@ Examples:
   pyralog verify report.pdf.receipt report.pdf
   pyralog verify report.pdf.receipt report.pdf --key febf32c7eaac0bd70a0c5b67e1362e38c1409f8a03ea18c9473bfc73d1a0c7bf
 
-Needs no server. Exits with code 0 if the receipt proves that the file was recorded, otherwise with code 1.")]
+Needs no server. Exits with code 0 if the receipt is valid and matches the file, otherwise with code 1. Without --key, the signer is not checked.")]
 pub(crate) struct VerifyArgs {
     /// The receipt written by `pyralog notarize`
     pub(crate) receipt: PathBuf,

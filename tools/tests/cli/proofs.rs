@@ -86,7 +86,8 @@ fn a_receipt_proves_a_file_with_the_server_stopped() {
     assert_eq!((&proven["offset"], &proven["key_pinned"]), (&1.into(), &false.into()));
     assert!(proven["not_before"].is_string(), "{proven}");
     let said = run(&["verify", &receipt, &file]).text();
-    assert!(said.contains("verified") && said.contains("from the receipt itself"), "{said}");
+    assert!(!said.contains("verified") && said.contains("the signer was not checked"), "{said}");
+    assert_eq!(proven["verified"], false);
 }
 
 #[test]
