@@ -139,6 +139,10 @@ fn add_user(session: &Session, args: &UserAddArgs) -> CommandResult {
     let client = &connected.client;
     let is_first = client.rights().map_err(|error| explain(&error))?.account.is_empty();
     grants.extend(is_first.then(Grant::everything));
+    let is_volatile = is_first && {
+        let gauges = client.health().map_err(|error| explain(&error))?.gauges;
+        gauges.iter().any(|gauge| gauge.name == "restarts_without_accounts")
+    };
     let expires = expiry(client, &args.expires)?;
     let user = Account { grants, roles, expires, ..Account::new(&new.user, AccountKind::User) };
     change(client, ChangeAccount::Add(user, Some(client.verifier(&new.password))))?;
@@ -149,6 +153,13 @@ fn add_user(session: &Session, args: &UserAddArgs) -> CommandResult {
             "{} is the first user and an admin; from now on every client must log in",
             new.user
         ));
+    }
+    if is_volatile {
+        output.caution(
+            "warning:",
+            "this server is memory-only, so after a restart it has no accounts and needs no \
+             login; set server.admin_password_file to require a login from the start",
+        );
     }
     save_login_if(is_first, output, &connected, &new);
     Ok(())

@@ -221,6 +221,7 @@ fn server(layers: &Layers) -> ServerConfig {
         tls: tls(layers),
         encryption: encryption(layers),
         insecure: layers.flag("server.insecure"),
+        admin_password_file: file(layers, "server.admin_password_file"),
         spin: layers.duration("server.spin"),
         node_id: Some(node_id).filter(|id| *id != 0),
         cluster_id: Some(layers.integer("server.cluster_id")).filter(|id| *id != 0),

@@ -1,7 +1,9 @@
 //! `pyralog tls`: manages a small certificate authority (CA) in the data directory, and the certificates that it signs.
 
+use std::fs::Permissions;
 use std::io;
-use std::net::IpAddr;
+use std::net::{IpAddr, TcpListener};
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, fchown, lchown};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -10,7 +12,7 @@ use pyralog_auth::tls::{
     TlsConfig, date, now,
 };
 use pyralog_runtime::file::blocking;
-use pyralog_shard::ServerConfig;
+use pyralog_shard::{DataDirError, ServerConfig, data_dir};
 use pyralog_text::exit::Failure;
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
@@ -31,6 +33,15 @@ const CLOCK_SKEW_SECONDS: u64 = 3600;
 
 /// The maximum length of a common name (RFC 5280, appendix A).
 const USER_BYTES_MAX: usize = 64;
+
+const KEY_MODE: u32 = 0o600;
+const CERTIFICATE_MODE: u32 = 0o644;
+
+#[derive(Clone, Copy)]
+struct FileOwner {
+    user: u32,
+    group: u32,
+}
 
 /// Runs one of the `tls` commands.
 ///
@@ -54,14 +65,43 @@ pub(crate) fn run(mut session: Session, command: &TlsCommand) -> Result<(), Fail
     };
     match command {
         TlsCommand::Init(args) => {
-            init(&folder()?, &server, args)?;
+            let folder = folder()?;
+            let is_used = check_data_dir(folder.parent().unwrap_or(&folder), &server, args)?;
+            init(&folder, &server, args)?;
             show(output, &TlsConfig::default(), data.as_deref())?;
-            print_tls_next_steps(output, &folder()?, &server);
+            if !is_used {
+                output.caution(
+                    "warning:",
+                    "no server has used this data directory yet; the certificate applies only to \
+                     a server that starts with it",
+                );
+            }
+            print_tls_next_steps(output, &folder, &server);
             Ok(())
         }
         TlsCommand::Issue(args) => issue(output, &folder()?, args),
         TlsCommand::Show(_) => show(output, &server.tls, data.as_deref()),
     }
+}
+
+/// Returns whether a server has used the directory `data`. Fails if no server will read a certificate there.
+fn check_data_dir(data: &Path, server: &ServerConfig, args: &TlsInitArgs) -> Result<bool, Failure> {
+    let hint =
+        "pass the server's data directory with --data-dir; `pyralog serve` prints it at startup";
+    let wrong = |error: DataDirError| Failure::failed(error.to_string()).hint(hint);
+    if data_dir::identity_of(data).map_err(wrong)?.is_some() {
+        return Ok(true);
+    }
+    if data.exists() {
+        data_dir::refuse_foreign(data).map_err(wrong)?;
+    }
+    // The default directory is relative, so it is wrong wherever the server was not started.
+    let is_taken = |error: io::Error| error.kind() == io::ErrorKind::AddrInUse;
+    if args.place.data_dir.is_none() && TcpListener::bind(server.listen).is_err_and(is_taken) {
+        let text = format!("the server on {} does not use {}", server.listen, data.display());
+        return Err(Failure::failed(text).hint(hint));
+    }
+    Ok(false)
 }
 
 /// Creates or renews the server certificate. The certificate file is written last, because a running server loads the
@@ -84,14 +124,30 @@ fn init(folder: &Path, server: &ServerConfig, args: &TlsInitArgs) -> Result<(), 
     let mut params = CertificateParams::new(names).map_err(not_created)?;
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
     let (pem, key) = authority.sign(params, "Pyralog server", args.days)?;
-    blocking::create_dir_all(folder).map_err(|error| unwritable(folder, &error))?;
+    let owner = create_folder(folder).map_err(|error| unwritable(folder, &error))?;
     // The key of an existing CA stays where its owner keeps it, because it can impersonate any user.
     if args.authority.is_none() {
-        write_key(&folder.join(AUTHORITY_KEY_FILE), &authority.key)?;
+        write(&folder.join(AUTHORITY_KEY_FILE), &authority.key.serialize_pem(), KEY_MODE, owner)?;
     }
-    write_certificate(&folder.join(AUTHORITY_FILE), &authority.pem)?;
-    write_key(&folder.join(KEY_FILE), &key)?;
-    write_certificate(&folder.join(CERTIFICATE_FILE), &pem)
+    write(&folder.join(AUTHORITY_FILE), &authority.pem, CERTIFICATE_MODE, owner)?;
+    write(&folder.join(KEY_FILE), &key.serialize_pem(), KEY_MODE, owner)?;
+    write(&folder.join(CERTIFICATE_FILE), &pem, CERTIFICATE_MODE, owner)
+}
+
+/// Creates the certificate directory. If root runs the command, gives the new directories to the owner of the data
+/// directory, or else of its nearest existing ancestor, and returns that owner. The server runs as that user.
+fn create_folder(folder: &Path) -> io::Result<Option<FileOwner>> {
+    let existing = folder.ancestors().skip(1).find_map(|it| Some((it, it.metadata().ok()?)));
+    blocking::create_dir_all(folder)?;
+    let is_root = rustix::process::geteuid().is_root();
+    let Some((ancestor, metadata)) = existing.filter(|(_, it)| is_root && it.uid() != 0) else {
+        return Ok(None);
+    };
+    let owner = FileOwner { user: metadata.uid(), group: metadata.gid() };
+    for created in folder.ancestors().take_while(|it| *it != ancestor) {
+        lchown(created, Some(owner.user), Some(owner.group))?;
+    }
+    Ok(Some(owner))
 }
 
 /// Returns the distinct host names and addresses for the server certificate, starting with the names that the user
@@ -173,8 +229,8 @@ fn issue(output: Output, folder: &Path, args: &TlsIssueArgs) -> Result<(), Failu
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
     let (pem, key) = authority.sign(params, user, args.days)?;
     blocking::create_dir_all(&args.out).map_err(|error| unwritable(&args.out, &error))?;
-    write_key(&key_file, &key)?;
-    write_certificate(&file, &pem)?;
+    write(&key_file, &key.serialize_pem(), KEY_MODE, None)?;
+    write(&file, &pem, CERTIFICATE_MODE, None)?;
     let expires = Subject::from_pem(pem.as_bytes()).map_or(0, |subject| subject.expires);
     let (file, key_file) = (file.display().to_string(), key_file.display().to_string());
     if output.json() {
@@ -322,22 +378,21 @@ fn with_name_and_validity(
     params
 }
 
-/// Atomically replaces a key file with a file that only its owner can read.
-fn write_key(path: &Path, key: &KeyPair) -> Result<(), Failure> {
-    let write = || {
+/// Atomically replaces a file. It has its mode and its owner before it appears, because a server may read it at once.
+fn write(path: &Path, text: &str, mode: u32, owner: Option<FileOwner>) -> Result<(), Failure> {
+    let replace = || {
         let folder = path.parent().unwrap_or(Path::new("."));
         let mut file = tempfile::NamedTempFile::new_in(folder)?; // mode 600
-        io::Write::write_all(&mut file, key.serialize_pem().as_bytes())?;
+        io::Write::write_all(&mut file, text.as_bytes())?;
+        file.as_file().set_permissions(Permissions::from_mode(mode))?;
+        if let Some(FileOwner { user, group }) = owner {
+            fchown(file.as_file(), Some(user), Some(group))?;
+        }
         file.as_file().sync_all()?;
         file.persist(path)?;
         blocking::sync_dir(folder)
     };
-    write().map_err(|error| unwritable(path, &error))
-}
-
-fn write_certificate(path: &Path, pem: &str) -> Result<(), Failure> {
-    blocking::write_atomic(path, ".certificate.new", pem.as_bytes())
-        .map_err(|error| unwritable(path, &error))
+    replace().map_err(|error| unwritable(path, &error))
 }
 
 fn unwritable(path: &Path, error: &io::Error) -> Failure {

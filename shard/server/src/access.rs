@@ -3,6 +3,7 @@
 //! | module | responsibility |
 //! |---|---|
 //! | [`principal`] | the principal of a connection, and its current rights |
+//! | [`admin`] | the administrator that a memory-only server creates at startup |
 //! | [`login`] | password verification, and throttling of failed logins |
 //! | [`required_permissions`] | the permission that each request requires |
 //! | [`quota`] | quota accounting and enforcement per user |
@@ -13,6 +14,7 @@
 //! server's own requests, have no principal and are not checked. Authorizing an append costs one lookup of its log and
 //! one pass over the account's grants, without an allocation or a message.
 
+pub(crate) mod admin;
 pub(crate) mod audit;
 mod login;
 pub(crate) mod principal;

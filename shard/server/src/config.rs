@@ -50,9 +50,10 @@ pub struct ServerConfig {
     pub redis: Option<RedisConfig>,
     /// The certificate files for client TLS.
     pub tls: TlsConfig,
-    /// Whether every protocol serves remote hosts even without accounts and TLS. The native protocol serves them
-    /// regardless of this setting.
+    /// Whether every protocol serves remote hosts even without accounts and TLS.
     pub insecure: bool,
+    /// The file with the password of the user `admin`, whom a memory-only server creates before it accepts clients.
+    pub admin_password_file: Option<PathBuf>,
     /// The time for which an idle core polls for work before it parks. Zero parks immediately.
     pub spin: Duration,
     /// The required node id. `None` keeps the stored id, or generates a random one at the first start.
@@ -273,6 +274,7 @@ impl Default for ServerConfig {
             redis: None,
             tls: TlsConfig::default(),
             insecure: false,
+            admin_password_file: None,
             spin: SPIN,
             node_id: None,
             cluster_id: None,
@@ -366,25 +368,17 @@ impl ServerConfig {
         std::thread::available_parallelism().map_or(1, usize::from).min(limits::SHARDS_MAX)
     }
 
-    /// Returns a warning if remote hosts can reach the native port or the metrics, and the server lacks accounts or a
-    /// certificate.
+    /// Returns a warning if remote hosts can reach the native port or the HTTP port, but are refused because the server
+    /// lacks accounts or a certificate.
     #[must_use]
     pub fn exposure_warning(&self, has_accounts: bool, has_certificate: bool) -> Option<String> {
         let mut addresses = [self.listen].into_iter().chain(self.http);
-        let open = addresses.find(|address| !address.ip().is_loopback() && !self.insecure)?;
-        let (harm, cure) = match (has_accounts, has_certificate) {
-            (true, true) => return None,
-            (true, false) => ("nothing is encrypted", "`pyralog tls init`"),
-            (false, true) => ("they need no account", "`pyralog user add NAME`"),
-            (false, false) => {
-                ("they need no account", "`pyralog user add NAME` and `pyralog tls init`")
-            }
-        };
-        Some(format!("other machines can reach {open}, and {harm}: run {cure}"))
+        let closed = addresses.find(|address| self.requires_accounts_and_tls(*address))?;
+        let remedy = missing_protection(has_accounts, has_certificate)?;
+        Some(format!("{closed} refuses clients on other hosts: {remedy}"))
     }
 
-    /// Returns whether a Kafka or Redis address is reachable from remote hosts and therefore requires both accounts and
-    /// TLS.
+    /// Returns whether an address is reachable from remote hosts and therefore requires both accounts and TLS.
     pub(crate) fn requires_accounts_and_tls(&self, port: SocketAddr) -> bool {
         !port.ip().is_loopback() && !self.insecure
     }
@@ -408,4 +402,15 @@ impl ClusterConfig {
             None => self.listen.to_string(),
         }
     }
+}
+
+/// Returns the steps after which a server serves other hosts, or `None` if it has both accounts and a certificate.
+pub(crate) fn missing_protection(has_accounts: bool, has_certificate: bool) -> Option<String> {
+    let commands = match (has_accounts, has_certificate) {
+        (true, true) => return None,
+        (true, false) => "`pyralog tls init`",
+        (false, true) => "`pyralog user add NAME` over loopback",
+        (false, false) => "`pyralog user add NAME` over loopback and `pyralog tls init`",
+    };
+    Some(format!("run {commands} on the server's host, or start the server with --insecure"))
 }

@@ -302,8 +302,11 @@ fn create_directory(path: &Path) -> Result<(), DataDirError> {
     }
 }
 
+/// Checks that a server can make its first start in an existing directory.
+///
+/// # Errors
 /// Fails if the directory contains anything other than the files that an interrupted first start may leave.
-fn refuse_foreign(path: &Path) -> Result<(), DataDirError> {
+pub fn refuse_foreign(path: &Path) -> Result<(), DataDirError> {
     let entries = blocking::list_dir(path).map_err(|source| failed(path, source))?;
     let ours = [LOCK_FILE, NODE_FILE_NEW, "cluster", pyralog_auth::tls::DIRECTORY, "lost+found"];
     match entries.into_iter().find(|entry| !ours.contains(&entry.name.as_str())) {

@@ -30,7 +30,7 @@ pub(crate) struct TlsDataDirArgs {
 #[command(after_help = "\
 Examples:
   pyralog tls init
-  pyralog tls init --host logs.example.org --host 203.0.113.7 --data-dir /var/lib/pyralog
+  pyralog tls init --host logs.example.org --host 203.0.113.7 --data-dir /var/lib/pyralog/pyralog-data
   pyralog tls init --authority ./tls-of-first-node
 
 The certificate is also valid for this machine's host name and addresses. A renewed certificate keeps its previous names. A running server loads the certificate within a second. From then on, clients on other machines must use TLS.")]
@@ -79,7 +79,7 @@ pub(crate) struct TlsIssueArgs {
 #[command(after_help = "\
 Examples:
   pyralog tls show
-  pyralog tls show --data-dir /var/lib/pyralog --json")]
+  pyralog tls show --data-dir /var/lib/pyralog/pyralog-data --json")]
 pub(crate) struct TlsShowArgs {
     /// The server's data directory.
     #[command(flatten)]

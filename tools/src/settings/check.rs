@@ -180,8 +180,8 @@ pub(crate) fn check_exposure(settings: &Settings) -> Vec<Finding> {
     for (name, address) in listeners {
         if let Some(address) = address.filter(|address| !address.ip().is_loopback()) {
             findings.push(warning(format!(
-                "{name} {address} is reachable from other machines: make sure that the \
-                 server has accounts and TLS"
+                "{name} {address} is reachable from other machines, which are refused unless \
+                 the server has accounts and TLS, or server.insecure is set"
             )));
         }
     }

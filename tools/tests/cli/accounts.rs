@@ -177,3 +177,27 @@ fn data_and_backups_are_private_and_a_backup_without_accounts_warns_at_its_resto
         assert_private(path);
     }
 }
+
+#[test]
+fn a_memory_only_server_requires_a_login_from_the_start_or_warns() {
+    let place = tempfile::tempdir().unwrap();
+    let served = RunningTestServer::start(place.path(), &["--memory-only"]);
+    let added = run_with_home(&served, place.path(), &["user", "add", "ann"]);
+    assert!(added.stderr.contains("server.admin_password_file"), "{added:?}");
+
+    let file = place.path().join("password");
+    let setting = format!("server.admin_password_file={}", file.display());
+    let serve = ["serve", "--listen=127.0.0.1:0", "--http=off", "--kafka=off", "--redis=off"];
+    let serve = [&serve[..], &["--shards=1", "--set", &setting]].concat();
+    fs::write(&file, "\n").unwrap();
+    assert!(run(&[&serve[..], &["--memory-only"]].concat()).failed(1).contains("first line"));
+    fs::write(&file, "a password\n").unwrap();
+    let data = format!("--data-dir={}", place.path().join("data").display());
+    assert!(run(&[&serve[..], &[&data]].concat()).failed(2).contains("stores its accounts"));
+
+    let served = RunningTestServer::start(place.path(), &["--memory-only", "--set", &setting]);
+    assert!(served.run(&["log", "list"]).failed(1).contains("pyralog login"));
+    let mut add = served.command(&["user", "add", "bob"]);
+    add.env("PYRALOG_USER", "admin").env("PYRALOG_PASSWORD", "a password");
+    FinishedCommand::of(add.output().unwrap()).text();
+}

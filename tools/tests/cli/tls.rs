@@ -3,7 +3,7 @@
 use std::fs;
 use std::io::{Read, Write};
 use std::net::{IpAddr, SocketAddr, TcpStream};
-use std::os::unix::fs::PermissionsExt;
+use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
 use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use rustls::{ClientConfig, ClientConnection, RootCertStore, SupportedCipherSuite
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::process::{FinishedCommand, RunningTestServer, run};
+use crate::process::{FinishedCommand, RunningTestServer, pyralog, run, run_with};
 
 /// An `ApiVersions` version 0 request with correlation id 7. The next constant holds the first bytes of the response,
 /// without the length prefix.
@@ -161,29 +161,83 @@ fn kafka_and_http_take_every_cipher_and_data_right_behind_the_handshake() {
 }
 
 #[test]
-fn other_machines_must_use_tls_unless_the_server_is_insecure() {
-    let data = Data::empty();
-    let names = data.tls(&["init", "--json"]).json()["names"].clone();
+fn other_machines_need_an_account_and_tls_unless_the_server_is_insecure() {
+    let (data, home) = (Data::empty(), tempfile::tempdir().unwrap());
+    let names = Data::empty().tls(&["init", "--json"]).json()["names"].clone();
     let addresses = names.as_array().unwrap().iter().filter_map(|it| it.as_str()?.parse().ok());
     // A connection from the address of a network interface counts as coming from another host.
     let Some(own) = addresses.into_iter().find(|ip: &IpAddr| ip.is_ipv4() && !ip.is_loopback())
     else {
         return pyralog_skip::skip("an IPv4 address other than loopback");
     };
-    let at = format!("{own}:0");
-    let served = RunningTestServer::start(data.path(), &["--listen", &at, "--http", &at]);
-    let refusal = served.run(&["status"]).failed(1);
-    assert!(refusal.contains("requires TLS") && refusal.contains("--ca"), "{refusal}");
-    served.run(&["status", "--ca", &data.file("ca.pem")]).text();
-    let (http, cipher) = (port(&served, "http"), cipher_suite::TLS13_AES_128_GCM_SHA256);
-    assert!(metrics(&served).contains(r#""code":"TlsRequired""#));
-    assert_eq!(in_plain(http, &get("/readyz"), 12), b"HTTP/1.1 200");
-    assert_eq!(over_tls(&data, http, cipher, &get("/metrics"), 12), b"HTTP/1.1 200");
-    served.kill();
+    let everywhere = ["--listen", "0.0.0.0:0", "--http", "0.0.0.0:0"];
+    let at = |served: &RunningTestServer, name, host: IpAddr| {
+        SocketAddr::new(host, port(served, name).parse::<SocketAddr>().unwrap().port()).to_string()
+    };
+    let from = |host, served: &RunningTestServer, words: &[&str]| {
+        let mut command = pyralog(&[words, &["--server", &at(served, "listen", host)]].concat());
+        command
+            .env("HOME", home.path())
+            .env("PYRALOG_USER", "ann")
+            .env("PYRALOG_PASSWORD", "a password");
+        FinishedCommand::of(command.output().unwrap())
+    };
     let served =
-        RunningTestServer::start(data.path(), &["--listen", &at, "--http", &at, "--insecure"]);
-    served.run(&["status"]).text();
-    assert!(metrics(&served).starts_with("HTTP/1.1 200"));
+        RunningTestServer::start(data.path(), &[&everywhere[..], &["--insecure"]].concat());
+    from(own, &served, &["log", "create", "pay"]).text();
+    assert_eq!(in_plain(&at(&served, "http", own), &get("/metrics"), 12), b"HTTP/1.1 200");
+    served.kill();
+
+    let served = RunningTestServer::start(data.path(), &everywhere);
+    let (http, local) = (at(&served, "http", own), at(&served, "listen", [127, 0, 0, 1].into()));
+    let anonymous = run(&["consume", "pay", "--server", &at(&served, "listen", own)]).failed(1);
+    assert!(anonymous.contains("pyralog user add"), "{anonymous}");
+    assert_eq!(in_plain(&http, &get("/metrics"), 12), b"HTTP/1.1 403");
+    assert_eq!(in_plain(&http, &get("/readyz"), 12), b"HTTP/1.1 200");
+    run_with(&["user", "add", "ann", "--password-stdin", "--server", &local], b"a password").text();
+    assert!(from(own, &served, &["consume", "pay"]).failed(1).contains("pyralog tls init"));
+
+    data.tls(&["init"]).text();
+    let secure = ["consume", "pay", "--ca", &data.file("ca.pem")];
+    until(|| from(own, &served, &secure).code == 0);
+    let refusal = from(own, &served, &["status"]).failed(1);
+    assert!(refusal.contains("requires TLS") && refusal.contains("--ca"), "{refusal}");
+    assert_eq!(in_plain(&http, &get("/readyz"), 12), b"HTTP/1.1 200");
+
+    let remove = ["user", "remove", "ann", "--open", "--ca", &data.file("ca.pem")];
+    from(own, &served, &remove).text();
+    assert!(from(own, &served, &secure).failed(1).contains("pyralog user add"));
+    let cipher = cipher_suite::TLS13_AES_128_GCM_SHA256;
+    assert_eq!(over_tls(&data, &http, cipher, &get("/metrics"), 12), b"HTTP/1.1 403");
+}
+
+#[test]
+fn a_certificate_is_created_only_where_a_server_reads_it() {
+    let home = Data::empty();
+    let served = RunningTestServer::start(&home.path().join("pyralog-data"), &[]);
+    assert!(home.tls(&["init"]).failed(1).contains("--data-dir"));
+    assert!(!home.path().join("tls").exists());
+
+    let elsewhere = Data::empty();
+    let mut init =
+        pyralog(&["tls", "init", "--set", &format!("server.listen={}", served.address())]);
+    let refusal = FinishedCommand::of(init.current_dir(elsewhere.path()).output().unwrap());
+    assert!(refusal.failed(1).contains("does not use"));
+    assert!(elsewhere.tls(&["init"]).stderr.contains("no server has used"));
+}
+
+#[test]
+fn root_leaves_the_files_to_the_owner_of_the_data_directory() {
+    if !rustix::process::geteuid().is_root() {
+        return pyralog_skip::skip("root");
+    }
+    let data = Data::empty();
+    chown(data.path(), Some(65_534), Some(65_533)).unwrap();
+    data.tls(&["init"]).text();
+    let files = fs::read_dir(data.file("")).unwrap().map(|entry| entry.unwrap().path());
+    let owner = |path| fs::metadata(path).map(|it| (it.uid(), it.gid())).unwrap();
+    let owners: Vec<_> = files.chain([data.file("").into()]).map(owner).collect();
+    assert_eq!(owners, [(65_534, 65_533); 5]);
 }
 
 #[test]

@@ -90,6 +90,7 @@ impl Cluster {
         let clients = format!("{host}:{}", self.ports[at].shared);
         let nodes = format!("cluster.listen={host}:0");
         let flags = ["--listen", &clients, "--set", &nodes, "--http", "off", "--name", &name];
+        let flags = [&flags[..], &["--insecure"]].concat();
         self.nodes[at] = Some(RunningTestServer::start_with_wrapper(&wrap, &self.data(at), &flags));
     }
 

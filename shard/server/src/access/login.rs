@@ -67,6 +67,7 @@ pub(super) async fn step(
     visitor: &Principal,
     login: &Login,
 ) -> Result<LoginStep, ErrorReply> {
+    visitor.check_remote_access(shard)?;
     if shard.catalog.borrow().accounts().has_no_users() {
         return Err(ErrorCode::NoAccounts.into());
     }

@@ -15,6 +15,7 @@ use pyralog_wire::scram::{Random, ServerExchange, Verifier};
 use pyralog_wire::{ErrorCode, ErrorReply};
 
 use super::quota::{ConnectionPermit, Meter};
+use crate::config::missing_protection;
 use crate::service::busy;
 use crate::shard::Shard;
 
@@ -117,11 +118,26 @@ impl Principal {
         self.peer.is_some_and(|peer| peer.ip().to_canonical().is_loopback())
     }
 
+    /// Fails if the client is on another host, and the server lacks accounts or a certificate and is not `insecure`.
+    pub(super) fn check_remote_access(&self, shard: &Shard) -> Result<(), ErrorReply> {
+        if self.is_local() || shard.config.insecure {
+            return Ok(());
+        }
+        let has_accounts = !shard.catalog.borrow().accounts().has_no_users();
+        match missing_protection(has_accounts, shard.certificates.current().is_some()) {
+            None => Ok(()),
+            Some(remedy) => Err(ErrorReply::new(
+                ErrorCode::Denied,
+                format!("this server serves other hosts only with accounts and TLS: {remedy}"),
+            )),
+        }
+    }
+
     /// Returns the principal's current rights.
     ///
     /// # Errors
-    /// Returns [`ErrorCode::LoginRequired`] without a valid login, or [`ErrorCode::OverQuota`] if the user has too many
-    /// connections.
+    /// Returns [`ErrorCode::LoginRequired`] without a valid login, [`ErrorCode::OverQuota`] if the user has too many
+    /// connections, or [`ErrorCode::Denied`] if the server is closed to the client's host.
     pub(crate) fn rights(&self, shard: &Shard) -> Result<Rc<Rights>, ErrorReply> {
         self.current_authorization(shard).map(|standing| Rc::clone(&standing.rights))
     }
@@ -147,6 +163,7 @@ impl Principal {
         if shard.is_catching_up() {
             return Err(busy("this node has not received the accounts of its cluster yet"));
         }
+        self.check_remote_access(shard)?;
         let catalog = shard.catalog.borrow();
         let accounts = catalog.accounts();
         let ended = |text: String| ErrorReply::new(ErrorCode::LoginRequired, text);

@@ -16,6 +16,7 @@ use pyralog_runtime::channel::oneshot;
 use pyralog_runtime::file;
 use pyralog_wire::{ErrorCode, ErrorReply};
 
+use crate::access::admin::add_admin;
 use crate::catalog::{Catalog, Command, decode, encode};
 use crate::config::DataConfig;
 use crate::ownership::CATALOG_LOG;
@@ -77,7 +78,11 @@ impl CatalogLog {
     /// catalog, because it would allocate ids twice.
     pub(crate) async fn open(shard: &Rc<Shard>) -> Result<(Self, CatalogReplay), String> {
         let DataConfig::Dir(data) = &shard.config.data else {
-            return Ok((Self::in_memory(), CatalogReplay::default()));
+            let mut replayed = CatalogReplay::default();
+            if let Some(path) = &shard.config.admin_password_file {
+                add_admin(&mut replayed.catalog, path).await?;
+            }
+            return Ok((Self::in_memory(), replayed));
         };
         let storage =
             Storage::Durable { dir: data.join("catalog"), recycle: recycle_directory(data) };

@@ -177,6 +177,7 @@ impl Server {
     /// Returns a [`StartError`] if startup fails. Nothing is left running in that case.
     pub fn start(mut config: ServerConfig) -> Result<Self, StartError> {
         config.validate().map_err(StartError::Config)?;
+        refuse_unused_password(&config)?;
         require_free(config.listen, config.shards)?;
         let shards = config.shards;
         let ports = |has_core_ports| if has_core_ports { shards } else { 0 };
@@ -392,6 +393,20 @@ fn refuse_open_ports(config: &ServerConfig) -> Result<(), StartError> {
     Err(StartError::Config(ConfigError {
         key,
         value: port.to_string(),
+        problem: problem.to_owned(),
+    }))
+}
+
+/// Fails if a server with a data directory has a setting that would seem to protect it, but has no effect.
+fn refuse_unused_password(config: &ServerConfig) -> Result<(), StartError> {
+    let (Some(path), Some(_)) = (&config.admin_password_file, config.data.path()) else {
+        return Ok(());
+    };
+    let problem = "a server with a data directory stores its accounts: remove this setting, and run \
+                   `pyralog user add NAME`";
+    Err(StartError::Config(ConfigError {
+        key: "server.admin_password_file",
+        value: path.display().to_string(),
         problem: problem.to_owned(),
     }))
 }

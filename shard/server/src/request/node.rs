@@ -93,7 +93,11 @@ pub(super) async fn health(shard: &Rc<Shard>) -> Result<Response, ErrorReply> {
         problems.truncate(PROBLEMS_TOLD_MAX);
         problems.push(format!("and {untold} more: see /status on the HTTP port"));
     }
-    Ok(Response::Health(NodeHealth { problems, gauges: gauges(&snapshot.shards) }))
+    let mut gauges = gauges(&snapshot.shards);
+    if shard.config.data.path().is_none() && shard.config.admin_password_file.is_none() {
+        gauges.push(Gauge { name: "restarts_without_accounts".to_owned(), value: 1 });
+    }
+    Ok(Response::Health(NodeHealth { problems, gauges }))
 }
 
 /// The name of the gauge for the id high-water mark: a Unix time in milliseconds that is later than the timestamp in

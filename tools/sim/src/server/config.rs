@@ -31,6 +31,7 @@ impl Server {
         };
         ServerConfig {
             listen: SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), PORT),
+            insecure: true,
             shards: self.shards,
             pin: false,
             data,

@@ -115,6 +115,7 @@ impl Cluster {
         let config = ServerConfig {
             node_name: format!("n{at}"),
             listen: ([0, 0, 0, 0], 7400).into(),
+            insecure: true,
             shards: self.shards,
             role: self.role(at),
             pin: false,

@@ -38,12 +38,15 @@ keys! {
     /// Bytes of records that a memory-only server keeps. Above this size, it drops the oldest.
     "server.max_memory" = "4GiB",
         Kind::Size { min: wire::MEMORY_BYTES_MIN, max: wire::MEMORY_BYTES_MAX };
+    /// File with the password of the user "admin", whom a memory-only server creates at every
+    /// start. Empty = such a server starts without accounts.
+    "server.admin_password_file" = "", Kind::File;
     /// Native protocol address. Shard i also listens on port + 1 + i. Port 0 = any free ports.
     "server.listen" = "127.0.0.1:7400", Kind::Address { off: false };
     /// Host that clients are told to connect to. Set it if it differs from the host that they
     /// first connected to (behind NAT or in a container). Empty = the host that they used.
     "server.advertised" = "", Kind::Host;
-    /// Serve other hosts without accounts and TLS, including over HTTP and the Kafka protocol.
+    /// Serve other hosts without accounts and TLS, on every protocol.
     "server.insecure" = "false", Kind::Flag;
     /// Number of shards: shared-nothing executors, one per core. 0 = one per CPU.
     /// The number may change between restarts.
