@@ -22,6 +22,8 @@ pub enum DocumentError {
         /// The largest value that is allowed.
         max: usize,
     },
+    /// The query has ended, or has exceeded its time limit.
+    Interrupted,
 }
 
 impl fmt::Display for DocumentError {
@@ -29,6 +31,7 @@ impl fmt::Display for DocumentError {
         match self {
             Self::Invalid { input, reason } => write!(f, "invalid {input}: {reason}"),
             Self::Limit { quantity, max } => write!(f, "{quantity} exceeds the limit of {max}"),
+            Self::Interrupted => f.write_str("the query has ended"),
         }
     }
 }

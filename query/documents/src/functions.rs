@@ -15,6 +15,7 @@ use datafusion::logical_expr::{
 use sxd_xpath::Value;
 
 use crate::error::Result;
+use crate::interruption::{check_interruption, interruption};
 use crate::json::Json;
 use crate::limits::STACK_BYTES;
 use crate::patch::{merge, patch};
@@ -85,7 +86,9 @@ fn invoke(
     let (columns, rows) =
         (columns.collect::<datafusion::common::Result<_>>()?, arguments.iter().find_map(length));
     let array = stacker::grow(STACK_BYTES, || kernel(&Batch { columns, rows: rows.unwrap_or(1) }))
-        .map_err(|error| DataFusionError::Execution(format!("{name}: {error}")))?;
+        .map_err(|error| {
+            interruption().unwrap_or(DataFusionError::Execution(format!("{name}: {error}")))
+        })?;
     match rows {
         Some(_) => Ok(ColumnarValue::Array(array)),
         None => ScalarValue::try_from_array(&array, 0).map(ColumnarValue::Scalar),
@@ -108,6 +111,7 @@ impl Batch {
     ) -> Result<Vec<Option<T>>> {
         let (mut cached, mut row) = (None, Vec::new());
         let evaluate = |index: usize| {
+            check_interruption()?;
             row.clear();
             for column in &self.columns {
                 let index = index.min(column.len() - 1);

@@ -5,6 +5,7 @@ pub mod limits;
 
 mod error;
 mod functions;
+mod interruption;
 mod json;
 mod jsonb;
 mod patch;
@@ -15,6 +16,7 @@ mod xpath_work;
 
 pub use error::DocumentError;
 pub use functions::functions;
+pub use interruption::interrupt_with;
 pub use json::{check_json, elements, member};
 pub use jsonb::{Decimal, Edit, Jsonb};
 pub use xml::check_xml;

@@ -16,6 +16,10 @@ pub const XPATH_WORK_MAX: usize = 4 * DOCUMENT_BYTES_MAX / 4;
 pub const PATCH_BYTES_MAX: usize = 2 * DOCUMENT_BYTES_MAX;
 /// The estimated recursion depth of a schema validation. It leaves 16 KiB of stack for each level.
 pub const SCHEMA_RECURSION_MAX: usize = STACK_BYTES / (16 << 10);
+/// The subschemas that a validation may enter, in addition to two for each byte of the document. Each can add an error of 200 bytes.
+pub const SCHEMA_STEPS_MAX: usize = 2_000_000;
+/// The attributes of an XML element, including namespace declarations. The parser compares each with all others.
+pub const XML_ATTRIBUTES_MAX: usize = 1000;
 /// The different numbers in a document that a schema would misjudge as doubles. `multipleOf` does so for one in six amounts.
 pub const SCHEMA_EXCEPTIONS_MAX: usize = 10_000;
 /// The stack on which a batch is evaluated. It is address space: only the pages in use take memory.

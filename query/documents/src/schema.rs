@@ -1,13 +1,16 @@
 //! JSON Schema validation that resolves references only within the schema.
 
 mod numbers;
+mod work;
+
+use std::fmt::{self, Write as _};
 
 use boon::{Compiler, SchemaIndex, Schemas, SchemeUrlLoader};
 use serde_json::Value;
 
 use crate::error::{Result, check_limit, invalid};
 use crate::json::{Json, duplicate_key};
-use crate::limits::SCHEMA_RECURSION_MAX;
+use crate::limits::{DOCUMENT_BYTES_MAX, SCHEMA_RECURSION_MAX, SCHEMA_STEPS_MAX};
 
 const LOCATION: &str = "pyralog:///schema";
 
@@ -19,6 +22,16 @@ pub(crate) struct CompiledSchema {
     /// The schema, for [`numbers::corrected`].
     source: Value,
     has_fraction: bool,
+}
+
+/// A text that stops growing at the size of a document.
+struct Description(String);
+
+impl fmt::Write for Description {
+    fn write_str(&mut self, part: &str) -> fmt::Result {
+        let fits = self.0.len() + part.len() <= DOCUMENT_BYTES_MAX;
+        fits.then(|| self.0.push_str(part)).ok_or(fmt::Error)
+    }
 }
 
 impl CompiledSchema {
@@ -52,17 +65,24 @@ impl CompiledSchema {
         let corrected = corrected.transpose()?.flatten().map(compile).transpose()?;
         let (schemas, index) =
             corrected.as_ref().map_or((&self.schemas, self.index), |it| (&it.0, it.1));
-        Ok(schemas.validate(&value, index).err().map(|error| {
-            let text = format!("{error:#}");
+        let steps_max = SCHEMA_STEPS_MAX + 2 * text.len();
+        let error = work::bounded(steps_max, || schemas.validate(&value, index).err())?;
+        Ok(error.map(|error| {
+            let mut description = Description(String::new());
+            write!(description, "{error:#}").ok(); // The first errors suffice.
+            let text = description.0;
             text.split_once('\n').map_or(text.as_str(), |(_heading, causes)| causes).to_owned()
         }))
     }
 }
 
-fn compile(schema: Value) -> Result<(Schemas, SchemaIndex)> {
+fn compile(mut schema: Value) -> Result<(Schemas, SchemaIndex)> {
     let (mut schemas, mut compiler) = (Schemas::new(), Compiler::new());
     // The default loader reads files. This one has no scheme registered.
     compiler.use_loader(Box::new(SchemeUrlLoader::new()));
+    work::add_steps(&mut schema, false);
+    compiler.register_format(work::STEP);
+    compiler.enable_format_assertions();
     let failure = |error| invalid("JSON Schema", error);
     compiler.add_resource(LOCATION, schema).map_err(failure)?;
     let index = compiler.compile(LOCATION, &mut schemas).map_err(failure)?;

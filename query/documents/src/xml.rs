@@ -10,7 +10,7 @@ use sxd_xpath::{Context, Factory, Value, XPath};
 
 use crate::error::{DocumentError, Result, check_limit, invalid};
 use crate::json::{check_depth, check_result};
-use crate::limits::DOCUMENT_BYTES_MAX;
+use crate::limits::{DOCUMENT_BYTES_MAX, XML_ATTRIBUTES_MAX};
 use crate::path::check_path;
 use crate::xpath_work::{Meter, MeteredPath};
 
@@ -89,15 +89,13 @@ pub(crate) fn to_list(value: &Value) -> Result<Vec<String>> {
 
 fn parse(text: &str) -> Result<Package> {
     check_limit("the document's size in bytes", text.len(), DOCUMENT_BYTES_MAX)?;
+    check_tags(text)?;
     let parsed =
         catch_unwind(|| parser::parse(text)).map_err(|_| invalid("XML", "malformed document"))?;
     let package = parsed.map_err(|error| invalid("XML", error))?;
     let roots = package.as_document().root().children();
     let mut level: Vec<_> = roots.into_iter().filter_map(ChildOfRoot::element).collect();
-    let mut depth = 0;
     while !level.is_empty() {
-        depth += 1;
-        check_depth(depth)?;
         level.iter().copied().for_each(merge_texts);
         let children = level.iter().flat_map(Element::children);
         level = children.filter_map(ChildOfElement::element).collect();
@@ -105,12 +103,44 @@ fn parse(text: &str) -> Result<Package> {
     Ok(package)
 }
 
+/// Checks the nesting and the attributes before the parser runs, whose time is quadratic in both. It reports any other error.
+fn check_tags(mut text: &str) -> Result<()> {
+    let mut depth = 0_usize;
+    while let Some((_, tag)) = text.split_once('<') {
+        let others = [("!--", "-->"), ("![CDATA[", "]]>"), ("?", "?>"), ("!", ">"), ("/", ">")];
+        if let Some((start, end)) = others.iter().find(|it| tag.starts_with(it.0)) {
+            depth = depth.saturating_sub(usize::from(*start == "/"));
+            text = tag[start.len()..].split_once(end).map_or("", |it| it.1);
+            continue;
+        }
+        check_depth(depth + 1)?;
+        text = tag;
+        for attributes in 0.. {
+            check_limit("the number of attributes of an element", attributes, XML_ATTRIBUTES_MAX)?;
+            let Some(at) = text.find(['>', '"', '\'']) else { return Ok(()) };
+            let (before, symbol, after) = (&text[..at], &text[at..=at], &text[at + 1..]);
+            if symbol == ">" {
+                (depth, text) = (depth + usize::from(!before.ends_with('/')), after);
+                break;
+            }
+            text = after.split_once(symbol).map_or("", |it| it.1);
+        }
+    }
+    Ok(())
+}
+
 /// Returns whether a CDATA section has text beside it. `PostgreSQL` makes two nodes of these, but the parser merges them.
 fn has_text_beside_cdata(text: &str) -> bool {
-    text.match_indices("<![CDATA[").any(|(at, _)| {
-        let after = text[at..].split_once("]]>").map_or("<", |it| it.1);
-        !text[..at].ends_with('>') || !after.starts_with('<')
-    })
+    let mut rest = text;
+    while let Some((before, section)) = rest.split_once("<![CDATA[")
+        && let Some((_, after)) = section.split_once("]]>")
+    {
+        if !(before.is_empty() || before.ends_with('>')) || !after.starts_with('<') {
+            return true;
+        }
+        rest = after;
+    }
+    false
 }
 
 /// Joins the adjacent text nodes of an element. The parser makes a node of each reference, such as `&amp;`.

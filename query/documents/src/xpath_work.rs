@@ -12,6 +12,7 @@ use sxd_xpath::function::{Error, Function};
 use sxd_xpath::{Context, Value};
 
 use crate::error::{Result, check_limit};
+use crate::interruption::check_interruption;
 use crate::limits::XPATH_WORK_MAX;
 
 const VISIT: &str = "pyralog-visit";
@@ -91,8 +92,9 @@ impl Meter {
         context.set_function(VISIT, self.clone());
     }
 
-    /// Fails if the budget is spent.
+    /// Fails if the budget is spent, or the query has ended.
     pub(crate) fn check(&self) -> Result<()> {
+        check_interruption()?;
         check_limit("the number of nodes that the path visits", self.0.get(), XPATH_WORK_MAX)
     }
 }

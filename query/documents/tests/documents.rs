@@ -210,3 +210,33 @@ fn excessive_input_is_rejected() {
             .contains("limit")
     );
 }
+
+#[test]
+fn a_small_input_cannot_cause_unbounded_work() {
+    let attributes = (0..100_000).map(|it| format!(" a{it}='>'")).collect::<Vec<_>>().concat();
+    for xml in ["<a b='/>'>".repeat(200_000), format!("<a{attributes}/>")] {
+        assert!(check_xml(&xml).unwrap_err().to_string().contains("exceeds the limit"));
+    }
+    check_xml(&format!("<a>{}</a>", "<b/><c></c><!--<d>--><![CDATA[<e>]]><?f <g>?>".repeat(200)))
+        .unwrap();
+    for (draft, last) in [("draft/2020-12", true), ("draft-07", false)] {
+        let step = |it: usize| {
+            let next = serde_json::json!({"$ref": format!("#/definitions/{}", it + 1)});
+            (it.to_string(), serde_json::json!({"allOf": [next, next], "format": "date"}))
+        };
+        let definitions: Value =
+            (0..40).map(step).chain([("40".to_owned(), last.into())]).collect();
+        let draft = format!("https://json-schema.org/{draft}/schema");
+        let schema = serde_json::json!({"$schema": draft, "$ref": "#/definitions/0", "definitions": definitions});
+        let error = call("json_matches_schema", &[&schema.to_string(), "1"]).unwrap_err();
+        assert!(error.contains("steps of the validation"), "{error}");
+    }
+}
+
+#[test]
+fn formats_are_asserted_only_up_to_draft_7() {
+    let matches = |schema| call("json_matches_schema", &[schema, r#"{"format":"x"}"#]).unwrap();
+    assert_eq!(matches(r#"{"properties":{"format":{"format":"date"}}}"#), "true");
+    let old = r#"{"$schema":"http://json-schema.org/draft-07/schema#","properties":{"format":{"format":"date"}}}"#;
+    assert_eq!(matches(old), "false");
+}

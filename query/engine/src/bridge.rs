@@ -1,11 +1,14 @@
 //! The interface between queries and Tokio: threads, timers and signals. Only this module and the query server use
 //! Tokio directly.
 
+use std::any::Any;
 use std::io;
 use std::panic::AssertUnwindSafe;
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
+use datafusion::common::exec_err;
+use datafusion::common::runtime::{JoinSetTracer, set_join_set_tracer};
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use pyralog_client::{Client, ClientConfig, ClientError, Security};
@@ -134,8 +137,29 @@ pub(crate) async fn within<T>(limit: Duration, work: impl Future<Output = T>) ->
 const PANIC_MESSAGE: &str = "the query failed with an internal error";
 
 tokio::task_local! {
-    /// The start and the time limit of the query that [`bounded`] is polling.
-    static TIME_LIMIT: Option<(Instant, Duration)>;
+    /// The start and the time limit of the query for which a task works. [`bounded`] owns them until the query has ended.
+    static TIME_LIMIT: Weak<Option<(Instant, Duration)>>;
+}
+
+/// Passes [`TIME_LIMIT`] on to the tasks that a plan starts.
+struct InheritTimeLimit;
+
+type TaskOutput = Box<dyn Any + Send>;
+
+impl JoinSetTracer for InheritTimeLimit {
+    fn trace_future(&self, task: BoxFuture<'static, TaskOutput>) -> BoxFuture<'static, TaskOutput> {
+        match TIME_LIMIT.try_get() {
+            Ok(limit) => Box::pin(TIME_LIMIT.scope(limit, task)),
+            Err(_) => task,
+        }
+    }
+
+    fn trace_block(
+        &self,
+        work: Box<dyn FnOnce() -> TaskOutput + Send>,
+    ) -> Box<dyn FnOnce() -> TaskOutput + Send> {
+        work
+    }
 }
 
 /// The thread pool that runs queries.
@@ -156,6 +180,7 @@ impl Bridge {
     /// # Errors
     /// Fails if the operating system cannot provide the resources for the runtime.
     pub fn start(threads: usize) -> io::Result<Self> {
+        set_join_set_tracer(&InheritTimeLimit).ok(); // An earlier pool has set it.
         let mut builder = Builder::new_multi_thread();
         builder.worker_threads(threads).thread_stack_size(STACK_BYTES).thread_name("query");
         // One poll of a query takes milliseconds. With Tokio's default of 61 polls between checks for I/O, requests to
@@ -212,23 +237,30 @@ pub async fn bounded(
             None => std::future::pending().await,
         }
     };
+    let running = Arc::new(longest.map(|it| (Instant::now(), it)));
     tokio::select! {
         biased;
         failure = stopped => Err(failure),
         () = limit => Err(timed_out(longest.unwrap_or_default())),
-        done = TIME_LIMIT.scope(longest.map(|it| (Instant::now(), it)), query) => done,
+        done = TIME_LIMIT.scope(Arc::downgrade(&running), query) => done,
     }
 }
 
 /// Returns the time limit of the current query.
 pub(crate) fn time_limit() -> Option<Duration> {
-    TIME_LIMIT.try_get().ok().flatten().map(|(_, limit)| limit)
+    TIME_LIMIT.try_with(Weak::upgrade).ok()??.map(|(_, limit)| limit)
 }
 
-/// Fails if the current query has exceeded its time limit. Work that never yields must call this, because no timer can stop it.
-pub(crate) fn check_time_limit() -> datafusion::common::Result<()> {
-    match TIME_LIMIT.try_get() {
-        Ok(Some((start, limit))) if start.elapsed() >= limit => Err(external(timed_out(limit))),
+/// Checks that the current query may continue. Work that never yields must call this, because no timer can stop it.
+///
+/// # Errors
+/// Fails if the query has exceeded its time limit, or has ended.
+pub fn check_time_limit() -> datafusion::common::Result<()> {
+    match TIME_LIMIT.try_with(|it| it.upgrade().map(|limit| *limit)) {
+        Ok(None) => exec_err!("the query was cancelled"),
+        Ok(Some(Some((start, limit)))) if start.elapsed() >= limit => {
+            Err(external(timed_out(limit)))
+        }
         _ => Ok(()),
     }
 }
@@ -280,7 +312,10 @@ pub async fn connect(settings: &Settings, security: &Security) -> Result<Client,
     loop {
         let servers = settings.servers.clone();
         let error = match Client::connect_with(servers, config.clone(), security.clone()).await {
-            Ok(client) => return Ok(client.with_bounded_reads()),
+            Ok(client) => {
+                client.follow_clock();
+                return Ok(client.with_bounded_reads());
+            }
             Err(error) => error,
         };
         let may_be_starting = match &error {

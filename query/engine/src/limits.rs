@@ -139,6 +139,9 @@ pub const SUMMAND_FRACTION_DIGITS: i8 = 36;
 /// The nodes of an operand of `AND` or `OR` that is evaluated only where it is needed. That doubles it, also within other such operands.
 pub const GUARDED_NODES_MAX: usize = 500;
 
+/// Grouping sets of one `GROUP BY`, as in `PostgreSQL`. That is a `CUBE` of 12 elements.
+pub const GROUPING_SETS_MAX: usize = 4096;
+
 /// The least number of places of a quotient by a decimal of 38 digits. `PostgreSQL` gives a quotient below 1 as many.
 pub const QUOTIENT_FRACTION_DIGITS: i8 = 20;
 

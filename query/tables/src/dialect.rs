@@ -247,6 +247,7 @@ pub fn install(session: &Session) -> Result<()> {
     let own = crate::graph::schema::functions().into_iter().chain([uuid::cast_function()]);
     let own =
         own.chain(tensors::syntax::placeholders()).chain(crate::file_reference::functions(session));
+    pyralog_documents::interrupt_with(pyralog_engine::bridge::check_time_limit);
     for function in pyralog_documents::functions().into_iter().chain(own) {
         context.register_udf(function);
     }

@@ -1,5 +1,7 @@
 //! Turns a statement whose tables are registered into a logical plan.
 
+mod grouping_sets;
+
 use std::sync::Arc;
 
 use datafusion::arrow::datatypes::DataType;
@@ -30,6 +32,7 @@ impl Session {
         rewrite: Option<&StatementRewrite>,
     ) -> Result<LogicalPlan> {
         rules::check_planning_cost(&mut statement)?;
+        grouping_sets::check(&mut statement).map_err(crate::error::external)?;
         Box::pin(self.convert_changed_tables(&statement)).await?;
         let is_on_tables = matches!(rewrite, Some(StatementRewrite(Some(_))));
         let zone = Some(self.time_zone()).filter(|_| !is_on_tables);
