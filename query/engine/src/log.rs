@@ -181,7 +181,14 @@ impl Log {
     /// # Errors
     /// Fails if `moment` is invalid for this log, if all records of that state have been deleted, or with a connection,
     /// timeout or server error.
-    pub(crate) async fn at(mut self, moment: Moment) -> Result<Self, Failure> {
+    pub(crate) async fn at(
+        mut self,
+        moment: impl Future<Output = Result<Moment, Failure>>,
+    ) -> Result<Self, Failure> {
+        // The clock is read first, so that `now()` is not in the past.
+        let now_us = self.client.now().get();
+        let moment = moment.await?;
+        let is_past = matches!(moment, Moment::Time(time_us) if time_us < now_us);
         let ends = match moment {
             Moment::Offsets(ends) => ends,
             Moment::Time(time) => {
@@ -205,6 +212,13 @@ impl Log {
         }
         for (partition, (offsets, end)) in self.snapshot.iter_mut().zip(ends).enumerate() {
             moment::cut((&self.name, partition), offsets, end)?;
+        }
+        // No record is left that could show the log to have been empty at that time.
+        if is_past
+            && self.snapshot.iter().all(Range::is_empty)
+            && let Some(partition) = self.snapshot.iter().position(|it| it.start > 0)
+        {
+            return Err(moment::deleted((&self.name, partition), self.snapshot[partition].start));
         }
         Ok(self)
     }

@@ -167,12 +167,18 @@ pub(crate) fn cut(
         return Err(Failure::usage(format!("{place} ends at offset {}", offsets.end)));
     }
     if 0 < offsets.start && end <= offsets.start && end < offsets.end {
-        let message = format!("the records that {place} had at that point have been deleted");
-        let oldest = format!("its oldest record now has offset {}", offsets.start);
-        return Err(Failure::new(Status::Failure, message).hint(oldest));
+        return Err(deleted((log, partition), offsets.start));
     }
     offsets.end = end;
     Ok(())
+}
+
+/// Returns the failure for a moment before `start`, the first offset that a partition still has.
+pub(crate) fn deleted((log, partition): (&str, usize), start: u64) -> Failure {
+    let message = format!(
+        "the records that partition {partition} of `{log}` had at that point have been deleted"
+    );
+    Failure::new(Status::Failure, message).hint(format!("its oldest record now has offset {start}"))
 }
 
 #[cfg(test)]

@@ -99,7 +99,7 @@ impl Databases {
                 .relay()
                 .await
                 .or_else(|it| if it.is_refusal() || is_conflict(&it) { Ok(()) } else { Err(it) })?;
-            database.storage.follower.close().await?;
+            database.storage.follower.close().await;
         }
         Ok(())
     }
@@ -155,9 +155,11 @@ impl Databases {
             storage.follower.snapshot().await?,
             database.history().await?.max(TRANSACTION_TIME_MAX),
         );
-        let oldest_us = u128::try_from(storage.follower.client.now().get())
-            .unwrap_or(0)
-            .saturating_sub(kept.as_micros());
+        // A clock that is ahead would remove history and keys for good, so background work waits until it has proved steady.
+        let client = &storage.follower.client;
+        let trusts_clock = dropped == DroppedTables::All || client.is_clock_steady();
+        let now_us = u128::try_from(client.now().get()).ok().filter(|_| trusts_clock);
+        let oldest_us = now_us.unwrap_or(0).saturating_sub(kept.as_micros());
         let horizon = latest.offset_at(oldest_us.try_into().unwrap_or(0))?.unwrap_or(0);
         database.columnar.keep_current(&latest, horizon);
         database.search.keep_current(&latest, horizon);
@@ -177,7 +179,9 @@ impl Databases {
                 _ => {}
             }
         }
-        for table in latest.catalog.tables.values().filter(|table| table.model == Model::Keyspace) {
+        for table in
+            latest.catalog.tables.values().filter(|it| trusts_clock && it.model == Model::Keyspace)
+        {
             let mut transaction = storage.begin(Isolation::Snapshot).await?;
             let (table, now_us) = (transaction.table(&table.name)?, transaction.time_us);
             let all = Access::all(&table).peek(

@@ -1,7 +1,6 @@
 //! The client: it manages connections, administers logs, and creates producers and consumers.
 
 use std::collections::BTreeMap;
-use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,11 +9,12 @@ use pyralog_formats::ids::{LogId, Offset, PartitionId, Timestamp};
 use pyralog_wire::limits::LIST_PAGE_LOGS_MAX;
 use pyralog_wire::message::{
     AlterLog, CreateLog, DeleteLog, DescribeLog, FindOffset, ListLogs, LogDescription, LogRoute,
-    Metadata, NodeStats, OffsetFound, Ping, Stats, TruncateLog,
+    Metadata, NodeStats, OffsetFound, Ping, Pong, Stats, TruncateLog,
 };
 use pyralog_wire::{ErrorCode, LogChanges, LogConfig, LogStorage, name};
 use tokio::sync::watch;
 
+pub(crate) use crate::clock::{Clock, clock_start};
 use crate::config::{ClientConfig, ConsumerConfig, ProducerConfig, StartFrom, Stop};
 use crate::consumer::{Consumer, PartitionStart};
 use crate::directory::Target;
@@ -46,38 +46,6 @@ struct Shared {
     last_handshake: watch::Receiver<Option<ServerInfo>>,
     clock: Clock,
     nearest: NearestReplicaCache,
-}
-
-/// An estimate of the server's wall clock: its time at the first handshake, advanced by the local monotonic clock.
-#[derive(Clone, Debug)]
-pub(crate) struct Clock {
-    host: Arc<dyn Host>,
-    /// The server's wall-clock time at the zero point of the host's monotonic clock.
-    began: Timestamp,
-}
-
-impl Clock {
-    /// Returns the estimated current time of the server.
-    pub(crate) fn now(&self) -> Timestamp {
-        self.began.checked_add_us(micros(self.host.now())).unwrap_or(Timestamp::MAX)
-    }
-}
-
-/// Returns the server's time at the zero point of the host's monotonic clock. The server has read `server_time` at some point of
-/// `exchange`. The host's own wall clock, which shows `local` at the end, is the best estimate if it agrees with that.
-pub(crate) fn clock_start(
-    server_time: Timestamp,
-    exchange: Range<Duration>,
-    local: Timestamp,
-) -> Timestamp {
-    let before = |time: Timestamp, by: Duration| time.get().saturating_sub(micros(by));
-    let (earliest, latest) =
-        (before(server_time, exchange.end), before(server_time, exchange.start));
-    Timestamp::new(before(local, exchange.end).min(latest).max(earliest))
-}
-
-fn micros(time: Duration) -> i64 {
-    i64::try_from(time.as_micros()).unwrap_or(i64::MAX)
 }
 
 impl Client {
@@ -124,7 +92,7 @@ impl Client {
         let config = Arc::new(config);
         let (hub, last_handshake) = ConnectionPool::start(&host, addresses, Arc::clone(&config));
         let began = hub.link(Target::Any).await?.clock_start;
-        let clock = Clock { host: Arc::clone(&host), began };
+        let clock = Clock::new(Arc::clone(&host), began);
         let nearest = NearestReplicaCache::default();
         let shared = Arc::new(Shared { host, hub, config, last_handshake, clock, nearest });
         Ok(Self { shared, terms: Arc::default() })
@@ -137,10 +105,45 @@ impl Client {
     }
 
     /// Returns the current time by the server's clock. The time is estimated from the first handshake, and is accurate
-    /// to within one round trip.
+    /// to within one round trip. A program that runs for long should call [`Client::follow_clock`].
     #[must_use]
     pub fn now(&self) -> Timestamp {
         self.shared.clock.now()
+    }
+
+    /// Starts a task that keeps [`Client::now`] in step with the server's clock for as long as the client exists. Once the
+    /// clock is [steady](Client::is_clock_steady), a jump counts only after it has lasted for five seconds.
+    pub fn follow_clock(&self) {
+        let (shared, host) = (Arc::downgrade(&self.shared), Arc::clone(&self.shared.host));
+        self.shared.host.spawn(Box::pin(async move {
+            let mut run = None;
+            while let Some(shared) = shared.upgrade() {
+                let (client, sent) = (Self { shared, terms: Arc::default() }, host.now());
+                let pause = match client.pong().await {
+                    Ok(Pong { server_time, .. }) => {
+                        let began = clock_start(server_time, sent..host.now(), host.wall_clock());
+                        client.shared.clock.observe(&mut run, began, host.now())
+                    }
+                    // Further attempts would count as guesses of the password.
+                    Err(error) if error.code() == Some(ErrorCode::LoginFailed) => return,
+                    Err(_) => client.config().backoff_max,
+                };
+                drop(client);
+                host.sleep(pause).await;
+            }
+        }));
+    }
+
+    /// Returns whether [`Client::follow_clock`] has seen the server's clock run for five seconds without a jump.
+    #[must_use]
+    pub fn is_clock_steady(&self) -> bool {
+        self.shared.clock.is_steady()
+    }
+
+    /// Returns the difference between [`Client::now`] and the local wall clock.
+    #[must_use]
+    pub fn clock_skew(&self) -> Duration {
+        Duration::from_micros(self.now().get().abs_diff(self.host().wall_clock().get()))
     }
 
     /// Returns the client's settings.
@@ -267,8 +270,12 @@ impl Client {
     /// Fails with a connection, timeout or server error.
     pub async fn ping(&self) -> Result<Duration, ClientError> {
         let sent = self.host().now();
-        answer!(Ping, self.call(Ping { token: 0 }, RetrySafety::Idempotent).await?, "a pong")?;
+        self.pong().await?;
         Ok(self.host().now().saturating_sub(sent))
+    }
+
+    async fn pong(&self) -> Result<Pong, ClientError> {
+        answer!(Ping, self.call(Ping { token: 0 }, RetrySafety::Idempotent).await?, "a pong")
     }
 
     /// Returns the id and configuration of a log, and the shard that owns each partition.

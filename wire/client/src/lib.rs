@@ -46,6 +46,7 @@ pub mod window;
 
 mod accounts;
 mod client;
+mod clock;
 mod cluster;
 mod conditional;
 mod config;

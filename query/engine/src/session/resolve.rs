@@ -178,7 +178,7 @@ impl Session {
         let log = log.with_derived_files(&self.settings, &self.cache).await;
         let mut log = log.map_err(|error| explain(&external(error)))?;
         if let Some(text) = moment {
-            log = log.at(self.moment(text).await?).await?;
+            log = log.at(self.moment(text)).await?;
         }
         Ok(Some(ResolvedTable::Log(log, RecordSchema::default())))
     }
