@@ -57,7 +57,7 @@ impl CopyCache {
 
     /// Returns the footer of an open file, or `None` if the file is not a valid copy.
     fn footer(&self, path: &Path, file: &DerivedReader) -> Option<Arc<Footer>> {
-        let now = file.file.metadata().ok()?;
+        let now = file.file.content.metadata().ok()?;
         let now = (path.to_owned(), now.len(), now.modified().ok()?);
         let known = self.footers.read(|known| known.get(path).cloned());
         if let Some(known) = known.filter(|known| known.file == now) {

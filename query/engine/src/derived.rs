@@ -12,6 +12,7 @@
 //!
 //! The files are local to a host. Hosts can exchange them through a [shared cache](shared).
 
+mod checked;
 mod shared;
 mod storage;
 
@@ -23,6 +24,7 @@ use std::sync::Arc;
 
 use crate::limits::{SPAN_LEVEL_MAX, SPAN_PARTS, SPAN_RECORDS};
 use crate::log::PartitionRange;
+pub use checked::{CheckedFile, PartialFile};
 pub(crate) use shared::{SharedCache, SharedLog};
 pub use storage::remove_encrypted_files;
 pub(crate) use storage::{DerivedFile, DerivedReader, DerivedRoot, lock, remove_folders};
@@ -134,9 +136,11 @@ impl DerivedFiles {
 
     /// Lists the files again.
     pub(crate) fn reload(&mut self) {
-        let spans = storage::entries(&self.folder).filter_map(|path| {
+        let paths: BTreeSet<_> = storage::entries(&self.folder).collect();
+        let spans = paths.iter().filter_map(|path| {
+            paths.get(&CheckedFile::checksums_path(path))?;
             let span = parse_span(path.file_name()?.to_str()?)?;
-            (self.can_store(span) && self.file(span).path == path).then_some(span)
+            (self.can_store(span) && self.file(span).path == *path).then_some(span)
         });
         self.stored = spans.collect();
     }
@@ -214,6 +218,7 @@ impl DerivedFiles {
     pub(crate) fn clean<'a>(&self, valid: impl IntoIterator<Item = &'a Self>) {
         let files =
             valid.into_iter().flat_map(|it| it.stored.iter().map(|span| it.file(*span).path));
+        let files = files.flat_map(|path| [CheckedFile::checksums_path(&path), path]);
         let keep: BTreeSet<PathBuf> = files.chain([self.folder.join(storage::LOCK)]).collect();
         for path in storage::entries(&self.folder).filter(|path| !keep.contains(path)) {
             std::fs::remove_file(path).ok(); // The next cleanup tries again.
@@ -335,7 +340,7 @@ mod tests {
         assert_eq!((with(1).stored.len(), with(2).stored), (3, [span(0, 2)].into()));
         assert_eq!(open(cache.path(), None).stored, [].into());
         with(2).clean([&with(2)]);
-        assert_eq!(storage::entries(cache.path()).count(), 1);
+        assert_eq!(storage::entries(cache.path()).count(), 2);
     }
 
     quickcheck! {

@@ -77,7 +77,7 @@ pub mod walk;
 
 pub use computed::limit_folding;
 pub use copies::parquet_properties;
-pub use derived::remove_encrypted_files;
+pub use derived::{CheckedFile, PartialFile, remove_encrypted_files};
 pub use export::{Quoting, with_unique_names};
 pub use file::without_float_statistics;
 pub use file::{

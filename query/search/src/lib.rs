@@ -19,3 +19,9 @@ pub use vector::{Effort, Round, VectorIndex};
 
 /// The version of the encodings and of the tokenizers, which also depend on that of Unicode. The name of a stored index must include it.
 pub const FORMAT: (u32, (u8, u8, u8)) = (2, char::UNICODE_VERSION);
+
+/// Returns the CRC-32C of a block of an index or of another derived file.
+#[must_use]
+pub fn checksum(block: &[u8]) -> u32 {
+    crc32c::crc32c(block)
+}

@@ -3,7 +3,7 @@
 //! A file has the key of each row, for the mask that [`crate::derived`] describes. It is written again once 2 % of the table has changed.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
+use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -29,7 +29,7 @@ use datafusion::physical_plan::projection::ProjectionExec;
 use datafusion::prelude::SessionContext;
 use futures_util::TryStreamExt as _;
 use pyralog_engine::bridge::{SharedCell, run_blocking};
-use pyralog_engine::without_float_statistics;
+use pyralog_engine::{CheckedFile, PartialFile, without_float_statistics};
 use tokio::sync::Mutex;
 
 use crate::access::Access;
@@ -65,6 +65,7 @@ struct ColumnarFile {
 /// A file, and the keys of the rows in which a transaction's view differs from it.
 pub(crate) struct MaskedFile {
     file: Arc<ColumnarFile>,
+    content: CheckedFile,
     changed: Arc<HashSet<Box<[u8]>>>,
 }
 
@@ -105,7 +106,7 @@ impl KeyFilter {
 impl Drop for ColumnarFile {
     fn drop(&mut self) {
         if *self.is_obsolete.get_mut() {
-            fs::remove_file(&self.path).ok(); // The next process that opens the database tries again.
+            CheckedFile::remove(&self.path);
         }
     }
 }
@@ -134,9 +135,12 @@ impl Columnar {
     pub(crate) fn open(folder: Option<PathBuf>) -> Self {
         let columnar = Self { folder, files: SharedCell::default(), writing: Arc::default() };
         for entry in columnar.folder.iter().flat_map(fs::read_dir).flatten().flatten() {
-            match ColumnarFile::parse(entry.path()) {
+            let path = entry.path();
+            match ColumnarFile::parse(path.clone()).filter(|it| CheckedFile::exists(&it.path)) {
                 Some(file) => columnar.replace(file.id, Some(file)),
-                None => drop(fs::remove_file(entry.path())), // A crash has left it incomplete.
+                None if path == CheckedFile::checksums_path(&path.with_extension(""))
+                    && CheckedFile::exists(&path.with_extension("")) => {}
+                None => drop(fs::remove_file(path)), // A crash has left it incomplete.
             }
         }
         columnar
@@ -161,8 +165,9 @@ impl Columnar {
     pub(crate) fn find(&self, scan: &TableScan) -> Result<Option<MaskedFile>> {
         let (transaction, id) = (&scan.transaction, scan.table.primary().id);
         let file = self.files.read(|files| files.get(&id).cloned());
-        let Some(file) =
-            file.filter(|it| it.origin.serves(&transaction.snapshot) && it.path.exists())
+        let file = file.filter(|it| it.origin.serves(&transaction.snapshot));
+        let Some((content, file)) =
+            file.and_then(|it| Some((CheckedFile::open(&it.path).ok()?, it)))
         else {
             return Ok(None);
         };
@@ -174,6 +179,7 @@ impl Columnar {
         }
         Ok((keys.len() <= COLUMNAR_CHANGES_MAX).then(|| MaskedFile {
             file,
+            content,
             changed: Arc::new(keys.iter().map(|key| key[..].into()).collect()),
         }))
     }
@@ -218,9 +224,9 @@ impl Columnar {
             .read_table(Arc::new(source))?;
         let mut batches =
             if order.is_empty() { frame } else { frame.sort(order)? }.execute_stream().await?;
-        let (part, mut rows) = (folder.join("part"), 0);
-        let file =
-            fs::create_dir_all(folder).and_then(|()| File::create(&part)).map_err(storage)?;
+        fs::create_dir_all(folder).map_err(storage)?;
+        let (part, file) = PartialFile::create(folder.join("part")).map_err(storage)?;
+        let mut rows = 0;
         let mut writer = ArrowWriter::try_new(
             file,
             Arc::clone(&output.schema),
@@ -240,16 +246,12 @@ impl Columnar {
                 group_bytes = 0;
             }
         }
-        let written = writer.into_inner().map_err(storage)?;
+        writer.into_inner().map_err(storage)?;
         let file =
             (rows >= COLUMNAR_ROWS_MIN).then(|| ColumnarFile::new(folder, &snapshot, id, rows));
-        match &file {
-            Some(file) => {
-                run_blocking(|| written.sync_all()).and_then(|()| fs::rename(&part, &file.path))
-            }
-            None => fs::remove_file(&part),
+        if let Some(file) = &file {
+            run_blocking(|| part.commit(&file.path)).map_err(storage)?;
         }
-        .map_err(storage)?;
         self.replace(id, file);
         Ok(rows)
     }
@@ -266,7 +268,10 @@ impl Columnar {
             }
             let moved = (is_used && latest.changes(id, file.origin.offset).next().is_none())
                 .then(|| ColumnarFile::new(folder, latest, id, file.rows));
-            self.replace(id, moved.filter(|moved| fs::hard_link(&file.path, &moved.path).is_ok()));
+            self.replace(
+                id,
+                moved.filter(|moved| CheckedFile::link(&file.path, &moved.path).is_ok()),
+            );
         }
     }
 }
@@ -316,13 +321,15 @@ impl MaskedFile {
             )));
         }
         let (schema, path) = (Arc::new(Schema::new(fields)), &self.file.path);
-        let mut file = PartitionedFile::new("", path.metadata().map_err(storage)?.len());
+        let mut file = PartitionedFile::new("", self.content.size());
         file.object_meta.location =
             object_store::path::Path::from_filesystem_path(path).map_err(storage)?;
         let rows = Precision::Inexact(usize::try_from(self.file.rows).unwrap_or(usize::MAX));
         let batch_rows = self.file.rows * SCAN_BATCH_BYTES as u64 / file.object_meta.size.max(1);
         let batch_rows = usize::try_from(batch_rows).unwrap_or(usize::MAX).clamp(1, 2 * BATCH_ROWS);
-        let source = Arc::new(ParquetSource::new(Arc::clone(&schema)));
+        let source = ParquetSource::new(Arc::clone(&schema));
+        let source =
+            Arc::new(source.with_parquet_file_reader_factory(Arc::new(self.content.clone())));
         let config = FileScanConfigBuilder::new(ObjectStoreUrl::local_filesystem(), source)
             .with_file(file)
             .with_batch_size(Some(batch_rows));

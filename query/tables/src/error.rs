@@ -42,9 +42,8 @@ pub(crate) fn is_conflict(failure: &Failure) -> bool {
 
 /// Converts an error of the local files.
 pub(crate) fn storage(error: impl Display) -> Failure {
-    fail("58030", format!("cannot use the local files of the database: {error}")).hint(
-        "they are a cache: stop the query program, and delete `databases` in its cache directory",
-    )
+    fail("58030", format!("cannot use the local files of the database: {error}"))
+        .hint("they are rebuilt from the log: make room in the cache directory if it is full, and try again")
 }
 
 pub(crate) fn arrow(error: ArrowError) -> Failure {

@@ -6,7 +6,7 @@
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, BufReader, Read, Write};
-use std::os::unix::fs::{DirBuilderExt as _, FileExt as _};
+use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, LazyLock};
 
@@ -15,7 +15,7 @@ use datafusion::parquet::errors::ParquetError;
 use datafusion::parquet::file::reader::{ChunkReader, Length};
 use ring::aead::{Aad, LessSafeKey, MAX_TAG_LEN, NONCE_LEN, Nonce};
 
-use super::SharedLog;
+use super::{CheckedFile, PartialFile, SharedLog};
 use crate::bridge::SharedCell;
 use crate::limits::COPIES_BYTES_MAX;
 use crate::spill::random_key;
@@ -83,23 +83,24 @@ pub(crate) struct DerivedFile {
 
 impl DerivedFile {
     pub(crate) fn open(&self) -> io::Result<DerivedReader> {
-        let file = Arc::new(OpenOptions::new().read(true).open(&self.path)?);
+        let file = CheckedFile::open(&self.path)?;
         Ok(DerivedReader { file, root: Arc::clone(&self.root), position: 0 })
     }
 
     /// Starts writing the file under a temporary name. The caller must hold the [`lock`].
     pub(crate) fn create(&self) -> io::Result<DerivedWriter> {
-        let file = File::create(self.path.with_extension("part"))?;
-        Ok(DerivedWriter { target: self.clone(), file, frame: Vec::new(), frames: 0 })
+        let (part, file) = PartialFile::create(self.path.with_extension("part"))?;
+        Ok(DerivedWriter { target: self.clone(), part, file, frame: Vec::new(), frames: 0 })
     }
 
     pub(crate) fn remove(&self) {
-        fs::remove_file(&self.path).ok(); // The next cleanup tries again.
+        CheckedFile::remove(&self.path);
     }
 }
 
 pub(crate) struct DerivedWriter {
     target: DerivedFile,
+    part: PartialFile,
     file: File,
     frame: Vec<u8>,
     frames: u64,
@@ -109,9 +110,7 @@ impl DerivedWriter {
     /// Syncs and renames the file, so that a crash leaves all of it or nothing. Returns its length.
     pub(crate) fn commit(mut self) -> io::Result<u64> {
         self.write_frame()?;
-        self.file.sync_all()?;
-        fs::rename(self.target.path.with_extension("part"), &self.target.path)?;
-        Ok(self.file.metadata()?.len())
+        self.part.commit(&self.target.path)
     }
 
     fn write_frame(&mut self) -> io::Result<()> {
@@ -146,7 +145,7 @@ impl Write for DerivedWriter {
 
 #[derive(Clone)]
 pub(crate) struct DerivedReader {
-    pub(crate) file: Arc<File>,
+    pub(crate) file: CheckedFile,
     root: Arc<DerivedRoot>,
     position: u64,
 }
@@ -154,15 +153,18 @@ pub(crate) struct DerivedReader {
 impl Read for DerivedReader {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let len = match &self.root.secret {
-            None => self.file.read_at(buffer, self.position)?,
+            None => {
+                let bytes = self.file.read(self.position..self.position + buffer.len() as u64)?;
+                (&*bytes).read(buffer)?
+            }
             Some(_) if self.position >= self.len() => 0,
             Some((key, _)) => {
-                let (number, mut frame) =
-                    (self.position / FRAME_BYTES as u64, [0; STORED_FRAME_BYTES]);
-                let stored = self.file.read_at(&mut frame, number * STORED_FRAME_BYTES as u64)?;
+                let (number, stored) =
+                    (self.position / FRAME_BYTES as u64, STORED_FRAME_BYTES as u64);
+                let mut frame = self.file.read(number * stored..(number + 1) * stored)?.to_vec();
                 let skip = usize::try_from(self.position % FRAME_BYTES as u64)
                     .map_err(io::Error::other)?;
-                let opened = frame[..stored].split_first_chunk_mut().and_then(|(nonce, sealed)| {
+                let opened = frame.split_first_chunk_mut().and_then(|(nonce, sealed)| {
                     let nonce = Nonce::assume_unique_for_key(*nonce);
                     key.open_in_place(nonce, Aad::from(number.to_le_bytes()), sealed)
                         .ok()?
@@ -178,7 +180,7 @@ impl Read for DerivedReader {
 
 impl Length for DerivedReader {
     fn len(&self) -> u64 {
-        let stored = Length::len(&*self.file);
+        let stored = self.file.size();
         let frames =
             if self.root.is_encrypted() { stored.div_ceil(STORED_FRAME_BYTES as u64) } else { 0 };
         stored.saturating_sub(frames * OVERHEAD_BYTES as u64)
@@ -193,6 +195,9 @@ impl ChunkReader for DerivedReader {
     }
 
     fn get_bytes(&self, position: u64, len: usize) -> Result<Bytes, ParquetError> {
+        if !self.root.is_encrypted() && position + len as u64 <= self.len() {
+            return Ok(self.file.read(position..position + len as u64)?);
+        }
         let mut bytes = vec![0; len];
         Self { position, ..self.clone() }.read_exact(&mut bytes)?;
         Ok(bytes.into())

@@ -113,10 +113,11 @@ fn small_copies_and_cached_columns_give_the_results_of_the_log() {
     assert_eq!(query("SELECT count(*), min(n) AS n FROM a"), "count(*),n\n8000,55000\n");
 }
 
-/// Lists the files below a directory, except for locks.
+/// Lists the files below a directory, except for locks and checksums.
 pub(crate) fn derived_files(path: &Path) -> Vec<PathBuf> {
     match fs::read_dir(path) {
         Ok(entries) => entries.flat_map(|entry| derived_files(&entry.unwrap().path())).collect(),
+        Err(_) if path.extension().is_some_and(|it| it == "crc") => Vec::new(),
         Err(_) if path.is_file() && !path.ends_with("lock") => vec![path.to_owned()],
         Err(_) => Vec::new(),
     }

@@ -34,8 +34,8 @@ use super::transaction::Transaction;
 use crate::cell::{self, Bytes, StorageId};
 use crate::error::{Result, conflict, fail, not_committed, storage};
 use crate::limits::{
-    APPEND_BYTES_MAX, CLAIM_ATTEMPTS, CLAIM_TIME, LARGE_COMMIT_TIME_MAX, LOSSES_MAX,
-    RESOLVE_TIME_MAX, STALLED_COMMIT_TIME,
+    APPEND_BYTES_MAX, CLAIM_ATTEMPTS, CLAIM_TIME, CLOCK_SKEW_MAX, LARGE_COMMIT_TIME_MAX,
+    LOSSES_MAX, RESOLVE_TIME_MAX, STALLED_COMMIT_TIME,
 };
 
 /// The key of the record that opens a large transaction. Readers ignore it.
@@ -339,8 +339,11 @@ impl Committer {
     }
 
     fn commit_record(&self, latest: &Snapshot, records: u64) -> Result<CommitRecord> {
-        let now_us = u64::try_from(self.follower.client.now().get()).unwrap_or(0);
-        let (id, time_us) = (getrandom::u64().map_err(storage)?, now_us.max(latest.commit.time_us));
+        let (client, id) = (&self.follower.client, getrandom::u64().map_err(storage)?);
+        let now_us = u64::try_from(client.now().get()).unwrap_or(0);
+        // One commit with a wrong time must not hold back the times of all later ones. Two clocks have to outvote it.
+        let is_correction = latest.is_ahead_of(now_us) && client.clock_skew() < CLOCK_SKEW_MAX;
+        let time_us = if is_correction { now_us } else { now_us.max(latest.commit.time_us) };
         Ok(CommitRecord { id, previous: latest.commit.id, records, time_us })
     }
 }

@@ -75,6 +75,9 @@ impl Follower {
         let read = || async {
             let store = &mut *self.store.lock().await;
             loop {
+                if self.folder.is_discarded() {
+                    return Err(conflict());
+                }
                 match self.catch_up(store).await? {
                     Some(end) => return self.publish(store, end),
                     None => store.reset()?,
@@ -159,8 +162,8 @@ impl Follower {
     }
 
     /// Prepares the store for the end of the process.
-    pub(crate) async fn close(&self) -> Result<()> {
-        self.store.lock().await.close()
+    pub(crate) async fn close(&self) {
+        self.store.lock().await.close().ok(); // The next process reads the log instead.
     }
 
     /// Removes the history before `horizon`.
@@ -231,11 +234,12 @@ impl Database {
     ///
     /// # Errors
     /// Fails with SQLSTATE 08007 if the outcome is unknown. After any other failure, nothing is committed.
-    pub(crate) async fn commit(&self, transaction: Transaction) -> Result<()> {
+    pub(crate) async fn commit(&self, mut transaction: Transaction) -> Result<()> {
         assert!(transaction.triggered.is_empty(), "a change commits only with its triggers");
         if !transaction.has_changes() {
             return Ok(());
         }
+        transaction.write_locks()?;
         self.submit(transaction, None).await
     }
 

@@ -2,11 +2,17 @@
 //!
 //! A process whose copy is far behind another replaces it with a clone, instead of reading the log. The clone links the
 //! immutable files and copies the others, even while their owner runs. It then recovers as it would after a crash.
+//!
+//! A copy is *discarded* once its LSM tree fails, because the disk is full or a file is corrupt. The tree would refuse all later
+//! writes, or fail again. The process opens the database anew, in another directory while statements still use the old one.
 
 use std::fs::{self, File};
 use std::io::{self, Read as _, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use pyralog_engine::failure::Failure;
 
 use crate::error::{Result, storage, too_large};
 use crate::limits::{CLONE_AGE_SECONDS, CLONE_LAG_RECORDS, JOURNAL_BYTES_MAX, STORES_MAX};
@@ -23,7 +29,16 @@ pub(crate) struct StoreOptions {
 pub(crate) struct StoreFolder {
     pub(crate) path: PathBuf,
     pub(crate) is_encrypted: bool,
+    is_discarded: AtomicBool,
     lock: File,
+}
+
+impl Drop for StoreFolder {
+    fn drop(&mut self) {
+        if self.is_discarded() {
+            self.clear(); // Background work may have written more files.
+        }
+    }
 }
 
 impl StoreFolder {
@@ -36,7 +51,7 @@ impl StoreFolder {
                 options.write(true).create(true).truncate(false).open(path.with_extension("lock"));
             let lock = lock.map_err(storage)?;
             if lock.try_lock().is_ok() {
-                return Ok(Self { path, is_encrypted, lock });
+                return Ok(Self { path, is_encrypted, is_discarded: false.into(), lock });
             }
         }
         Err(too_large(format!("{STORES_MAX} processes on this host have the database open")))
@@ -46,13 +61,32 @@ impl StoreFolder {
         self.path.join("lsm")
     }
 
+    /// Empties the directory for a new store.
     pub(super) fn clear(&self) {
+        self.remove();
+        self.is_discarded.store(false, Ordering::Relaxed);
+    }
+
+    fn remove(&self) {
         self.advertise(0);
         fs::remove_dir_all(&self.path).ok(); // If files remain, opening them fails.
     }
 
+    /// Gives up the store after an error of its tree, and returns the failure of the current operation.
+    pub(super) fn discard(&self, error: impl std::fmt::Display) -> Failure {
+        if !self.is_discarded.swap(true, Ordering::Relaxed) {
+            self.remove();
+        }
+        storage(error)
+    }
+
+    pub(crate) fn is_discarded(&self) -> bool {
+        self.is_discarded.load(Ordering::Relaxed)
+    }
+
     /// Tells other processes which offset the store has reached.
     pub(super) fn advertise(&self, offset: u64) {
+        let offset = if self.is_discarded() { 0 } else { offset };
         self.lock.write_all_at(&offset.to_le_bytes(), 0).ok(); // It is only a hint.
     }
 

@@ -52,7 +52,8 @@ struct StoredBlock {
 
 impl SpillFile {
     pub(super) fn create(tree: &Tree) -> Result<Arc<Self>> {
-        let path = tree.folder.join(format!("spill{:016x}", getrandom::u64().map_err(storage)?));
+        let path =
+            tree.folder.path.join(format!("spill{:016x}", getrandom::u64().map_err(storage)?));
         let file = File::create_new(&path).and_then(|file| fs::remove_file(&path).map(|()| file));
         let (end, cipher) = (AtomicU64::new(0), tree.cipher.clone());
         Ok(Arc::new(Self { file: file.map_err(storage)?, end, cipher }))

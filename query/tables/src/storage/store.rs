@@ -11,6 +11,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use pyralog_engine::bridge::run_blocking;
 
@@ -23,8 +24,8 @@ use crate::catalog::Catalog;
 use crate::cell::{self, Bytes, KeyRange, StorageId};
 use crate::error::{Result, fail, storage};
 use crate::limits::{
-    BATCH_BYTES, CLONE_ATTEMPTS, CLONE_LAG_RECORDS, INGEST_BYTES_MIN, KEY_BYTES_MAX, SWEEP_KEYS,
-    TREE_THREADS,
+    BATCH_BYTES, CLOCK_SKEW_MAX, CLONE_ATTEMPTS, CLONE_LAG_RECORDS, INGEST_BYTES_MIN,
+    KEY_BYTES_MAX, SWEEP_KEYS, TREE_THREADS,
 };
 
 /// The key of commit records. Its first byte is invalid in UTF-8, like that of all other keys.
@@ -44,7 +45,7 @@ pub(crate) struct CommitRecord {
     /// The id of the previous commit, or 0.
     pub(super) previous: u64,
     pub(super) records: u64,
-    /// Microseconds since the Unix epoch. They never decrease.
+    /// Microseconds since the Unix epoch. They decrease only if the commits before had the time of a wrong clock.
     pub(super) time_us: u64,
 }
 
@@ -203,10 +204,9 @@ impl Store {
         let kept =
             names.iter().position(|name| name.starts_with(TREE_PREFIX)).map(|at| names.remove(at));
         for name in names {
-            Tree::open(&files, &name, &folder.path, None)?.delete()?;
+            Tree::open(&files, &name, folder, None)?.delete()?;
         }
-        let tree =
-            Tree::open(&files, kept.as_deref().unwrap_or(TREE_PREFIX), &folder.path, cipher)?;
+        let tree = Tree::open(&files, kept.as_deref().unwrap_or(TREE_PREFIX), folder, cipher)?;
         let progress = Progress::read(&tree)?;
         let (pending, ascending, catalog, advertised, claim_end) = Default::default();
         Ok(Self {
@@ -307,6 +307,7 @@ impl Store {
         }
         self.ascending.1 = 0;
         let progress = &mut self.progress;
+        let is_correction = commit.time_us < progress.commit.time_us;
         if (commit.previous, commit.records) != (progress.commit.id, progress.records) {
             if progress.has_caught_up {
                 return Ok(Continuity::Broken);
@@ -316,8 +317,28 @@ impl Store {
         *progress =
             Progress { next: offset + 1, commit, commit_end: offset + 1, records: 0, ..*progress };
         let mut batch = self.take_batch();
+        if is_correction {
+            self.correct_times(&mut batch, commit.time_us)?;
+        }
         batch.put(&cell::at(StorageId::COMMITS.key(), offset), Some(&commit.time_us.to_be_bytes()));
         self.write(batch).map(|()| Continuity::Intact)
+    }
+
+    /// Gives the commits that claim to be later than `time_us` the time of the commit before them, so that times ascend.
+    fn correct_times(&self, batch: &mut TreeBatch, time_us: u64) -> Result<()> {
+        let (mut wrong, mut last_right_us) = (Vec::new(), 0);
+        for entry in self.tree.version().scan(StorageId::COMMITS.range()).rev() {
+            let (key, time) = entry?;
+            if cell::position(&time) <= time_us {
+                last_right_us = cell::position(&time);
+                break;
+            }
+            wrong.push(key);
+        }
+        for key in wrong {
+            batch.put(&key, Some(&last_right_us.to_be_bytes()));
+        }
+        Ok(())
     }
 
     /// Writes the pending changes together with the progress, so that they match after a crash.
@@ -399,7 +420,8 @@ impl Store {
         // Dropping the tree would wait for a running compaction, which can take minutes. The lock must last as long.
         std::mem::forget((self.tree.clone(), Arc::clone(&self.folder)));
         self.persist()?;
-        if self.folder.has_long_journal() && run_blocking(|| self.tree.flush())? {
+        if self.folder.has_long_journal() {
+            run_blocking(|| self.tree.flush())?;
             self.folder.truncate_journals()?;
         }
         Ok(())
@@ -459,6 +481,11 @@ impl Snapshot {
         self.version.tree.name()
     }
 
+    /// Returns whether the last commit has the time of a clock that was ahead.
+    pub(crate) fn is_ahead_of(&self, now_us: u64) -> bool {
+        Duration::from_micros(self.commit.time_us.saturating_sub(now_us)) > CLOCK_SKEW_MAX
+    }
+
     pub(crate) fn get(&self, key: &[u8]) -> Result<Option<Bytes>> {
         self.version.get(key)
     }
@@ -505,6 +532,13 @@ impl Snapshot {
         let key = |offset| cell::at(StorageId::COMMITS.key(), offset);
         let last = self.version.scan(key(0)..key(offset)).next_back().transpose()?;
         Ok(last.map_or(0, |(key, _)| cell::position(&key) + 1).max(self.horizon))
+    }
+
+    /// Like [`Self::offset_at`], but final commits with a future time count as they will after their correction.
+    pub(crate) fn offset_as_of(&self, time_us: u64, now_us: u64) -> Result<Option<u64>> {
+        let offset = self.offset_at(time_us)?;
+        let is_last = self.is_ahead_of(now_us) && offset == self.offset_at(now_us.max(time_us))?;
+        Ok(if is_last { Some(self.offset) } else { offset })
     }
 
     /// Returns the offset after the last commit whose time is at most `time_us`, or `None` if it is before the horizon.

@@ -4,14 +4,15 @@
 //! and scans by a prefix of cells stay efficient. A scan by a range of values reads the enclosing prefix, and its entries are
 //! not in order. Callers may therefore rely only on the order of ids and positions.
 
-use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use fjall::config::PartitioningPolicy;
 use fjall::{Keyspace, KeyspaceCreateOptions, Readable as _};
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
 
+use super::folder::StoreFolder;
 use crate::cell::{self, Bytes, KeyRange, StorageId};
 use crate::error::{Result, storage};
 use crate::limits::MEMTABLE_BYTES;
@@ -29,21 +30,21 @@ pub(super) struct Tree {
     files: fjall::Database,
     keyspace: Keyspace,
     pub(super) cipher: Option<Arc<Cipher>>,
-    /// The directory for temporary files.
-    pub(super) folder: Arc<Path>,
+    /// The directory, which stays locked until the files are closed.
+    pub(super) folder: Arc<StoreFolder>,
 }
 
 /// An immutable state of a [`Tree`].
 #[derive(Clone)]
 pub(super) struct TreeVersion {
-    pub(super) tree: Tree,
     snapshot: fjall::Snapshot,
+    pub(super) tree: Tree,
 }
 
 /// Changes that are applied atomically.
 pub(super) struct TreeBatch {
-    tree: Tree,
     batch: fjall::OwnedWriteBatch,
+    tree: Tree,
 }
 
 impl Cipher {
@@ -123,7 +124,7 @@ impl Tree {
     pub(super) fn open(
         files: &fjall::Database,
         name: &str,
-        folder: &Path,
+        folder: &Arc<StoreFolder>,
         cipher: Option<Arc<Cipher>>,
     ) -> Result<Self> {
         // Partitioned filters are paged through the block cache, which bounds their memory.
@@ -135,8 +136,8 @@ impl Tree {
                 .filter_block_partitioning_policy(partitioned())
                 .index_block_partitioning_policy(partitioned())
         };
-        let keyspace = files.keyspace(name, options).map_err(storage)?;
-        Ok(Self { files: files.clone(), keyspace, cipher, folder: folder.into() })
+        let keyspace = files.keyspace(name, options).map_err(|it| folder.discard(it))?;
+        Ok(Self { files: files.clone(), keyspace, cipher, folder: Arc::clone(folder) })
     }
 
     /// Creates an empty tree in the same files, with a unique name that begins with `prefix`.
@@ -147,17 +148,27 @@ impl Tree {
 
     /// Deletes the tree. Its existing versions stay readable.
     pub(super) fn delete(&self) -> Result<()> {
-        self.files.delete_keyspace(self.keyspace.clone()).map_err(storage)
+        self.files.delete_keyspace(self.keyspace.clone()).map_err(|it| self.folder.discard(it))
     }
 
     pub(super) fn persist(&self) -> Result<()> {
-        self.files.persist(fjall::PersistMode::Buffer).map_err(storage)
+        self.files.persist(fjall::PersistMode::Buffer).map_err(|it| self.folder.discard(it))
     }
 
-    /// Writes the memtable to a file. Returns whether all changes are in such files.
-    pub(super) fn flush(&self) -> Result<bool> {
-        self.keyspace.rotate_memtable_and_wait().map_err(storage)?;
-        Ok(self.keyspace.sealed_memtable_count() == 0)
+    /// Writes the memtable to a file.
+    pub(super) fn flush(&self) -> Result<()> {
+        self.keyspace.rotate_memtable().map_err(|it| self.folder.discard(it))?;
+        self.wait_for_flushes(0)
+    }
+
+    /// Waits until at most this many memtables are not in files yet. Fails if the background work has.
+    #[expect(clippy::disallowed_methods, reason = "the library has no wait that can fail")]
+    fn wait_for_flushes(&self, memtables_max: usize) -> Result<()> {
+        while self.keyspace.sealed_memtable_count() > memtables_max {
+            self.persist()?;
+            std::thread::sleep(Duration::from_millis(5));
+        }
+        Ok(())
     }
 
     pub(super) fn name(&self) -> &str {
@@ -188,24 +199,26 @@ impl Tree {
         write: impl FnOnce(&mut dyn FnMut(&[u8], &[u8]) -> Result<()>) -> Result<bool>,
     ) -> Result<()> {
         assert!(self.is_ordered(), "an ingestion would store plain text");
-        let mut ingestion = self.keyspace.start_ingestion().map_err(storage)?;
+        let mut ingestion =
+            self.keyspace.start_ingestion().map_err(|it| self.folder.discard(it))?;
         let is_complete = write(&mut |key, value| {
             match value {
                 [] => ingestion.write_tombstone(key),
                 _ => ingestion.write(key, value),
             }
-            .map_err(storage)
+            .map_err(|it| self.folder.discard(it))
         })?;
         // The next process that opens the tree removes the files of an incomplete ingestion.
-        if is_complete { ingestion.finish().map_err(storage) } else { Ok(()) }
+        if is_complete { ingestion.finish().map_err(|it| self.folder.discard(it)) } else { Ok(()) }
     }
 }
 
 impl TreeVersion {
     pub(super) fn get(&self, key: &[u8]) -> Result<Option<Bytes>> {
-        let Tree { keyspace, cipher, .. } = &self.tree;
-        let Some(cipher) = cipher else { return self.snapshot.get(keyspace, key).map_err(storage) };
-        let sealed = self.snapshot.get(keyspace, cipher.hide(key)).map_err(storage)?;
+        let Tree { keyspace, cipher, folder, .. } = &self.tree;
+        let get = |key: &[u8]| self.snapshot.get(keyspace, key).map_err(|it| folder.discard(it));
+        let Some(cipher) = cipher else { return get(key) };
+        let sealed = get(&cipher.hide(key))?;
         sealed.map(|sealed| Ok(cipher.open(&sealed)?.1)).transpose()
     }
 
@@ -222,10 +235,10 @@ impl TreeVersion {
         &self,
         range: KeyRange,
     ) -> impl DoubleEndedIterator<Item = Result<(Bytes, Bytes)>> + Send + use<> {
-        let cipher = self.tree.cipher.clone();
+        let (cipher, folder) = (self.tree.cipher.clone(), Arc::clone(&self.tree.folder));
         let stored = cipher.as_ref().map_or_else(|| range.clone(), |it| it.hide_range(&range));
         self.snapshot.range(&self.tree.keyspace, stored).filter_map(move |entry| {
-            match (entry.into_inner().map_err(storage), &cipher) {
+            match (entry.into_inner().map_err(|it| folder.discard(it)), &cipher) {
                 (Ok((_, sealed)), Some(cipher)) => match cipher.open(&sealed) {
                     Ok((key, _)) if !cell::contains(&range, &key) => None,
                     opened => Some(opened),
@@ -250,6 +263,8 @@ impl TreeBatch {
     }
 
     pub(super) fn commit(self) -> Result<()> {
-        self.batch.commit().map_err(storage)
+        // The library halts a write while four memtables wait, and does so forever if their flush fails meanwhile.
+        self.tree.wait_for_flushes(2)?;
+        self.batch.commit().map_err(|it| self.tree.folder.discard(it))
     }
 }
