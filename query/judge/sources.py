@@ -135,7 +135,8 @@ class Runner:
             items = ", ".join(f"{it.format(v=value)} AS c{number}" for number, it in enumerate(uses))
             return f"SELECT i, {items} FROM {relation}{one} ORDER BY i"
 
-        statements = ["DROP TABLE IF EXISTS copy", f"CREATE TABLE copy AS SELECT i, v FROM ({source}) s{one}"]
+        kind = "TABLE" if case.is_on_tables else "TEMP TABLE"
+        statements = ["DROP TABLE IF EXISTS copy", f"CREATE {kind} copy AS SELECT i, v FROM ({source}) s{one}"]
         statements += ["SELECT count(*) AS n FROM copy", select("v", "copy"), *setup, select(value, relation)]
         if not case.is_on_tables:
             statements += [f"DESCRIBE SELECT v FROM ({source}) s", "SELECT arrow_typeof(v) AS t FROM copy LIMIT 1"]

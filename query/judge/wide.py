@@ -74,7 +74,7 @@ def main(program: str, seed: int = 1) -> int:
         for name, parts in PARTS.items():
             (Path(folder) / f"{name}.jsonl").write_text("".join(lines(random, parts)))
             duck.execute(f"CREATE TABLE {name} AS FROM '{folder}/{name}.jsonl'")
-            tables += f"CREATE TABLE {name} AS SELECT * FROM '{folder}/{name}.jsonl';"
+            tables += f"CREATE TEMP TABLE {name} AS SELECT * FROM '{folder}/{name}.jsonl';"
         expected = [duck.execute(it).fetchone() for it in digests]
         for threads, settings in MODES:
             command = [program, "sql", "--json", "--max-memory", "64MiB", "--threads", str(threads)]

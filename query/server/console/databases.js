@@ -17,14 +17,14 @@ export async function showDatabases(page, signal) {
   page.append(bar);
   try {
     const names = (await query("SHOW DATABASES", signal)).rows.map(([name]) => name);
-    if (names.length === 0) {
-      page.append(emptyState("There are no databases", "A database holds tables, documents and keys:", 'pyralog sql "CREATE DATABASE shop"'));
-      return;
-    }
-    const chosen = new URLSearchParams(location.hash.split("?")[1]).get("name") ?? names[0];
+    const chosen = new URLSearchParams(location.hash.split("?")[1]).get("name") ?? names.find((name) => name !== "pyralog") ?? "pyralog";
     const change = (/** @type {any} */ event) => (location.hash = `#/databases?${new URLSearchParams({ name: event.target.value })}`);
     bar.append(element("select", { "aria-label": "Database", change }, ...names.map((name) => element("option", { selected: name === chosen }, name))));
     const { rows } = await query(`SHOW SCHEMA FROM ${quoted(chosen)}`, signal);
+    if (rows.length === 0) {
+      page.append(emptyState("There are no tables", "A database holds tables, documents and keys:", "pyralog example shop"));
+      return;
+    }
     const parts = rows.map(([kind, category, name, source, target, definition]) => ({ kind, category, name, source, target, definition }));
     page.append(element("section", { class: "diagram" }, diagram(parts)),
       element("p", { class: "quiet" }, "Grey lines are foreign keys. Coloured lines are arrows, and dashed ones are partial."),

@@ -20,6 +20,9 @@ pub const SERVER_TIMEOUT_DEFAULT: Duration = Duration::from_secs(10);
 /// Concurrent connections per listener: six for each of about forty open consoles.
 pub const CONNECTIONS_MAX: usize = 256;
 
+/// `PostgreSQL` connections that have not sent their start-up message yet, which takes one round trip or a TLS handshake.
+pub(crate) const STARTING_CONNECTIONS_MAX: usize = 2 * CONNECTIONS_MAX;
+
 /// The time that a client may take to send a request, or to read the next part of a result.
 pub const SILENCE_MAX: Duration = Duration::from_secs(30);
 

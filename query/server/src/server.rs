@@ -31,6 +31,7 @@ pub(crate) mod logins;
 mod metrics;
 mod overview;
 mod page;
+mod parameters;
 mod peers;
 mod postgres;
 mod query;
@@ -268,13 +269,15 @@ pub async fn serve(
     ];
     children.extend(shared.membership.clone().map(|it| flock::member(&shared, it)));
     if let Some((socket, _)) = postgres {
-        let shared = Arc::clone(&shared);
-        let serve = move |stream| postgres::serve(stream, Arc::clone(&shared));
-        children.push(tree::listener("postgres", socket, serve));
+        let (shared, capacity) = (Arc::clone(&shared), postgres::Capacity::new());
+        let serve =
+            move |stream| postgres::serve(stream, Arc::clone(&shared), Arc::clone(&capacity));
+        // A driver expects an error instead of a wait, so the connections apply the limit themselves.
+        children.push(tree::listener("postgres", socket, Semaphore::MAX_PERMITS, serve));
     }
     let routes = routes(shared);
     let serve = move |stream| serve_http(stream, server.certificates.clone(), routes.clone());
-    children.push(tree::listener("http", listener, serve));
+    children.push(tree::listener("http", listener, CONNECTIONS_MAX, serve));
     let exit = tree::start(children).monitor().await;
     Err(Failure::new(Status::Failure, format!("the query server has ended: {exit}")))
 }

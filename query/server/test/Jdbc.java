@@ -68,7 +68,7 @@ public class Jdbc {
 
     public static void main(String[] arguments) throws SQLException {
         TimeZone.setDefault(TimeZone.getTimeZone("GMT+05:30"));
-        try (Connection connection = DriverManager.getConnection("jdbc:postgresql://127.0.0.1:" + arguments[0] + "/postgres", "ann", System.getenv("PGPASSWORD"))) {
+        try (Connection connection = DriverManager.getConnection("jdbc:postgresql://127.0.0.1:" + arguments[0] + "/pyralog", "ann", System.getenv("PGPASSWORD"))) {
             assert connection.isValid(30) && connection.getSchema().equals("public");
             parameters(connection);
             ResultSet typed = connection.createStatement().executeQuery("SELECT trace::uuid, ARRAY[status, 1]::bigint[] FROM access WHERE ok");

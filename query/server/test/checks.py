@@ -69,7 +69,7 @@ class Server:
         return psycopg.connect(self.url("postgresql"), autocommit=autocommit, options=options)
 
     def url(self, scheme: str) -> str:
-        return f"{scheme}://ann:{PASSWORD}@127.0.0.1:{self.port}/postgres"
+        return f"{scheme}://ann:{PASSWORD}@127.0.0.1:{self.port}/pyralog"
 
 
 def one(connection: Connection, sql: str, *parameters: object, binary: bool = False) -> Any:  # noqa: ANN401
@@ -382,7 +382,7 @@ def check_a_caret_is_a_power_or_gives_a_warning(server: Server) -> None:
 
 
 def check_pg8000_continues_after_an_error(server: Server) -> None:
-    connection = pg8000.native.Connection("ann", "127.0.0.1", "postgres", server.port, PASSWORD, timeout=30)
+    connection = pg8000.native.Connection("ann", "127.0.0.1", "pyralog", server.port, PASSWORD, timeout=30)
     for sql, code in [
         ("SELEC :n", "42601"),
         ("SELECT * FROM missing WHERE status = :n", "42P01"),

@@ -104,7 +104,8 @@ def start_postgres(stack: ExitStack, directory: Path) -> Server:
     server = Server(port, True, create, widen)
     for _ in wait():
         try:
-            server.connect().close()
+            with psycopg.connect(server.url("postgresql"), dbname="postgres", autocommit=True) as connection:
+                connection.execute("CREATE DATABASE pyralog")
             break
         except psycopg.OperationalError:
             continue

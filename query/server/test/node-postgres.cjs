@@ -5,7 +5,7 @@ const { Client } = require('pg');
 
 /** @param {number} port @returns {Promise<void>} */
 async function main(port) {
-  const client = new Client({ host: '127.0.0.1', port, user: 'ann', database: 'postgres' });
+  const client = new Client({ host: '127.0.0.1', port, user: 'ann', database: 'pyralog' });
   await client.connect();
   const noon = new Date('2026-07-01T12:00:00.123Z');
   const count = 'SELECT count(*)::int AS v FROM access WHERE';

@@ -46,7 +46,7 @@ SELECT id FROM s WHERE u = ANY (ARRAY['A0EEBC99-9C0B-4EF8-BB6D-6BB9BD380A11'::uu
 SELECT id FROM (SELECT id, coalesce(u, u) AS x FROM s) q WHERE x = 'A0EEBC999C0B4EF8BB6D6BB9BD380A11';
 SELECT id FROM s WHERE u::text = 'A0EEBC99-9C0B-4EF8-BB6D-6BB9BD380A11';
 SELECT id FROM s WHERE u = 'x';
-CREATE VIEW upper_case AS SELECT id FROM s WHERE u IN ('A0EEBC99-9C0B-4EF8-BB6D-6BB9BD380A11', NULL) AND b = 'yes';
+CREATE TEMP VIEW upper_case AS SELECT id FROM s WHERE u IN ('A0EEBC99-9C0B-4EF8-BB6D-6BB9BD380A11', NULL) AND b = 'yes';
 SELECT * FROM upper_case;
 SELECT id FROM s WHERE b = 't';
 SELECT u, y FROM s UNION SELECT 'A0EEBC99-9C0B-4EF8-BB6D-6BB9BD380A11', '\x00ff' ORDER BY 1;
@@ -167,7 +167,7 @@ SELECT string_agg(DISTINCT word, ',' ORDER BY word), '1'::jsonb FROM cased;
 BEGIN;
 CREATE TABLE clock (id int PRIMARY KEY, z timestamptz, ts timestamp, t time, d date, short timestamptz);
 INSERT INTO clock VALUES (1, now(), localtimestamp, localtime, current_date, current_timestamp(2));
-CREATE VIEW present AS SELECT id FROM clock WHERE z = now();
+CREATE TEMP VIEW present AS SELECT id FROM clock WHERE z = now();
 SELECT z = transaction_timestamp(), ts = localtimestamp, t = localtime, t = current_time::time, d = current_date,
     short = current_timestamp(2), age(d) FROM clock WHERE id + 0 = 1;
 SELECT t = current_time::time AS a FROM clock;

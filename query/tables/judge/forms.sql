@@ -52,7 +52,7 @@ DELETE FROM j WHERE id = 99 AND d = '{'
 UPDATE j SET d = jsonb_set(d || '{"z":[]}', '{z,0}', '1') - 'n' WHERE id = 2 RETURNING d
 UPDATE j SET d = d || '{"y":1}' WHERE d @> '{"n":9}' RETURNING id, d
 DELETE FROM j WHERE d < '0' RETURNING id
-CREATE VIEW jv AS SELECT id, d->'n' AS n FROM j WHERE d ? 'n'
+CREATE TEMP VIEW jv AS SELECT id, d->'n' AS n FROM j WHERE d ? 'n'
 SELECT * FROM jv ORDER BY n
 CREATE TABLE k AS SELECT id, d, t FROM j WHERE id = 1
 SELECT * FROM k

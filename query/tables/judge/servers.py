@@ -206,7 +206,7 @@ def start_pyralog(
         with suppress(subprocess.CalledProcessError):
             run("log", "create", "probe", "--partitions", "1", "--replicas", str(node_count), "--server", addresses[0])
             break
-    system = System([])
+    system = System([], "pyralog")
     for _ in range(2):
         system.ports.append(free_port())
         query = [program, "sql", "--serve", "--listen", "127.0.0.1:0", "--postgres", f"127.0.0.1:{system.ports[-1]}"]

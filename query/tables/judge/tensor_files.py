@@ -42,7 +42,7 @@ def check_safetensors(shell: Shell, seed: int) -> Iterator[tuple[str, bool]]:
             written[f'{name} "é" {shape}'] = data.view(dtype).reshape(shape)
     save_file(written, shell.directory / "in.safetensors", metadata={"format": "np"})
     shell.run(
-        "CREATE TABLE weights AS SELECT name, tensor FROM read_safetensors('in.safetensors');"
+        "CREATE TEMP TABLE weights AS SELECT name, tensor FROM read_safetensors('in.safetensors');"
         "COPY (SELECT * FROM weights UNION ALL SELECT 'computed', TENSOR<f16> '[[1,2],[3,4]]' * 0.5)"
         " TO 'out.safetensors'"
     )

@@ -112,7 +112,7 @@ UPDATE t SET v = u;
 UPDATE t SET v = $1 WHERE id = 3 RETURNING v -- with [4,5,6];
 INSERT INTO t (id, v) VALUES (1, '[1,0,0]') ON CONFLICT (id) DO UPDATE SET v = t.v + excluded.v RETURNING v;
 DELETE FROM t WHERE v <#> '[0,0,1]' < -100 RETURNING v;
-CREATE VIEW near AS SELECT id, v, v <-> '[1,1,1]' AS d FROM t;
+CREATE TEMP VIEW near AS SELECT id, v, v <-> '[1,1,1]' AS d FROM t;
 SELECT v, d FROM near WHERE d < 2;
 DROP VIEW near;
 CREATE TABLE copied AS SELECT id, v, h, '[1]'::vector AS u FROM t;

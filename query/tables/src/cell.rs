@@ -68,6 +68,8 @@ impl StorageId {
     pub(crate) const NEW_EVENTS: Self = Self(4);
     /// For each scheduled job, the time up to which it has run.
     pub(crate) const JOBS: Self = Self(5);
+    /// The keys of rows that a transaction has read with `FOR SHARE`. It deletes them here, so only the history has them.
+    pub(crate) const SHARED_LOCKS: Self = Self(6);
     /// The lowest id of a table or index.
     pub(crate) const FIRST_TABLE: Self = Self(16);
     /// Local only: the previous values of changed keys, by storage id and offset. Local ids are the highest, so that a sorted

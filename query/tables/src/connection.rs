@@ -5,6 +5,7 @@ mod compound;
 mod control;
 mod graph;
 mod iceberg;
+mod locks;
 mod log_index;
 mod modules;
 mod online;
@@ -18,6 +19,7 @@ mod schema;
 mod short;
 mod write;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use datafusion::arrow::array::{ArrayRef, RecordBatch, StringArray};
@@ -35,6 +37,7 @@ use crate::statement::{Command, Statement};
 use crate::storage::{Isolation, Transaction};
 pub use control::TransactionStatus;
 use control::{Modes, OpenTransaction};
+pub use locks::without_locks;
 pub use point_cypher::PointCypher;
 pub use rdf::{RdfAction, RdfCommand};
 pub use readable::{ReadableCatalog, ReadableEdge, ReadableTable};
@@ -66,8 +69,6 @@ pub struct Connection {
 struct State {
     /// The selected database. The command line has none at first.
     database: Option<String>,
-    /// Whether the default database replaces the selected one if that does not exist at its first use.
-    is_tentative: bool,
     defaults: Modes,
     open: Option<OpenTransaction>,
     last_values: crate::sequence::LastValues,
@@ -102,11 +103,14 @@ impl Connection {
         Self { has_postgres_names: true, ..self }
     }
 
-    /// Selects a database that the default database replaces if it does not exist. `PostgreSQL` clients send a name even if
-    /// their user has not chosen one.
-    pub async fn prefer(&self, database: &str) {
-        let state = &mut *self.state.lock().await;
-        (state.database, state.is_tentative) = (Some(database.to_owned()), true);
+    /// Selects a database that must exist.
+    ///
+    /// # Errors
+    /// Fails with SQLSTATE 3D000 if it does not, or if the log server is unavailable.
+    pub async fn select_existing(&self, database: &str) -> Result<()> {
+        self.databases.check_exists(database).await?;
+        self.select(database).await;
+        Ok(())
     }
 
     /// Returns the name of the selected database, and the definitions that a user may see in it.
@@ -175,12 +179,9 @@ impl Connection {
             }
             Command::CreateVectorExtension => return Ok(Outcome::done("CREATE EXTENSION")),
             Command::ShowDatabases => {
-                let names = self
-                    .databases
-                    .names()
-                    .await?
-                    .into_iter()
-                    .filter(|it| rights.show(Scope::Log, &log_name(it)));
+                let mut names = BTreeSet::from_iter(self.databases.names().await?);
+                names.insert(DEFAULT_DATABASE.to_owned());
+                names.retain(|it| rights.show(Scope::Log, &log_name(it)));
                 let names: ArrayRef = Arc::new(StringArray::from_iter_values(names));
                 return Ok(Outcome::table(
                     "SELECT",
@@ -211,16 +212,15 @@ impl Connection {
                 .await
                 .map(|()| "ALTER DATABASE")?,
             Command::DropDatabase(name, may_be_missing) => {
-                if !self.databases.delete(name, rights).await? && !may_be_missing {
+                let is_deleted = self.databases.delete(name, rights).await?;
+                if !is_deleted && !may_be_missing && name != DEFAULT_DATABASE {
                     return Err(unknown_database(name));
                 }
                 "DROP DATABASE"
             }
             Command::Use(name) => {
-                if self.databases.find(name).await?.is_none() && name != DEFAULT_DATABASE {
-                    return Err(unknown_database(name));
-                }
-                (state.database, state.is_tentative) = (Some(name.clone()), false);
+                self.databases.check_exists(name).await?;
+                state.database = Some(name.clone());
                 "USE"
             }
             _ => {
@@ -242,19 +242,12 @@ impl Connection {
         matches!(self.databases.find(&name).await, Ok(Some(_)))
     }
 
-    /// Opens the selected database. Returns `None` if there is none, or if it is the default database and does not exist yet.
-    async fn database(&self, state: &mut State) -> Result<Option<Arc<OpenDatabase>>> {
-        loop {
-            let Some(name) = &state.database else { return Ok(None) };
-            let found = self.databases.find(name).await?;
-            let was_tentative = std::mem::take(&mut state.is_tentative);
-            match found {
-                None if name != DEFAULT_DATABASE && was_tentative => {
-                    state.database = Some(DEFAULT_DATABASE.to_owned());
-                }
-                None if name != DEFAULT_DATABASE => return Err(unknown_database(name)),
-                found => return Ok(found),
-            }
+    /// Opens the selected database. Returns `None` if there is none, or if it is the default database and has no log yet.
+    async fn database(&self, state: &State) -> Result<Option<Arc<OpenDatabase>>> {
+        let Some(name) = &state.database else { return Ok(None) };
+        match self.databases.find(name).await? {
+            None if name != DEFAULT_DATABASE => Err(unknown_database(name)),
+            found => Ok(found),
         }
     }
 
@@ -294,12 +287,18 @@ impl State {
     }
 
     /// Returns the level at which reads must be recorded. Those of a statement that only reads need no validation.
-    fn read_isolation(&self, is_locking: bool) -> Isolation {
+    fn read_isolation(&self) -> Isolation {
         match &self.open {
-            Some(open) if !open.modes.is_read_only && is_locking => Isolation::Serializable,
             Some(open) if !open.modes.is_read_only => open.modes.isolation,
             _ => Isolation::Snapshot,
         }
+    }
+
+    fn check_writable(&self) -> Result<()> {
+        if self.modes().is_read_only {
+            return Err(fail("25006", "the transaction is read-only"));
+        }
+        Ok(())
     }
 }
 

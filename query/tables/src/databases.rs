@@ -29,7 +29,7 @@ use crate::search::SearchFiles;
 use crate::shared_read::SharedRead;
 use crate::storage::{Database, StoreOptions};
 
-/// The database that a query server uses unless a client names another. The first `CREATE TABLE` creates it.
+/// The database that a query server uses unless a client names another. It always exists, but has a log only once it needs one.
 pub const DEFAULT_DATABASE: &str = "pyralog";
 
 /// The start of the name of a database's log.
@@ -168,7 +168,15 @@ impl Databases {
     }
 
     pub(crate) fn opened(&self, name: &str) -> Option<Arc<OpenDatabase>> {
-        self.open.read(|open| open.get(name).cloned())
+        self.open.read(|open| open.get(name).filter(|it| !it.is_discarded()).cloned())
+    }
+
+    /// Checks that a database exists, and that this process may read it, without opening it.
+    pub(crate) async fn check_exists(&self, name: &str) -> Result<()> {
+        if name == DEFAULT_DATABASE || self.reader(&log_name(name)).await?.is_some() {
+            return Ok(());
+        }
+        Err(unknown_database(name))
     }
 
     /// Opens a database. Returns `None` if it does not exist, or if this process may not read it.
@@ -182,14 +190,14 @@ impl Databases {
         task.await.map_err(crate::error::storage)?
     }
 
-    async fn open_database(&self, name: String) -> Result<Option<Arc<OpenDatabase>>> {
-        let log = log_name(&name);
+    /// Returns the client of this process, if a database's log exists and the client may read it.
+    async fn reader(&self, log: &str) -> Result<Option<Client>> {
         let client = match Arc::clone(&self.account).client().await {
-            Ok((client, rights)) if rights.allow(Permission::Read, Scope::Log, &log) => client,
+            Ok((client, rights)) if rights.allow(Permission::Read, Scope::Log, log) => client,
             Err(failure) if !failure.is_refusal() => return Err(failure),
             _ => return Ok(None),
         };
-        match client.metadata(&log).await {
+        match client.metadata(log).await {
             Err(ClientError::UnknownLog { .. } | ClientError::Name(_)) => return Ok(None),
             // The log server protects only a compacted log from other producers.
             Ok(route) if !route.config.compaction.is_on => {
@@ -201,10 +209,19 @@ impl Databases {
             }
             found => drop(found?),
         }
+        Ok(Some(client))
+    }
+
+    async fn open_database(&self, name: String) -> Result<Option<Arc<OpenDatabase>>> {
+        let log = log_name(&name);
+        let Some(client) = self.reader(&log).await? else { return Ok(None) };
         let _turn = self.opening.lock().await;
         if let Some(database) = self.opened(&name) {
             return Ok(Some(database));
         }
+        let mut discarded = None;
+        self.open.change(|open| discarded = open.remove(&name));
+        drop(discarded); // Closing its files can take a while, so it happens outside the lock.
         let cache_bytes = self.settings.memory as u64 / BLOCK_CACHE_DIVISOR;
         let options = StoreOptions { folder: self.folder(), cache_bytes };
         let storage = Database::open(client, log, &options, &self.runtime).await?;
@@ -230,9 +247,9 @@ impl Databases {
         Ok(Some(database))
     }
 
-    /// Closes a database if a failure shows that its log or this process's login is gone. Returns whether it did.
+    /// Closes a database if a failure shows that its log, its local copy or this process's login is gone. Returns whether it did.
     pub(crate) fn close_if_gone(&self, database: &Arc<OpenDatabase>, failure: &Failure) -> bool {
-        let is_gone = failure.is_refusal() || failure.is_unknown_log();
+        let is_gone = failure.is_refusal() || failure.is_unknown_log() || database.is_discarded();
         if is_gone {
             self.open.change(|open| open.retain(|_, it| !Arc::ptr_eq(it, database)));
         }
@@ -286,6 +303,9 @@ impl Databases {
         history: Duration,
         rights: &Rights,
     ) -> Result<()> {
+        if name == DEFAULT_DATABASE {
+            self.create(name, &DatabaseOptions::default(), rights).await?;
+        }
         let tombstone_ms = Some(milliseconds(history + Duration::from_hours(24)));
         let changes = LogChanges {
             compaction_lag_ms: Some(milliseconds(history)),
@@ -315,6 +335,11 @@ impl Databases {
 }
 
 impl OpenDatabase {
+    /// Returns whether the local copy has failed. The database must then be opened again.
+    pub(crate) fn is_discarded(&self) -> bool {
+        self.storage.follower.folder.is_discarded()
+    }
+
     /// Returns the time for which `AS OF` can read earlier states.
     pub(crate) async fn history(&self) -> Result<Duration> {
         let follower = &self.storage.follower;

@@ -66,7 +66,7 @@ pub use category::syntax::SchemaCommand;
 pub use column_type::{ColumnType, TimeType};
 pub use connection::{
     Connection, CopyInput, Interface, PointCypher, PointRequest, RdfAction, RdfCommand, ShortMode,
-    TransactionStatus, is_not_short,
+    TransactionStatus, is_not_short, without_locks,
 };
 pub use connection::{ReadableCatalog, ReadableEdge, ReadableTable};
 pub use copy::CopyFrom;

@@ -77,6 +77,9 @@ pub const READ_KEYS_MAX: usize = 100_000;
 /// Key ranges of one table or index that a transaction remembers. Validation compares each change with all of them.
 pub const READ_RANGES_MAX: usize = 1000;
 
+/// Rows that a transaction locks with `FOR UPDATE` or `FOR SHARE`. Their keys stay in memory, in about 100 MiB.
+pub const LOCKED_ROWS_MAX: usize = 1_000_000;
+
 /// Bytes of changes that the savepoints of a transaction may hold copies of.
 pub const SAVEPOINT_BYTES_MAX: u64 = 256 << 20;
 
@@ -192,6 +195,9 @@ pub const RELAY_PAUSE: Duration = Duration::from_secs(1);
 
 /// The interval at which a query server removes dropped tables, expired keys and old history.
 pub const SWEEP_PAUSE: Duration = Duration::from_secs(20);
+
+/// The difference between two clocks above which one of them is wrong. Synchronized clocks differ by milliseconds.
+pub const CLOCK_SKEW_MAX: Duration = Duration::from_secs(10);
 
 /// Keys of a Redis space that are read at once. A value can have 15 MiB, and a column of a batch 2 GiB.
 pub const SPACE_BATCH_KEYS: usize = 128;

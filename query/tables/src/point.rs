@@ -8,7 +8,8 @@ use std::sync::Arc;
 use datafusion::arrow::datatypes::DataType;
 use datafusion::common::ScalarValue;
 use datafusion::sql::sqlparser::ast::{
-    BinaryOperator, Expr, LimitClause, Query, SelectItem, SetExpr, Statement as Sql, Value,
+    BinaryOperator, Expr, LimitClause, LockClause, LockType, Query, SelectItem, SetExpr,
+    Statement as Sql, Value,
 };
 use pyralog_engine::bridge::SharedCell;
 use pyralog_engine::walk::{visit_expressions, visit_expressions_mut};
@@ -44,8 +45,8 @@ pub(crate) struct PointSelect {
     pub(crate) lookup: Lookup,
     pub(crate) projection: Projection,
     pub(crate) limit: usize,
-    /// Whether the query has `FOR UPDATE` or `FOR SHARE`.
-    pub(crate) is_locking: bool,
+    /// The mode of `FOR UPDATE` or `FOR SHARE`.
+    pub(crate) lock: Option<LockType>,
 }
 
 /// The plans of a database, by the text of their shapes.
@@ -272,16 +273,20 @@ impl PointPlan {
         if *plain != *query || !select.projection.iter().all(is_named) {
             return None;
         }
-        let (projection, is_locking) =
-            (|| Projection::plan(scope, &select.projection).ok(), !query.locks.is_empty());
+        let lock = match query.locks[..] {
+            [] => None,
+            [LockClause { lock_type, of: None, nonblock: None }] => Some(lock_type),
+            _ => return None,
+        };
+        let projection = || Projection::plan(scope, &select.projection).ok();
         if query.order_by.is_some() {
-            let is_possible = !is_locking && !table.search_indexes.is_empty();
+            let is_possible = lock.is_none() && !table.search_indexes.is_empty();
             return NearestSelect::plan(scope, query, is_possible.then(projection)??)
                 .map(Self::Nearest);
         }
         let limit = limit.map_or(Some(usize::MAX), |it| it.to_string().parse().ok())?;
         let lookup = Lookup::plan(scope, select.selection.as_ref()?)?;
-        Some(Self::Select(PointSelect { lookup, projection: projection()?, limit, is_locking }))
+        Some(Self::Select(PointSelect { lookup, projection: projection()?, limit, lock }))
     }
 }
 

@@ -27,9 +27,12 @@ use tokio::io::{
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout};
 
+pub(super) use self::startup::Capacity;
 pub(super) use self::statement::cast;
 use super::Shared;
-use super::session::{ConnectionSession, REPORTED, Variables};
+use super::session::{
+    ConnectionSession, IDLE_TIMEOUT, MESSAGE_LEVEL, REPORTED, TRANSACTION_IDLE_TIMEOUT, Variables,
+};
 use super::user::User;
 use crate::limits::{PREPARED_MAX, SILENCE_MAX, SKIPPED_BYTES_MAX, SQL_BYTES_MAX};
 use crate::output::postgres::{message, string};
@@ -76,12 +79,14 @@ impl From<Failure> for Stop {
 }
 
 /// Serves a client until it disconnects.
-pub(super) async fn serve(stream: TcpStream, shared: Arc<Shared>) {
+pub(super) async fn serve(stream: TcpStream, shared: Arc<Shared>, capacity: Arc<Capacity>) {
     // The first half is the process ID, which must not be negative.
     let Ok(key) = getrandom::u64().map(|bits| bits >> 1) else { return };
     let session = ConnectionSession::for_postgres(key);
-    let greeted = timeout(SILENCE_MAX, Box::pin(startup::greet(stream, &shared, &session))).await;
-    let Ok(Ok(Some((stream, user)))) = greeted else { return };
+    let greeting = Box::pin(startup::greet(stream, &shared, &session, &capacity));
+    let Ok(Ok(Some((stream, user, _permit)))) = timeout(SILENCE_MAX, greeting).await else {
+        return;
+    };
     Actor::current().set_owner(&user.rights.account);
     let mut connection = Connection {
         stream: BufReader::new(BufWriter::new(stream)),
@@ -94,12 +99,6 @@ pub(super) async fn serve(stream: TcpStream, shared: Arc<Shared>) {
         statements: BTreeMap::new(),
         portals: BTreeMap::new(),
     };
-    if let Some(name) =
-        connection.session.variables.read(|it| it.get("database").map(str::to_owned))
-    {
-        connection.tables().prefer(&name).await;
-    }
-    connection.apply_defaults().await;
     // An I/O error affects only this connection.
     Box::pin(connection.run()).await.ok();
 }
@@ -114,7 +113,7 @@ impl Connection {
         self.ready().await?;
         let mut skips_to_sync = false;
         loop {
-            let kind = self.stream.read_u8().await?;
+            let kind = self.next_kind().await?;
             let done = match (kind, self.read_body().await?) {
                 (b'X', _) => return Ok(()),
                 (b'S', _) => Ok(()),
@@ -152,6 +151,25 @@ impl Connection {
         }
     }
 
+    /// Reads the type of the next message, and ends the session if the client stays idle for longer than it has allowed.
+    async fn next_kind(&mut self) -> io::Result<u8> {
+        let (name, code) = if self.saved_variables.is_empty() {
+            (IDLE_TIMEOUT, "57P05")
+        } else {
+            (TRANSACTION_IDLE_TIMEOUT, "25P03")
+        };
+        let Some(limit) = self.session.variables.read(|it| it.timeout(name)) else {
+            return self.stream.read_u8().await;
+        };
+        if let Ok(kind) = timeout(limit, self.stream.read_u8()).await {
+            return kind;
+        }
+        let failure = Failure::usage(format!("the connection has exceeded {name}"));
+        let failure = failure.with_sqlstate(code);
+        send(&mut self.stream, |out| error_response(out, "FATAL", &failure)).await?;
+        Err(io::ErrorKind::TimedOut.into())
+    }
+
     /// Reads the body of a message. An oversized message is skipped, so that the connection stays usable.
     async fn read_body(&mut self) -> io::Result<Result<Fields, Failure>> {
         let length = body_length(&mut self.stream, SKIPPED_BYTES_MAX).await?;
@@ -184,8 +202,11 @@ impl Connection {
         let current = self.session.variables.read(Clone::clone);
         let previous = self.reported.replace(current.clone());
         let has_changed = previous.as_ref() != Some(&current);
+        if has_changed {
+            self.apply_defaults().await;
+        }
         send(&mut self.stream, |out| {
-            for warning in &warnings {
+            for warning in warnings.iter().filter(|_| current.get(MESSAGE_LEVEL) != Some("error")) {
                 let fields =
                     [(b'S', "WARNING"), (b'V', "WARNING"), (b'C', "01000"), (b'M', warning)];
                 report(out, b'N', fields);

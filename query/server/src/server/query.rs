@@ -9,7 +9,9 @@ use datafusion::common::ScalarValue;
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::Statement as Sql;
 use pyralog_actors::{Actor, Exit};
-use pyralog_tables::{Command, ShortMode, Statement as TableStatement, is_not_short};
+use pyralog_tables::{
+    Command, ShortMode, Statement as TableStatement, is_not_short, without_locks,
+};
 use serde_json::value::RawValue;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
@@ -335,7 +337,8 @@ impl Query {
                     tables.describe(&mut session, statement).await?.schema
                 } else {
                     let mut probe = SchemaProbe::default();
-                    let result = tables.run(&mut session, &statement_of_tables, &mut probe).await;
+                    let unlocked = TableStatement::Sql(without_locks(statement.clone()));
+                    let result = tables.run(&mut session, &unlocked, &mut probe).await;
                     let Some(schema) = probe.0 else { return result.map(drop) };
                     schema
                 };

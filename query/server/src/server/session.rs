@@ -12,7 +12,8 @@ use std::time::Duration;
 use datafusion::arrow::array::timezone::Tz;
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{
-    ContextModifier, DiscardObject, Expr, ObjectName, ObjectType, Reset, Set, Statement as Sql,
+    ContextModifier, DiscardObject, Expr, ObjectName, ObjectType, Reset, Set,
+    SetSessionAuthorizationParamKind, Statement as Sql,
 };
 use datafusion::sql::sqlparser::dialect::PostgreSqlDialect;
 use datafusion::sql::sqlparser::keywords::Keyword;
@@ -32,18 +33,23 @@ use pyralog_engine::session::{Session, Views, Warnings};
 
 const TIME_ZONE: &str = "TimeZone";
 const STATEMENT_TIMEOUT: &str = "statement_timeout";
+pub(super) const IDLE_TIMEOUT: &str = "idle_session_timeout";
+pub(super) const TRANSACTION_IDLE_TIMEOUT: &str = "idle_in_transaction_session_timeout";
+pub(super) const MESSAGE_LEVEL: &str = "client_min_messages";
+pub(super) const LISTS: &str = "pyralog.lists";
 pub(super) const ISOLATION: &str = "transaction_isolation";
 pub(super) const DEFAULT_ISOLATION: &str = "default_transaction_isolation";
 pub(super) const DEFAULT_READ_ONLY: &str = "default_transaction_read_only";
 
-/// The variables that `PostgreSQL` clients receive when they connect and whenever a value changes, with their defaults. `SET` changes
-/// only the first [`CHANGEABLE`]. The version is one that clients know, because some clients reject other servers.
+/// The variables that `PostgreSQL` clients receive when they connect and whenever a value changes, with their defaults. The first
+/// [`CHANGEABLE`] show the value that was set. The version is one that clients know, because some clients reject other servers.
 pub(super) const REPORTED: [(&str, &str); 17] = [
     (TIME_ZONE, "UTC"),
     (STATEMENT_TIMEOUT, "0"),
     ("application_name", ""),
     (DEFAULT_ISOLATION, "serializable"),
     (DEFAULT_READ_ONLY, "off"),
+    ("search_path", "public"),
     (ISOLATION, "serializable"),
     ("server_version", "15.0"),
     ("server_version_num", "150000"),
@@ -53,11 +59,18 @@ pub(super) const REPORTED: [(&str, &str); 17] = [
     ("IntervalStyle", "postgres"),
     ("integer_datetimes", "on"),
     ("standard_conforming_strings", "on"),
-    ("search_path", "public"),
     ("max_identifier_length", "63"),
     ("max_index_keys", "32"),
 ];
 const CHANGEABLE: usize = 6;
+
+/// The other variables that have an effect, with their defaults.
+const UNREPORTED: [(&str, &str); 4] = [
+    (IDLE_TIMEOUT, "0"),
+    (TRANSACTION_IDLE_TIMEOUT, "0"),
+    (MESSAGE_LEVEL, "notice"),
+    (LISTS, "json"),
+];
 
 /// Values by lower-case name. Savepoints share them until they change.
 type Values = Arc<BTreeMap<String, String>>;
@@ -86,7 +99,7 @@ impl Variables {
     /// Sets a variable, or restores its initial value if `value` is `None`.
     ///
     /// # Errors
-    /// Fails without a change if the value is invalid or exceeds a limit.
+    /// Fails without a change if the value is invalid, exceeds a limit, or would not take effect.
     pub(super) fn set(
         &mut self,
         name: &str,
@@ -94,14 +107,8 @@ impl Variables {
         scope: ContextModifier,
     ) -> Result<(), Failure> {
         let (name, known) = (name.to_lowercase(), reported(name));
-        if known.is_some_and(|index| index >= CHANGEABLE) {
-            return Ok(());
-        }
         let initial = self.initial.get(&name).map(String::as_str);
-        let value = value.or(initial).or(default_of(&name)).unwrap_or_default();
-        if SearchSettings::default_of(&name).is_some() {
-            SearchSettings::default().with(&name, value)?;
-        }
+        let (given, value) = (value, value.or(initial).or(default_of(&name)).unwrap_or_default());
         let is_full = self.session.len() + self.local.len() >= VARIABLES_MAX;
         if name.len() + value.len() > VARIABLE_BYTES_MAX || (is_full && self.get(&name).is_none()) {
             let text = format!(
@@ -109,32 +116,49 @@ impl Variables {
             );
             return Err(Failure::usage(text).with_sqlstate("54000"));
         }
-        let checked = match known.map(|index| REPORTED[index].0) {
-            Some(TIME_ZONE) => zone_name(value),
-            Some(STATEMENT_TIMEOUT) => duration(value).map(|_| value.to_owned()),
-            Some(ISOLATION | DEFAULT_ISOLATION) => {
-                let levels =
-                    ["serializable", "repeatable read", "read committed", "read uncommitted"];
-                Some(value.to_lowercase()).filter(|it| levels.contains(&it.as_str()))
+        let one_of =
+            |values: &[&str]| Some(value.to_lowercase()).filter(|it| values.contains(&it.as_str()));
+        let checked = match known.map_or(name.as_str(), |index| REPORTED[index].0) {
+            TIME_ZONE => zone_name(value),
+            STATEMENT_TIMEOUT | IDLE_TIMEOUT | TRANSACTION_IDLE_TIMEOUT => {
+                duration(value).map(|_| value.to_owned())
             }
-            Some(DEFAULT_READ_ONLY) => match value.to_lowercase().as_str() {
+            DEFAULT_ISOLATION => {
+                one_of(&["serializable", "repeatable read", "read committed", "read uncommitted"])
+            }
+            LISTS => one_of(&["json", "array"]),
+            MESSAGE_LEVEL if value.starts_with("debug") => Some(value.to_owned()),
+            MESSAGE_LEVEL => one_of(&["log", "info", "notice", "warning", "error"]),
+            DEFAULT_READ_ONLY => match value.to_lowercase().as_str() {
                 "on" | "true" | "yes" | "1" => Some("on".to_owned()),
                 "off" | "false" | "no" | "0" => Some("off".to_owned()),
                 _ => None,
             },
-            _ => Some(value.to_owned()),
+            "application_name" => Some(value.to_owned()),
+            name if SearchSettings::default_of(name).is_some() => {
+                SearchSettings::default().with(name, value).map(|_| Some(value.to_owned()))?
+            }
+            _ => super::parameters::check(&name, given).map(|()| Some(value.to_owned()))?,
         };
         let value = checked.ok_or_else(|| {
             Failure::usage(format!("invalid value for parameter {name:?}: {value:?}"))
                 .with_sqlstate("22023")
         })?;
+        if known.is_none_or(|index| index < CHANGEABLE) {
+            self.show(&name, &value, scope);
+        }
+        Ok(())
+    }
+
+    /// Stores the value of a variable that is in effect. `name` is in lower case.
+    pub(super) fn show(&mut self, name: &str, value: &str, scope: ContextModifier) {
+        let (name, value) = (name.to_owned(), value.to_owned());
         if scope == ContextModifier::Local {
             Arc::make_mut(&mut self.local).insert(name, value);
         } else {
             Arc::make_mut(&mut self.local).remove(&name);
             Arc::make_mut(&mut self.session).insert(name, value);
         }
-        Ok(())
     }
 
     /// Makes the current values the ones that `RESET` restores.
@@ -168,12 +192,19 @@ impl Variables {
     }
 
     pub(super) fn statement_timeout(&self) -> Option<Duration> {
-        duration(self.get(STATEMENT_TIMEOUT)?).filter(|timeout| !timeout.is_zero())
+        self.timeout(STATEMENT_TIMEOUT)
+    }
+
+    /// Returns the value of a variable that is a time limit, if it has been set. `name` is in lower case.
+    pub(super) fn timeout(&self, name: &str) -> Option<Duration> {
+        let value = self.local.get(name).or_else(|| self.session.get(name))?;
+        duration(value).filter(|timeout| !timeout.is_zero())
     }
 }
 
 fn default_of(name: &str) -> Option<&'static str> {
-    reported(name).map(|index| REPORTED[index].1).or(SearchSettings::default_of(name))
+    let known = REPORTED.iter().chain(&UNREPORTED).find(|it| it.0.eq_ignore_ascii_case(name));
+    known.map(|it| it.1).or(SearchSettings::default_of(name))
 }
 
 /// The session of a connection. Clones share its state.
@@ -233,10 +264,10 @@ impl ConnectionSession {
 
     /// Executes `SET`, `RESET` or `DISCARD`. Returns `false` for other statements.
     ///
-    /// `PostgreSQL` drivers set many variables that have no effect here. Other clients can set only the ones that have an effect.
+    /// `PostgreSQL` clients can also set [parameters](super::parameters) that cannot change a result. Other clients can set only some variables.
     ///
     /// # Errors
-    /// Fails without a change if a value is invalid.
+    /// Fails without a change if a value is invalid, or would not take effect.
     pub(super) async fn execute(&self, statement: &Sql) -> Result<bool, Failure> {
         let reset_all = |variables: &mut Variables| {
             variables.session = Arc::clone(&variables.initial);
@@ -250,7 +281,7 @@ impl ConnectionSession {
             Sql::Set(Set::SingleAssignment { scope, variable, values, .. }) => {
                 (dotted(variable), &values[..], *scope)
             }
-            Sql::Set(_) => return Ok(self.is_postgres),
+            Sql::Set(set) if self.is_postgres => return check_without_effect(set).map(|()| true),
             Sql::Reset(reset) => match &reset.reset {
                 Reset::ConfigurationParameter(name) => (dotted(name), &[][..], None),
                 Reset::ALL => {
@@ -269,9 +300,6 @@ impl ConnectionSession {
             }
             _ => return Ok(false),
         };
-        if name.eq_ignore_ascii_case(ISOLATION) {
-            return Ok(self.is_postgres); // Only `BEGIN` and `SET TRANSACTION` change it.
-        }
         let is_zone = name.eq_ignore_ascii_case(TIME_ZONE);
         let has_effect = is_zone
             || name.eq_ignore_ascii_case(STATEMENT_TIMEOUT)
@@ -358,6 +386,22 @@ impl ConnectionSession {
         }
         *views = session.views_mut().clone();
         Ok(())
+    }
+}
+
+/// Checks that a form of `SET` without a variable asks for what is the case anyway.
+fn check_without_effect(set: &Set) -> Result<(), Failure> {
+    match set {
+        Set::SetNames { charset_name, .. } => {
+            super::parameters::check("client_encoding", Some(&charset_name.value))
+        }
+        Set::SetNamesDefault {} | Set::SetRole { role_name: None, .. } => Ok(()),
+        Set::SetSessionAuthorization(it)
+            if it.kind == SetSessionAuthorizationParamKind::Default =>
+        {
+            Ok(())
+        }
+        _ => Err(Failure::usage(format!("{set} is not supported")).with_sqlstate("0A000")),
     }
 }
 

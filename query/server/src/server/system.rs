@@ -429,7 +429,7 @@ fn session_functions(user: &User, connection: &ConnectionSession) -> [ScalarUDF;
         let is_local = *is_local == ScalarValue::from(true);
         let scope = if is_local { ContextModifier::Local } else { ContextModifier::Session };
         let result = writer.set(&name.to_string(), value.try_as_str().flatten(), scope);
-        result.map_err(|failure| exec_datafusion_err!("{}", failure.message()))?;
+        result.map_err(pyralog_engine::error::external)?;
         Ok(get(&writer, &name.to_string()))
     };
     [

@@ -41,8 +41,8 @@ use tokio::time::sleep;
 use super::logins::Logins;
 use super::{Shared, flock, iceberg};
 use crate::limits::{
-    ACCEPT_PAUSE, BUILDS_WAITING_MAX, CONNECTIONS_MAX, REFRESH_PAUSE, RESTART_DELAY_MAX,
-    RESTART_DELAY_MIN, RESTART_PERIOD, RESTARTS_MAX,
+    ACCEPT_PAUSE, BUILDS_WAITING_MAX, REFRESH_PAUSE, RESTART_DELAY_MAX, RESTART_DELAY_MIN,
+    RESTART_PERIOD, RESTARTS_MAX,
 };
 use crate::output::plain;
 
@@ -116,6 +116,7 @@ pub(super) fn routines(shared: &Arc<Shared>) -> ChildSpec {
 pub(super) fn listener<F>(
     name: &'static str,
     socket: TcpListener,
+    connections_max: usize,
     serve: impl Fn(TcpStream) -> F + Send + Sync + 'static,
 ) -> ChildSpec
 where
@@ -124,16 +125,16 @@ where
     let parts = Arc::new((socket, serve));
     ChildSpec::task(name, move || {
         let parts = Arc::clone(&parts);
-        async move { accept(&parts.0, &parts.1).await }
+        async move { accept(&parts.0, connections_max, &parts.1).await }
     })
 }
 
-/// Serves up to [`CONNECTIONS_MAX`] connections concurrently. Further connections wait in the kernel's backlog.
-async fn accept<F>(socket: &TcpListener, serve: impl Fn(TcpStream) -> F)
+/// Serves up to `connections_max` connections concurrently. Further connections wait in the kernel's backlog.
+async fn accept<F>(socket: &TcpListener, connections_max: usize, serve: impl Fn(TcpStream) -> F)
 where
     F: Future<Output = ()> + Send + 'static,
 {
-    let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+    let permits = Arc::new(Semaphore::new(connections_max));
     loop {
         let permit = Arc::clone(&permits).acquire_owned().await;
         let Ok((stream, _)) = socket.accept().await else {
@@ -213,7 +214,7 @@ mod tests {
     async fn a_panic_closes_only_its_connection() {
         let socket = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = socket.local_addr().unwrap();
-        let root = start([listener("divider", socket, async |mut stream: TcpStream| {
+        let root = start([listener("divider", socket, 2, async |mut stream: TcpStream| {
             while let Ok(divisor) = stream.read_u8().await {
                 stream.write_u8(100 / divisor).await.unwrap();
             }

@@ -527,7 +527,7 @@ fn session_views_grant_no_access() {
     assert_eq!(ann.ask("SELECT current_user").unwrap(), "ann ");
     assert_eq!(ann.ask("SELECT user").unwrap(), "ann ");
     assert_eq!(ann.ask("SELECT user FROM (SELECT 'bob' AS user)").unwrap(), "bob ");
-    ann.ask(&format!("CREATE VIEW mine AS {ORDERS}")).unwrap();
+    ann.ask(&format!("CREATE TEMP VIEW mine AS {ORDERS}")).unwrap();
     assert!(ann.ask("SELECT * FROM mine").unwrap().contains("tea"));
     world.grant(&["read:query"]);
     assert_refused(ann.ask("SELECT * FROM mine"), "42501", "lacks read:log:orders");

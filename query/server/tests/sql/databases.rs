@@ -437,7 +437,7 @@ fn json_rpc_has_transactions() {
         (0, "UPDATE t SET n = 0", json!([[1]])),
         (1, "UPDATE t SET n = n + 1", json!([[1]])),
         (0, "COMMIT", json!("40001")),
-        (0, "CREATE VIEW v AS SELECT n FROM t", json!([])),
+        (0, "CREATE TEMP VIEW v AS SELECT n FROM t", json!([])),
         (0, "SELECT n FROM v", json!([[12]])),
         (1, "BEGIN", json!([])),
         (1, "DELETE FROM t", json!([[1]])),
@@ -464,7 +464,7 @@ fn a_view_never_reads_other_columns_than_it_was_created_on() {
     ] {
         let script = format!(
             "DROP TABLE IF EXISTS t; CREATE TABLE t (a INT, b INT); INSERT INTO t VALUES (1, 2);
-             CREATE VIEW v AS SELECT {query}; CREATE VIEW w AS SELECT * FROM v; {change}; SELECT * FROM w"
+             CREATE TEMP VIEW v AS SELECT {query}; CREATE TEMP VIEW w AS SELECT * FROM v; {change}; SELECT * FROM w"
         );
         match (shop.run(&script), expected) {
             (Ok(output), Some(rows)) => assert!(output.ends_with(rows), "{change}: {output}"),
@@ -472,8 +472,8 @@ fn a_view_never_reads_other_columns_than_it_was_created_on() {
             (result, _) => panic!("{change}: {result:?}"),
         }
     }
-    let script = "CREATE VIEW v AS SELECT * FROM t; CREATE VIEW w AS SELECT * FROM v; ALTER TABLE t ADD c INT;
-                  CREATE OR REPLACE VIEW v AS SELECT a, c FROM t; CREATE OR REPLACE VIEW w AS SELECT * FROM v; SELECT * FROM w";
+    let script = "CREATE TEMP VIEW v AS SELECT * FROM t; CREATE TEMP VIEW w AS SELECT * FROM v; ALTER TABLE t ADD c INT;
+                  CREATE OR REPLACE TEMP VIEW v AS SELECT a, c FROM t; CREATE OR REPLACE TEMP VIEW w AS SELECT * FROM v; SELECT * FROM w";
     shop.check(script, "a,c\n1,\n");
 }
 
@@ -481,9 +481,9 @@ fn a_view_never_reads_other_columns_than_it_was_created_on() {
 fn a_view_cannot_hide_a_table() {
     let shop = Shop::new("CREATE TABLE t (id INT PRIMARY KEY); INSERT INTO t VALUES (1), (2)");
     for script in [
-        "CREATE VIEW t AS SELECT * FROM t WHERE id = 1",
-        "CREATE VIEW t AS SELECT 1 AS id; DELETE FROM t",
-        "CREATE VIEW u AS SELECT * FROM t WHERE id = 1; ALTER TABLE t RENAME TO u; DELETE FROM u",
+        "CREATE TEMP VIEW t AS SELECT * FROM t WHERE id = 1",
+        "CREATE TEMP VIEW t AS SELECT 1 AS id; DELETE FROM t",
+        "CREATE TEMP VIEW u AS SELECT * FROM t WHERE id = 1; ALTER TABLE t RENAME TO u; DELETE FROM u",
     ] {
         assert!(shop.run(script).unwrap_err().contains("a view cannot have the name"), "{script}");
     }

@@ -74,7 +74,7 @@ fn results_have_sql_types_or_compare_as_json() {
     assert_fails(&shop, &format!("SELECT 1 FROM {ages} WHERE name = 'Ada'::text"), "jsonb");
     shop.check("SELECT r->'properties'->>'since' AS s FROM CYPHER(g, 'MATCH ({age: $a})-[r]->() RETURN r', a => 30 + 6)", "s\n2020-02-29\n");
     shop.check("CYPHER g 'MATCH ()-[r]->() RETURN max(r.since.year) + size($l) AS y' USING l => ARRAY[1, 2]", "y\n2022\n");
-    shop.check(&format!("CREATE VIEW v AS SELECT * FROM {ages}; CYPHER g 'CREATE (:Person)'; SELECT count(*) AS n FROM v"), "n\n4\n");
+    shop.check(&format!("CREATE TEMP VIEW v AS SELECT * FROM {ages}; CYPHER g 'CREATE (:Person)'; SELECT count(*) AS n FROM v"), "n\n4\n");
     assert_fails(&shop, "SELECT * FROM CYPHER(g, 'CREATE (n) RETURN n')", "cannot change a graph");
     assert_fails(&shop, "CYPHER g $$ MATCH (n)\n RETURN m $$", "line 2, column 9");
     assert_fails(&shop, "CYPHER h 'RETURN 1'", "there is no graph `h`");
@@ -427,7 +427,7 @@ fn cypher_and_algorithms_read_tables_and_logs() {
         "name\nCy\n",
     );
     shop.check(
-        "CREATE VIEW sizes AS SELECT n, (SELECT count(*) FROM calls) AS m FROM CYPHER(phone, 'MATCH ()-->() RETURN count(*) AS n');
+        "CREATE TEMP VIEW sizes AS SELECT n, (SELECT count(*) FROM calls) AS m FROM CYPHER(phone, 'MATCH ()-->() RETURN count(*) AS n');
          SELECT * FROM sizes; INSERT INTO calls (caller, callee) VALUES (3, 4); SELECT * FROM sizes",
         "n,m\n2,2\ncount\n1\nn,m\n3,3\n",
     );

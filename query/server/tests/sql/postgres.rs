@@ -491,7 +491,7 @@ fn random_parameters_and_settings_never_break_a_connection() {
         let mut value: String = (0..random(7)).map(|_| PIECES[random(PIECES.len())]).collect();
         if round % 50 == 0 {
             let sql =
-                format!("SET TIME ZONE '{0}'; SET a = 1 /* {0} */;\0", value.replace('\0', ""));
+                format!("SET TIME ZONE '{0}'; SET a.b = 1 /* {0} */;\0", value.replace('\0', ""));
             let responses = client.exchange(&[("Q", sql.as_bytes())]);
             assert!(responses.starts_with("CC") || responses == "E22023Z", "{sql}: {responses}");
         } else if round % 10 == 1 {

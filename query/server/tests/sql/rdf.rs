@@ -220,7 +220,7 @@ fn views_and_queries_read_the_current_or_an_earlier_state() {
         run(client, "CREATE RDF STORE r; SPARQL r 'INSERT DATA { <a:s> <a:p> 1 }'").await.unwrap();
         let now = "SELECT t FROM SPARQL(r, 'SELECT (NOW() AS ?t) {}')";
         let time = run(client, now).await.unwrap().remove(0);
-        run(client, &format!("CREATE VIEW v AS {COUNT}")).await.unwrap();
+        run(client, &format!("CREATE TEMP VIEW v AS {COUNT}")).await.unwrap();
         run(client, "CREATE RDF VIEW w ON r AS 'SELECT (MAX(?o) AS ?m) { ?s ?p ?o }'")
             .await
             .unwrap();

@@ -294,7 +294,7 @@ fn views_and_the_time_zone_last_for_a_connection() {
     };
     let noon = "SELECT extract(epoch FROM '1970-01-01 12:00:00'::timestamptz)::int / 3600";
     for (sql, expected) in [
-        ("CREATE VIEW big AS SELECT a FROM access WHERE a > 1", json!([])),
+        ("CREATE TEMP VIEW big AS SELECT a FROM access WHERE a > 1", json!([])),
         ("SELECT * FROM big", json!([[2]])),
         ("SET TIME ZONE 'Asia/Tokyo'", json!([])),
         (noon, json!([[3]])),
@@ -309,9 +309,9 @@ fn views_and_the_time_zone_last_for_a_connection() {
         (run(&mut other, "SELECT * FROM big"), run(&mut other, noon)),
         (json!(-32000), json!([[12]]))
     );
-    let large = format!("CREATE VIEW large AS SELECT '{}' AS x", "x".repeat(600_000));
+    let large = format!("CREATE TEMP VIEW large AS SELECT '{}' AS x", "x".repeat(600_000));
     assert_eq!(run(&mut rpc, &large), json!([]));
-    assert_eq!(run(&mut rpc, "CREATE VIEW larger AS SELECT * FROM large"), json!(-32000));
+    assert_eq!(run(&mut rpc, "CREATE TEMP VIEW larger AS SELECT * FROM large"), json!(-32000));
     let union = |count| vec!["SELECT 1 FROM large"; count].join(" UNION ");
     assert_eq!((run(&mut rpc, &union(2)), run(&mut rpc, &union(7))), (json!([[1]]), json!(-32000)));
     assert_eq!(run(&mut rpc, "DISCARD ALL"), json!([]));

@@ -7,7 +7,7 @@ use tokio::time::Instant;
 
 use super::{Connection, State, View, is_not_short, online};
 use crate::cell::StorageId;
-use crate::error::{Result, fail, is_conflict};
+use crate::error::{Result, is_conflict};
 use crate::expression::Planner;
 use crate::limits::{RETRY_TIME_MAX, SHARED_ATTEMPTS_MAX};
 use crate::writer::check_deferred;
@@ -42,9 +42,7 @@ impl<'a> Attempts<'a> {
     /// Returns the state in which the next attempt runs, or `None` if there is no database.
     pub(super) async fn begin(&mut self) -> Result<Option<View>> {
         let view = self.connection.view(self.state).await?;
-        if self.state.modes().is_read_only {
-            return Err(fail("25006", "the transaction is read-only"));
-        }
+        self.state.check_writable()?;
         // Without the other reference to its changes, the statement need not copy them.
         if let Some(open) = self.state.open.as_mut().filter(|_| view.is_some()) {
             open.has_failed = true;

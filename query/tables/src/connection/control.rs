@@ -176,6 +176,9 @@ impl Connection {
                     .is_implicit = false;
                 state.set_modes(modes).map(|()| "BEGIN")
             }
+            Sql::Set(Set::SetTransaction { snapshot: Some(_), .. }) => {
+                Err(unsupported("SET TRANSACTION SNAPSHOT"))
+            }
             Sql::Set(Set::SetTransaction { modes, session: true, .. }) => {
                 state.defaults = state.defaults.with(modes);
                 Ok("SET")

@@ -54,7 +54,7 @@ impl Connection {
         let state = &mut *self.state.lock().await;
         self.databases.opened(state.database.as_ref()?)?;
         let mut view = self.view_after(state, request.arrival).await.ok()??;
-        view.transaction.isolation = state.read_isolation(false);
+        view.transaction.isolation = state.read_isolation();
         timeout(SMALL_QUERY_TIME_MAX, self.try_cypher(statement, &request, &view))
             .await
             .ok()?

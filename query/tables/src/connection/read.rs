@@ -8,7 +8,7 @@ use datafusion::common::TableReference;
 use datafusion::execution::SessionState;
 use datafusion::logical_expr::ScalarUDF;
 use datafusion::sql::parser::Statement as EngineStatement;
-use datafusion::sql::sqlparser::ast::{Query, Statement as Sql, Visitor};
+use datafusion::sql::sqlparser::ast::{Query, Statement as Sql};
 use pyralog_client::Rights;
 use pyralog_engine::failure::Failure;
 use pyralog_engine::moment::{self, Moment};
@@ -17,9 +17,9 @@ use pyralog_engine::session::{
     Definition, Definitions, Description, Session, Sink, StatementRewrite,
 };
 use pyralog_engine::statement::{KEYSPACE_SCHEMA, lists_tables, visit};
-use pyralog_engine::walk::walk;
 
-use super::{Connection, View};
+use super::locks::is_locking;
+use super::{Connection, Interface, View};
 use crate::array_literal::ArrayLiterals;
 use crate::catalog::{Catalog, Privilege, Table};
 use crate::change::{Clauses, TARGET};
@@ -186,23 +186,6 @@ pub(super) fn query_statement(query: &Query) -> EngineStatement {
     EngineStatement::Statement(Box::new(Sql::Query(Box::new(query.clone()))))
 }
 
-/// Returns whether a query has `FOR UPDATE` or `FOR SHARE`.
-fn is_locking(statement: &EngineStatement) -> bool {
-    struct Locks;
-    impl Visitor for Locks {
-        type Break = ();
-
-        fn pre_visit_query(&mut self, query: &Query) -> std::ops::ControlFlow<()> {
-            if query.locks.is_empty() {
-                std::ops::ControlFlow::Continue(())
-            } else {
-                std::ops::ControlFlow::Break(())
-            }
-        }
-    }
-    matches!(statement, EngineStatement::Statement(sql) if walk(sql, &mut Locks).is_break())
-}
-
 impl Connection {
     /// Selects a database. If it does not exist, the statements that need it fail.
     pub async fn select(&self, database: &str) {
@@ -256,7 +239,11 @@ impl Connection {
         statement: &EngineStatement,
         sink: &mut impl Sink,
     ) -> Result<()> {
-        let attached = self.attach_for_read(session, statement).await?;
+        let locked = match statement {
+            EngineStatement::Statement(sql) => Box::pin(self.before_read(session, sql)).await?,
+            _ => None,
+        };
+        let attached = self.attach_for_read(session, locked.as_ref().unwrap_or(statement)).await?;
         let Err(failure) = session.run(&attached.statement, sink).await else {
             let time_zone = session.time_zone();
             session.views_mut().tie(&attached.definitions, &time_zone);
@@ -280,6 +267,43 @@ impl Connection {
             }
             None => failure,
         })
+    }
+
+    /// Rejects a view that would seem to be stored, and takes the locks of a query. Returns the query that must then run.
+    async fn before_read(
+        &self,
+        session: &mut Session,
+        sql: &Sql,
+    ) -> Result<Option<EngineStatement>> {
+        let (is_locking, state) = (is_locking(sql)?, &mut *self.state.lock().await);
+        match sql {
+            Sql::CreateView(create)
+                if !create.temporary && !create.materialized && state.database.is_some() =>
+            {
+                let read = session.referenced(&query_statement(&create.query))?;
+                let view = self.view(state).await?;
+                let is_log = |it: &TableReference| {
+                    !graph::is_internal_function(it)
+                        && view.as_ref().is_none_or(|view| {
+                            view.transaction.catalog.find(moment::split(it.table()).0).is_none()
+                        })
+                };
+                if self.interface == Interface::Server
+                    || read.is_empty()
+                    || !read.iter().all(is_log)
+                {
+                    return Err(fail("0A000", "a database cannot store a view")
+                        .hint("CREATE TEMP VIEW makes a view that lasts for this connection"));
+                }
+                Ok(None)
+            }
+            Sql::Query(_) if is_locking => {
+                state.check_writable()?;
+                let Some(view) = self.view(state).await? else { return Ok(None) };
+                self.lock_rows(session, sql, &view).await.map(Some)
+            }
+            _ => Ok(None),
+        }
     }
 
     /// Returns a query on tables with the names that its client expects for the result columns.
@@ -317,7 +341,7 @@ impl Connection {
             }
             return attached.finish(session, references, (&Catalog::default(), false)).await;
         };
-        view.transaction.isolation = state.read_isolation(is_locking(statement));
+        view.transaction.isolation = state.read_isolation();
         let is_table = |it: &TableReference| {
             it.schema().is_none_or(has_tables)
                 && view.transaction.catalog.find(moment::split(it.table()).0).is_some()
@@ -442,14 +466,13 @@ impl View {
     ) -> Result<Option<(Transaction, Arc<Table>)>> {
         let (snapshot, current) = (&self.transaction.snapshot, self.transaction.catalog.find(name));
         let history = self.database.history().await?;
-        let oldest_us = u64::try_from(self.database.storage.follower.client.now().get())
-            .unwrap_or(0)
-            .saturating_sub(history.as_micros().try_into().unwrap_or(u64::MAX));
+        let now_us = u64::try_from(self.database.storage.follower.client.now().get()).unwrap_or(0);
+        let oldest_us = now_us.saturating_sub(history.as_micros().try_into().unwrap_or(u64::MAX));
         let offset = match moment {
             Moment::Time(time_us) => u64::try_from(*time_us)
                 .ok()
                 .filter(|it| *it >= oldest_us)
-                .map(|it| snapshot.offset_at(it))
+                .map(|it| snapshot.offset_as_of(it, now_us))
                 .transpose()?
                 .flatten(),
             Moment::Offsets(offsets)

@@ -161,6 +161,7 @@ impl Connection {
 impl PointPlan {
     fn privileges(&self) -> &'static [Privilege] {
         match self {
+            Self::Select(it) if it.lock.is_some() => &[Privilege::Select, Privilege::Update],
             Self::Select(_) | Self::Nearest(_) => &[Privilege::Select],
             Self::Change(change) => change.privileges(),
         }
@@ -203,22 +204,24 @@ impl PointCall<'_> {
         let select = match &*plan {
             PointPlan::Select(select) => select,
             PointPlan::Nearest(it) => {
-                let rows = it.run((view, state.read_isolation(false)), &table, request, inputs);
+                let rows = it.run((view, state.read_isolation()), &table, request, inputs);
                 return Ok(rows.map(|rows| Outcome::table("SELECT", rows)));
             }
             PointPlan::Change(_) => return Ok(None),
         };
         let lookup = select.lookup.bind(&table, &self.planner, inputs)?;
-        let Some(mut rows) = lookup.rows(
-            &view.transaction,
-            &table,
-            state.read_isolation(select.is_locking),
-            inputs,
-        )?
+        let Some(mut rows) =
+            lookup.rows(&view.transaction, &table, state.read_isolation(), inputs)?
         else {
             return Ok(None);
         };
         rows.truncate(select.limit);
+        if let Some(mode) = select.lock {
+            state.check_writable()?;
+            for row in &rows {
+                view.transaction.lock(&table.primary().key(row, &table), mode)?;
+            }
+        }
         Ok(Some(Outcome::table("SELECT", select.projection.evaluate(inputs.on(&rows))?)))
     }
 

@@ -15,6 +15,7 @@ use pyralog_engine::session::{Session, Sink};
 use tokio::time::timeout;
 
 use super::attempts::Attempts;
+use super::locks::is_locking;
 use super::read::query_statement;
 use super::{Connection, Interface, State, View};
 use crate::catalog::{Fill, Model, Privilege, Table};
@@ -30,7 +31,7 @@ use crate::feed::{self, create_feed_log};
 use crate::graph::call::statement_arguments;
 use crate::provider::TableScan;
 use crate::search::SearchFiles;
-use crate::statement::{Command, changed_tables};
+use crate::statement::{Command, Statement, changed_tables};
 use crate::temporary::separate_drops;
 use crate::writer::Writer;
 
@@ -153,10 +154,8 @@ impl Connection {
             && (create.temporary || state.database.is_none())
         {
             if !create.temporary {
-                session.warn(format!(
-                    "`{}` is a temporary table, because no database is selected: see --database",
-                    create.name
-                ));
+                return Err(fail("3D000", format!("no database is selected to store `{}`", create.name))
+                    .hint("select one with --database NAME, or write CREATE TEMP TABLE for a table that ends with this command"));
             }
             return Ok(Some(Outside::Engine(Box::new(Sql::CreateTable(CreateTable {
                 temporary: false,
@@ -271,6 +270,12 @@ impl Connection {
     ) -> Result<Outcome> {
         let database = Arc::clone(&view.database);
         crate::names::check_views(sql, session.views_mut(), &view.transaction.catalog)?;
+        let locked = if is_locking(sql)? {
+            Some(Statement::Sql(Box::pin(self.lock_rows(session, sql, view)).await?))
+        } else {
+            None
+        };
+        let sql = locked.as_ref().and_then(Statement::standard).unwrap_or(sql);
         match sql {
             _ if let Some(arguments) = statement_arguments(sql) => {
                 Box::pin(self.change_graph(session, arguments, view)).await

@@ -78,7 +78,10 @@ pub(super) fn ingest(
                 if current.replace(id) != Some(id) {
                     undo.flush()?;
                     (highest, is_above) = (version.key_bound(id)?, false);
-                    let is_empty = highest.len() == StorageId::BYTES;
+                    if id == StorageId::SHARED_LOCKS {
+                        highest = id.range().end.into(); // A deleted key needs its own undo entry.
+                    }
+                    let is_empty = *highest == *id.key();
                     let slot = cell::cells(value).position(|it| *it == key[StorageId::BYTES..]);
                     key_columns.extend(slot.filter(|_| is_empty).map(|slot| KeyColumn {
                         id,

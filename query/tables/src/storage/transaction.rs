@@ -3,10 +3,11 @@
 //! A serializable transaction commits only if nothing that it has read or written has changed since its snapshot. It then
 //! behaves as if it had run entirely at its commit. With snapshot isolation, only its writes and its constraint checks count.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use pyralog_engine::bridge::SharedCell;
+use datafusion::sql::sqlparser::ast::LockType;
+use pyralog_engine::bridge::{SharedCell, check_time_limit};
 
 use super::read_set::ReadSet;
 use super::store::{Snapshot, Undo};
@@ -14,7 +15,8 @@ use super::write_set::WriteSet;
 use crate::catalog::{Catalog, ConstraintModes, Reference};
 use crate::cell::{self, Bytes, KeyRange, StorageId};
 use crate::ddl::backfill::Backfill;
-use crate::error::{Result, conflict};
+use crate::error::{Result, conflict, too_large};
+use crate::limits::LOCKED_ROWS_MAX;
 use crate::module::TriggerQueue;
 
 /// Keys with their values.
@@ -31,7 +33,7 @@ pub enum Isolation {
 }
 
 /// A transaction. A clone has its own changes, so it serves as a savepoint or as the frozen view of a statement. All clones
-/// add to the same set of reads.
+/// add to the same reads and locks.
 #[derive(Clone)]
 pub(crate) struct Transaction {
     pub(crate) snapshot: Arc<Snapshot>,
@@ -50,6 +52,8 @@ pub(crate) struct Transaction {
     pub(crate) last_values: crate::sequence::LastValues,
     pub(super) writes: WriteSet,
     reads: SharedCell<ReadSet>,
+    /// The strongest mode in which each row is locked.
+    locks: SharedCell<BTreeMap<Bytes, LockType>>,
     events: u64,
 }
 
@@ -69,6 +73,7 @@ impl Transaction {
             last_values: SharedCell::default(),
             writes,
             reads,
+            locks: SharedCell::default(),
             events: 0,
         }
     }
@@ -136,8 +141,34 @@ impl Transaction {
         self.reads.change(|reads| reads.add_range(range));
     }
 
+    /// Makes this transaction conflict with every other that changes or locks a row, unless both only share it.
+    pub(crate) fn lock(&self, key: &[u8], mode: LockType) -> Result<()> {
+        if self.locks.read(BTreeMap::len) >= LOCKED_ROWS_MAX {
+            return Err(too_large(format!("a transaction can lock {LOCKED_ROWS_MAX} rows")));
+        }
+        self.guard_key(key);
+        self.locks.change(|locks| {
+            let held = locks.entry(key.into()).or_insert(mode);
+            *held = mode.max(*held);
+        });
+        Ok(())
+    }
+
+    /// Turns the locks into changes, by which the transactions of all processes notice them. A row keeps its value.
+    pub(super) fn write_locks(&mut self) -> Result<()> {
+        for (key, mode) in self.locks.read(Clone::clone) {
+            if mode == LockType::Share {
+                self.delete(&[&StorageId::SHARED_LOCKS.key()[..], &key].concat())?;
+            } else if let Some(row) = self.peek(&key)? {
+                self.put(&key, row)?;
+            }
+        }
+        Ok(())
+    }
+
     /// Sets a key to a value that is not empty.
     pub(crate) fn put(&mut self, key: &[u8], value: Bytes) -> Result<()> {
+        check_time_limit()?;
         self.writes.put(key.into(), value, &self.snapshot.version.tree)
     }
 
@@ -152,7 +183,7 @@ impl Transaction {
     }
 
     pub(crate) fn has_changes(&self) -> bool {
-        !self.writes.ids.is_empty()
+        !self.writes.ids.is_empty() || !self.locks.read(BTreeMap::is_empty)
     }
 
     pub(crate) fn has_changed(&self, id: StorageId) -> bool {
@@ -218,6 +249,7 @@ impl Transaction {
         }
         let mut ids: BTreeSet<_> =
             self.reads.read(|reads| reads.ids().chain(self.writes.ids.clone()).collect());
+        ids.insert(StorageId::SHARED_LOCKS);
         if Arc::ptr_eq(&latest.catalog, &self.snapshot.catalog) {
             ids.remove(&StorageId::CATALOG);
         }
@@ -235,6 +267,9 @@ impl Transaction {
         still_exists: impl FnOnce() -> Result<bool>,
     ) -> Result<()> {
         let id = StorageId::of(key).unwrap_or_default();
+        if id == StorageId::SHARED_LOCKS {
+            return self.writes.get(&key[StorageId::BYTES..])?.map_or(Ok(()), |_| Err(conflict()));
+        }
         let (has_read, requires) =
             self.reads.read(|it| (it.has_read(id, key), it.requires(id, key)));
         let has_written = self.has_changed(id) && self.writes.get(key)?.is_some();

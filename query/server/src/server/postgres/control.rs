@@ -35,7 +35,11 @@ impl Connection {
     fn show_modes(&self, modes: &[TransactionMode], is_session: bool) -> Result<(), Failure> {
         modes.iter().try_for_each(|mode| match (mode, is_session) {
             (TransactionMode::IsolationLevel(level), false) => {
-                self.session.set(ISOLATION, Some(&level.to_string()), ContextModifier::Local)
+                let level = level.to_string().to_lowercase();
+                self.session
+                    .variables
+                    .change(|it| it.show(ISOLATION, &level, ContextModifier::Local));
+                Ok(())
             }
             (TransactionMode::IsolationLevel(level), true) => {
                 let level = level.to_string();

@@ -445,7 +445,7 @@ impl Connection {
             time_zone: variables.time_zone(),
             leading: stated.iter().map_while(Clone::clone).collect(),
             trailing: stated.iter().rev().map_while(Clone::clone).collect(),
-            are_lists_arrays: variables.get("pyralog.lists") == Some("array"),
+            are_lists_arrays: variables.get(crate::server::session::LISTS) == Some("array"),
             tag: String::new(),
         })
     }

@@ -11,16 +11,17 @@ use pyralog_client::{ErrorCode, ErrorReply};
 use pyralog_http::tls::{Peer, Stream};
 use tokio::io::AsyncReadExt as _;
 use tokio::net::TcpStream;
+use tokio::sync::{Semaphore, SemaphorePermit};
 
 use super::fields::Fields;
 use super::{Stop, body, error_response, send};
-use crate::limits::STARTUP_BYTES_MAX;
+use crate::limits::{CONNECTIONS_MAX, STARTING_CONNECTIONS_MAX, STARTUP_BYTES_MAX};
 use crate::output::postgres::message;
 use crate::server::Shared;
 use crate::server::logins::Credentials;
 use crate::server::session::{ConnectionSession, Variables};
 use crate::server::user::{User, is_local};
-use pyralog_engine::failure::Failure;
+use pyralog_engine::failure::{Failure, Status};
 
 const VERSION: u32 = 3 << 16;
 /// The request code of `CancelRequest`.
@@ -32,13 +33,41 @@ const CLEARTEXT: u32 = 3;
 /// The codes of `AuthenticationSASL`, `AuthenticationSASLContinue` and `AuthenticationSASLFinal`.
 const SASL: [u32; 3] = [10, 11, 12];
 
+/// The room for the connections of a listener.
+pub(in crate::server) struct Capacity {
+    /// A client gets this far even if all sessions are in use, so that it can cancel a query, or receive its error over TLS.
+    starting: Semaphore,
+    sessions: Semaphore,
+}
+
+impl Capacity {
+    pub(in crate::server) fn new() -> Arc<Self> {
+        let starting = Semaphore::new(STARTING_CONNECTIONS_MAX);
+        Arc::new(Self { starting, sessions: Semaphore::new(CONNECTIONS_MAX) })
+    }
+}
+
+async fn reject<T>(stream: &mut impl Stream, failure: &Failure) -> io::Result<Option<T>> {
+    send(stream, |out| error_response(out, "FATAL", failure)).await.map(|()| None)
+}
+
+fn too_many_clients() -> Failure {
+    let text = format!("too many clients: this server accepts {CONNECTIONS_MAX} connections");
+    Failure::new(Status::Unavailable, text).with_sqlstate("53300")
+}
+
 /// Authenticates a client and applies its start-up parameters to `session`. Returns `None` for a rejected client or a cancel request.
-pub(super) async fn greet(
-    stream: TcpStream,
+pub(super) async fn greet<'a>(
+    mut stream: TcpStream,
     shared: &Arc<Shared>,
     session: &ConnectionSession,
-) -> io::Result<Option<(Box<dyn Stream>, User)>> {
+    capacity: &'a Capacity,
+) -> io::Result<Option<(Box<dyn Stream>, User, SemaphorePermit<'a>)>> {
+    let Ok(starting) = capacity.starting.try_acquire() else {
+        return reject(&mut stream, &too_many_clients()).await;
+    };
     let (mut stream, peer, mut fields) = encrypt(stream, &shared.certificates).await?;
+    drop(starting);
     match fields.long() {
         Ok(CANCEL) => {
             if let (Ok(process), Ok(secret)) = (fields.long(), fields.long()) {
@@ -57,13 +86,22 @@ pub(super) async fn greet(
     let parameters: Vec<_> =
         std::iter::from_fn(|| Some((fields.text().ok()?, fields.text().ok()?))).collect();
     let name = parameters.iter().find(|(name, _)| name == "user").map_or("", |(_, name)| name);
-    let admitted = authenticate(&mut stream, shared, &peer, name).await;
-    match admitted.and_then(|user| Ok(configure(session, &parameters).map(|()| user)?)) {
-        Ok(user) => Ok(Some((stream, user))),
-        Err(Stop::Disconnected(error)) => Err(error),
-        Err(Stop::Failed(failure)) => {
-            send(&mut stream, |out| error_response(out, "FATAL", &failure)).await.map(|()| None)
+    let Ok(permit) = capacity.sessions.try_acquire() else {
+        return reject(&mut stream, &too_many_clients()).await;
+    };
+    let admitted = async {
+        let user = authenticate(&mut stream, shared, &peer, name).await?;
+        configure(session, &parameters)?;
+        if let Some((_, name)) = parameters.iter().find(|it| it.0 == "database" && !it.1.is_empty())
+        {
+            session.tables(shared).select_existing(name).await?;
         }
+        Ok(user)
+    };
+    match admitted.await {
+        Ok(user) => Ok(Some((stream, user, permit))),
+        Err(Stop::Disconnected(error)) => Err(error),
+        Err(Stop::Failed(failure)) => reject(&mut stream, &failure).await,
     }
 }
 
@@ -139,15 +177,27 @@ async fn send_authentication(stream: &mut impl Stream, code: u32, data: &[u8]) -
 /// Sets the variables of the start-up message, including those in `options=-c NAME=VALUE`.
 fn configure(session: &ConnectionSession, parameters: &[(String, String)]) -> Result<(), Failure> {
     for (name, value) in parameters {
-        if name != "options" {
-            session.set(name, Some(value), ContextModifier::Session)?;
-            continue;
-        }
-        for (name, value) in value.split_whitespace().filter_map(|word| word.split_once('=')) {
-            let name = name.trim_start_matches("-c").trim_start_matches("--");
-            session.set(name, Some(value), ContextModifier::Session)?;
+        match name.as_str() {
+            "database" => {}
+            "user" => session.variables.change(|it| it.show(name, value, ContextModifier::Session)),
+            "options" => set_options(session, value)?,
+            _ => session.set(name, Some(value), ContextModifier::Session)?,
         }
     }
     session.variables.change(Variables::keep_as_initial);
+    Ok(())
+}
+
+/// Applies options of the forms `-c NAME=VALUE` and `--NAME=VALUE`. A backslash escapes a space.
+fn set_options(session: &ConnectionSession, options: &str) -> Result<(), Failure> {
+    // A text of the protocol cannot contain a zero byte.
+    for word in options.replace("\\ ", "\0").split_whitespace().filter(|it| *it != "-c") {
+        let word = word.replace('\0', " ");
+        let setting = word.strip_prefix("--").or(word.strip_prefix("-c")).unwrap_or(&word);
+        let (name, value) = setting
+            .split_once('=')
+            .ok_or_else(|| Failure::usage(format!("the option {word:?} is not supported")))?;
+        session.set(&name.replace('-', "_"), Some(value), ContextModifier::Session)?;
+    }
     Ok(())
 }
