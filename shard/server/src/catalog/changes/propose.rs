@@ -280,11 +280,30 @@ fn alter_command(shard: &Shard, name: &str, changes: &LogChanges) -> Result<Comm
     let altered = entry.config.changed(changes);
     let config =
         altered.map_err(|error| ErrorReply::new(ErrorCode::InvalidConfig, error.to_string()))?;
+    require_intact_database(&entry, &config)?;
     require_memory(shard, &config, Some(&entry.config))?;
     if !entry.config.is_tiered {
         require_store(shard, &config)?;
     }
     Ok(Command::Alter { id: entry.id, config })
+}
+
+/// Rejects a new retention limit on the log of a database, because it would delete the rows that have not changed lately.
+/// Compaction must stay on, because it is what marks the log as one that only commits may change.
+fn require_intact_database(entry: &LogEntry, config: &LogConfig) -> Result<(), ErrorReply> {
+    let LogEntry { name, config: before, .. } = entry;
+    let is_database = name.starts_with(DATABASE_LOG_PREFIX) && before.compaction.is_on;
+    let is_new_limit = |old: u64, new: u64| new != 0 && new != old;
+    let loses_rows = !config.compaction.is_on
+        || is_new_limit(before.retention.age_ms, config.retention.age_ms)
+        || is_new_limit(before.retention.bytes, config.retention.bytes);
+    if is_database && loses_rows {
+        let text = format!(
+            "{name} is the log of a database, so it needs compaction and can have no retention limit"
+        );
+        return Err(ErrorReply::new(ErrorCode::InvalidConfig, text));
+    }
+    Ok(())
 }
 
 fn add_command(shard: &Shard, add: &AddPartitions) -> Result<Command, ErrorReply> {

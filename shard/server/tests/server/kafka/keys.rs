@@ -97,6 +97,26 @@ fn only_kafka_clients_add_partitions_to_a_compacted_topic() {
     server.shutdown().unwrap();
 }
 
+#[test]
+fn the_log_of_a_database_keeps_compaction_and_takes_no_retention_limit() {
+    let folder = tempfile::tempdir().unwrap();
+    let (server, client) = serve_durably(folder.path());
+    client.create_log("_db.shop", compacted(1)).unwrap();
+    client.create_log("state", compacted(1)).unwrap();
+    for changes in [
+        LogChanges { retention_ms: Some(86_400_000), ..LogChanges::default() },
+        LogChanges { retention_bytes: Some(1 << 32), ..LogChanges::default() },
+        LogChanges { compaction: Some(false), ..LogChanges::default() },
+    ] {
+        let error = client.alter_log("_db.shop", changes).unwrap_err();
+        assert!(error.to_string().contains("is the log of a database"), "{error}");
+        client.alter_log("state", changes).unwrap();
+    }
+    let history = LogChanges { compaction_lag_ms: Some(60_000), ..LogChanges::default() };
+    client.alter_log("_db.shop", history).unwrap();
+    server.shutdown().unwrap();
+}
+
 fn contains(path: &Path, secret: &[u8]) -> bool {
     match std::fs::read_dir(path) {
         Ok(entries) => entries.flatten().any(|entry| contains(&entry.path(), secret)),
