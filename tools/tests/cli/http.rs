@@ -151,6 +151,20 @@ fn lines_are_stored_as_produce_stores_them() {
 }
 
 #[test]
+fn a_keyed_log_takes_no_line_that_lacks_the_key_field() {
+    let served = RunningTestServer::fresh();
+    for (log, flag) in [("compacted", "--compact=on"), ("indexed", "--key-index")] {
+        served.run(&["log", "create", log, "-p", "1", flag]).text();
+        let path = format!("/logs/{log}/records?key=id");
+        let rejected = post(&served, &path, b"{\"di\":1}\n{\"id\":2}\n");
+        assert_eq!(rejected.status, 400, "{}", rejected.body);
+        assert!(rejected.body.contains("line 1: the record has no key"), "{}", rejected.body);
+        assert_eq!(post(&served, &path, b"\n{\"id\":3}\n").status, 200);
+        assert_eq!(served.run(&["consume", log, "--template", "{key};"]).text(), "3;");
+    }
+}
+
+#[test]
 fn short_lines_with_keys_make_batches_that_the_log_takes() {
     let served = RunningTestServer::fresh();
     served.run(&["log", "create", "a", "-p", "1"]).text();

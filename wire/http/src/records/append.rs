@@ -396,7 +396,16 @@ impl<'r> Upload<'r> {
             return Err(self.bad_line("not UTF-8"));
         }
         let record = json_line::record(line, self.key_field.as_ref());
-        record.map_err(|error| self.bad_line(&error.to_string()))
+        let record = record.map_err(|error| self.bad_line(&error.to_string()))?;
+        if let Some(path) = &self.key_field
+            && (self.log.config.compaction.is_on || self.log.config.key_index)
+            && record.as_ref().is_some_and(|it| it.key.is_none())
+        {
+            return Err(self.bad_line(&format!(
+                "the record has no key in the field {path}, and the log is compacted or has a key index"
+            )));
+        }
+        Ok(record)
     }
 
     /// Returns the producer session of each buffered batch by partition, if the request has an idempotency key.
