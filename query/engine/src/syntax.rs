@@ -130,7 +130,7 @@ fn select_into_as_create(statement: &mut Sql) {
     }
 }
 
-/// Rewrites `CREATE RDF VIEW name ON store AS 'query'` to an ordinary view over `SPARQL(store, 'query')`, and `DROP RDF VIEW` to
+/// Rewrites `CREATE RDF VIEW name ON store AS 'query'` to a temporary view over `SPARQL(store, 'query')`, and `DROP RDF VIEW` to
 /// `DROP VIEW`.
 fn expand_rdf_views(mut tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
     let is_start = |it: &[TokenWithSpan]| {
@@ -139,7 +139,11 @@ fn expand_rdf_views(mut tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
             && it[1].to_string().eq_ignore_ascii_case("rdf")
     };
     while let Some(start) = tokens.windows(3).position(is_start) {
-        tokens.remove(start + 1);
+        if keyword(&tokens[start]) == Keyword::DROP {
+            tokens.remove(start + 1);
+        } else {
+            tokens[start + 1] = TokenWithSpan::wrap(Token::make_keyword("TEMP"));
+        }
         let ends_name =
             |it: &TokenWithSpan| keyword(it) == Keyword::ON || it.token == Token::SemiColon;
         let on = tokens[start..].iter().position(ends_name).map_or(tokens.len(), |it| start + it);
