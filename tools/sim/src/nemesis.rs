@@ -228,16 +228,7 @@ impl Nemesis {
             Fault::DeathInStep => self.schedule_step_crash(server),
             Fault::PowerLossAfterMessage => server.die_after_messages(self.rng.below(60)),
             Fault::Restart | Fault::OtherShards => server.stop(),
-            Fault::Wipe => {
-                // In a cluster, wipe at most one node, because replacing a lost node takes time. Do not wipe early in a
-                // run, when the other nodes may not have discovered each other yet.
-                let is_node = self.scenario.world == Topology::Cluster;
-                let is_young = now < Duration::from_secs(1);
-                if self.rng.below(3) == 0 && !(is_node && (self.has_lost || is_young)) {
-                    self.has_lost = true;
-                    server.wipe();
-                }
-            }
+            Fault::Wipe => self.wipe(now, server),
             Fault::Pause => {
                 let pause = self.random_duration(3_000);
                 self.sim.pause(server.id(), pause);
@@ -292,6 +283,17 @@ impl Nemesis {
                 self.inject_rare_fault(now, fault, server);
             }
             _ => unreachable!("{fault} occurs on its own and is not injected by the nemesis"),
+        }
+    }
+
+    /// In a cluster, wipes at most one node, because replacing a lost node takes time. Does not wipe early in a run, when
+    /// the other nodes may not have discovered each other yet.
+    fn wipe(&mut self, now: Duration, server: &mut Server) {
+        let is_node = self.scenario.world == Topology::Cluster;
+        let is_young = now < Duration::from_secs(1);
+        if self.rng.below(3) == 0 && !(is_node && (self.has_lost || is_young)) {
+            self.has_lost = true;
+            server.wipe();
         }
     }
 

@@ -167,9 +167,7 @@ pub(crate) async fn produce(
                         Err(refused)
                     }
                 };
-                if !expects_response {
-                    log_failure(&broker, appended.as_ref().err());
-                }
+                log_failure(&broker, appended.as_ref().err().filter(|_| !expects_response));
                 let mut answer = partition_response(index, appended, rules.append_time_ms);
                 answer.error_code =
                     broker.partition_code(answer.error_code, topic.topic_id, head.version >= 4);

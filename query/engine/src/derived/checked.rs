@@ -200,9 +200,9 @@ mod tests {
             part.commit(&path).unwrap();
             let read = || CheckedFile::open(&path)?.read(7..u64::MAX);
             assert_eq!(read().unwrap(), content[7..]);
-            let mut changed = content.clone();
-            change(&mut changed);
-            fs::write(&path, changed).unwrap();
+            let mut corrupt = content.clone();
+            change(&mut corrupt);
+            fs::write(&path, corrupt).unwrap();
             assert_eq!(read().unwrap_err().kind(), io::ErrorKind::InvalidData);
             assert_eq!(folder.path().read_dir().unwrap().count(), 0);
         }

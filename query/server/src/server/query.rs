@@ -330,14 +330,13 @@ impl Query {
             (Output::Result(format), _) => (format, Forms::default()),
             (Output::Rows(forms), _) => (Format::Postgres, forms),
             (Output::Columns(forms), Some(statement)) => {
-                let statement_of_tables = TableStatement::Sql(statement.clone());
+                let unlocked = TableStatement::Sql(without_locks(statement.clone()));
                 let schema = if self.system.is_some() {
                     session.result_schema(statement).await?
-                } else if statement_of_tables.is_write() {
+                } else if unlocked.is_write() {
                     tables.describe(&mut session, statement).await?.schema
                 } else {
                     let mut probe = SchemaProbe::default();
-                    let unlocked = TableStatement::Sql(without_locks(statement.clone()));
                     let result = tables.run(&mut session, &unlocked, &mut probe).await;
                     let Some(schema) = probe.0 else { return result.map(drop) };
                     schema

@@ -40,8 +40,7 @@ fn start(shop: &Shop, name: &str) -> Program {
 #[test]
 fn a_transform_refuses_to_copy_encrypted_records_to_a_plain_dead_letter_log() {
     let data = tempfile::tempdir().unwrap();
-    let served = Served::start_encrypting(data.path(), "secret");
-    let shop = Shop::on(served, data);
+    let shop = Shop::on(Served::start_encrypting(data.path(), "secret"), data);
     shop.served.fill("out", 1, []);
     shop.served.fill("plain", 1, []);
     shop.run(

@@ -117,6 +117,7 @@ fn the_log_of_a_database_keeps_compaction_and_takes_no_retention_limit() {
     server.shutdown().unwrap();
 }
 
+#[expect(clippy::disallowed_methods, reason = "the test reads the files of a real server")]
 fn contains(path: &Path, secret: &[u8]) -> bool {
     match std::fs::read_dir(path) {
         Ok(entries) => entries.flatten().any(|entry| contains(&entry.path(), secret)),
@@ -130,6 +131,7 @@ fn contains(path: &Path, secret: &[u8]) -> bool {
 }
 
 #[test]
+#[expect(clippy::disallowed_methods, reason = "a test waits for a real server")]
 fn the_maximum_compaction_lag_erases_an_overwritten_value_from_the_disk() {
     let folder = tempfile::tempdir().unwrap();
     let (server, client) = serve_durably(folder.path());
