@@ -30,6 +30,9 @@ impl LogProperty {
     /// The name of the property that sets the share of new bytes, from 0 to 1, at which a compaction run starts.
     pub const DIRTY_RATIO: &str = "min.cleanable.dirty.ratio";
 
+    /// The name of the property that sets the smallest write quorum, as far as the log has that many replicas.
+    pub const QUORUM_MIN: &str = "min.insync.replicas";
+
     /// The name of the property that names the log's [`KeyPartitioner`]. It is fixed at creation.
     pub const PARTITIONER: &str = "pyralog.partitioner";
 

@@ -12,6 +12,7 @@ use pyralog_replication::members::{Command, LogPlacement, RemoveNodeError};
 use pyralog_replication::placement::{internal_replicas, shrink_internal};
 use pyralog_runtime::time;
 use pyralog_wire::LogStorage;
+use pyralog_wire::message::LogProperty;
 use pyralog_wire::name::{is_internal, is_of_stripes};
 
 use super::Cluster;
@@ -60,6 +61,7 @@ impl Cluster {
         }
         // A log without a placement is stored only on the first node.
         let can_be_copied = members.first().is_some_and(|first| !unavailable.contains(&first));
+        let catalog = self.shard.catalog.borrow();
         let grow = |entry: &LogEntry| {
             let replicas = if is_internal(&entry.name) {
                 internal_replicas(available.max(3))
@@ -74,12 +76,14 @@ impl Cluster {
             if present >= replicas || present == 1 && !can_be_copied {
                 return None;
             }
-            let (log, counts) = (entry.id, (replicas, 0));
+            let wanted = catalog.property(entry.id, LogProperty::QUORUM_MIN);
+            let raised =
+                wanted.and_then(|it| it.parse::<u32>().ok()).filter(|it| *it > replicas / 2);
+            let (log, counts) = (entry.id, (replicas, raised.map_or(0, |it| it.min(replicas))));
             let place = self.choose_placement(Some(log), entry.config.partitions, counts).ok()?;
             let stripes = self.set_stripes(log, counts).ok()?;
             Some([Command::SetPlacement { log, place }].into_iter().chain(stripes))
         };
-        let catalog = self.shard.catalog.borrow();
         let logs =
             catalog.iter().filter(|it| !is_of_stripes(&it.name) && can_have_replicas(&it.config));
         let changes = logs.filter_map(grow).take(LOGS_PER_CHANGE).flatten();

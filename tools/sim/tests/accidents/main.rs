@@ -137,6 +137,7 @@ fn a_log_follows_the_size_of_the_cluster_unless_a_user_has_chosen_its_replicas()
     let mut cluster = Cluster::start(1, 1);
     let created = cluster.run_client(0, async |client| {
         client.create_log("default", log(2)).await?;
+        client.set_log_property("default", "min.insync.replicas", Some("3")).await?;
         client.create_space(space("space")).await?;
         client.create_log("chosen", log(1)).await?;
         client.set_replicas("chosen", 1, 0).await
@@ -147,6 +148,7 @@ fn a_log_follows_the_size_of_the_cluster_unless_a_user_has_chosen_its_replicas()
     cluster.grow_to(4);
     let replicas = |log| cluster.partitions(1, log)[0].replicas.len();
     assert_eq!(["default", "space", "later", "chosen"].map(replicas), [3, 3, 3, 1]);
+    assert_eq!(["default", "later"].map(|log| cluster.partitions(1, log)[0].quorum), [3, 2]);
 }
 
 #[test]
