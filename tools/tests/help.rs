@@ -6,7 +6,7 @@ use std::fmt::Write;
 use std::path::Path;
 use std::process::Command;
 
-const COMMANDS: [&str; 124] = [
+const COMMANDS: [&str; 125] = [
     "",
     "serve",
     "log",
@@ -70,6 +70,7 @@ const COMMANDS: [&str; 124] = [
     "partition describe",
     "partition transfer",
     "partition move",
+    "partition recover",
     "cluster",
     "cluster init",
     "cluster join",

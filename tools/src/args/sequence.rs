@@ -227,7 +227,7 @@ pub(crate) struct CounterRaiseArgs {
     /// Name of the counter
     pub(crate) name: String,
     /// The counter will issue only numbers greater than this value
-    #[arg(value_parser = clap::value_parser!(u64).range(1..=COUNTER_VALUE_MAX))]
+    #[arg(value_parser = clap::value_parser!(u64).range(..=COUNTER_VALUE_MAX))]
     pub(crate) value: u64,
     /// Options for connecting to a server.
     #[command(flatten)]
