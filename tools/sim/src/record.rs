@@ -119,10 +119,16 @@ impl GeneratedRecord {
         }
         // Skew the distribution so that some keys change often and others rarely.
         let number = rng.u16(0..keys).min(rng.u16(0..keys));
-        let key = Key { number, is_tombstone: rng.u32(0..5) == 0 };
-        let len = if key.is_tombstone { VALUE_BYTES_MIN } else { draw_len(lengths, rng) };
+        let is_tombstone = rng.u32(0..5) == 0;
+        Self::keyed(id, number, (!is_tombstone).then(|| draw_len(lengths, rng)))
+    }
+
+    /// Returns a record with the key `number`. Without the length of a value, the record is a tombstone.
+    #[must_use]
+    pub fn keyed(id: RecordId, number: u16, len: Option<usize>) -> Self {
+        let key = Some(Key { number, is_tombstone: len.is_none() });
         let name = Some(format!("{KEY_PREFIX}{number}"));
-        Self { key: Some(key), name, bytes: encode_keyed(id, len, Some(key)) }
+        Self { key, name, bytes: encode_keyed(id, len.unwrap_or(0), key) }
     }
 
     /// Returns the key as bytes.

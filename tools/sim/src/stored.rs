@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
+use pyralog_log::batch::Flags;
 use pyralog_log::checkpoint::{CHECKPOINT_NAME, CORRUPT_RANGES_NAME};
 use pyralog_log::inspect::{PartitionMetadataFiles, SegmentFileInfo, SegmentScanItem};
 use pyralog_log::manifest::MANIFEST_NAME;
@@ -93,7 +94,7 @@ fn numbers(folder: &Path) -> Vec<u64> {
 }
 
 /// Returns the batches in a partition's directory as the next recovery will find them, excluding batches that
-/// compaction has rewritten.
+/// compaction has rewritten or replaced with a placeholder.
 pub(crate) fn batches(dir: &Path) -> Vec<StoredBatch> {
     let small = |name| blocking::read_start(&dir.join(name), SMALL_FILE_BYTES_MAX).ok();
     let [checkpoint, damaged, manifest] =
@@ -135,6 +136,7 @@ fn read_segment(
         scan.supply(&bytes[start.min(end)..end], &mut |seen| {
             if let SegmentScanItem::Batch { header, .. } = seen
                 && (header.removed, header.gap_before) == (0, 0)
+                && (header.outcome().is_some() || !header.flags.contains(Flags::CONTROL))
             {
                 batches.push(StoredBatch {
                     epoch: header.owner.epoch.get(),

@@ -98,7 +98,7 @@ fn check_final_read(read: &FinalRead, may_have_gaps: impl Fn() -> bool) -> Optio
         ));
     }
     let rest = expected..*high;
-    let ends = rest.is_empty() || covers(&damaged, &rest);
+    let ends = rest.is_empty() || covers(&damaged, &rest) || may_have_gaps();
     (!ends).then(|| format!("{of} ends at {expected}, but there is {low}..{high}"))
 }
 

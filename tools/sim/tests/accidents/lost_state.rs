@@ -6,11 +6,12 @@ use std::path::Path;
 use pyralog_client::{ClientError, ConsumerConfig, ProducerConfig, Record, Stop};
 use pyralog_log::segment::BLOCK_BYTES;
 use pyralog_runtime::sim::Crash;
+use pyralog_runtime::time;
 use pyralog_sim::history::RecordId;
 use pyralog_sim::record;
 use pyralog_sim::stored::StateLoss;
 
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, TIMEOUT};
 
 const LOSSES: [StateLoss; 3] =
     [StateLoss::Manifest, StateLoss::Files, StateLoss::SegmentEnd(BLOCK_BYTES)];
@@ -27,15 +28,20 @@ fn produce(cluster: &Cluster, sequences: Range<u64>) {
     produced.unwrap();
 }
 
-fn count(cluster: &Cluster, at: usize) -> Result<usize, ClientError> {
-    cluster.run_client(at, async |client| {
-        let config = ConsumerConfig { stop: Stop::AtEnd, ..ConsumerConfig::default() };
-        let (mut consumer, mut count) = (client.consumer("a", config).await?, 0);
-        while let Some(batch) = consumer.next().await? {
-            count += batch.len();
-        }
-        Ok(count)
-    })
+/// Returns the number of records, or `None` if the partition is unavailable.
+fn count(cluster: &Cluster, at: usize) -> Option<usize> {
+    let counted = cluster.run_client(at, async |client| {
+        let reading = async {
+            let config = ConsumerConfig { stop: Stop::AtEnd, ..ConsumerConfig::default() };
+            let (mut consumer, mut count) = (client.consumer("a", config).await?, 0);
+            while let Some(batch) = consumer.next().await? {
+                count += batch.len();
+            }
+            Ok::<_, ClientError>(count)
+        };
+        time::timeout(TIMEOUT, reading).await.ok().transpose()
+    });
+    counted.ok()?
 }
 
 /// Returns a stopped cluster in which nodes 0 and 2 have 200 records, and node 1 has the first 100.
@@ -70,16 +76,16 @@ fn a_partition_waits_for_its_complete_replica_and_the_lost_one_recovers() {
         }
         cluster.boot(1);
         cluster.wait(8);
-        assert!(count(&cluster, 1).is_err(), "{loss:?}");
+        assert_eq!(count(&cluster, 1), None, "{loss:?}");
         assert!(cluster.problems(2).contains("log a partition 0 has lost state"), "{loss:?}");
 
         cluster.boot(0);
         cluster.wait(10);
-        assert_eq!(count(&cluster, 0).unwrap(), 200, "{loss:?}");
+        assert_eq!(count(&cluster, 0), Some(200), "{loss:?}");
         assert_eq!(cluster.problems(2), "", "{loss:?}");
         cluster.crash(0, Crash::Process);
         cluster.wait(3);
-        assert_eq!(count(&cluster, 2).unwrap(), 200, "{loss:?}");
+        assert_eq!(count(&cluster, 2), Some(200), "{loss:?}");
     }
 }
 
@@ -91,6 +97,6 @@ fn a_partition_whose_write_quorum_has_lost_state_does_not_continue_by_itself() {
         inflict(&cluster, 2, loss);
         (0..3).for_each(|at| cluster.boot(at));
         cluster.wait(10);
-        assert!(count(&cluster, 1).is_err(), "{loss:?}");
+        assert_eq!(count(&cluster, 1), None, "{loss:?}");
     }
 }

@@ -36,7 +36,7 @@ impl Loaded {
 
     /// Places the log on a cluster, and then adds nodes until there are `nodes`.
     pub(crate) fn on(mut cluster: Cluster, seed: u64, nodes: usize) -> Self {
-        cluster.run_client(0, async |client| client.create_log("a", crate::log(1)).await).unwrap();
+        create_on_all_nodes(&cluster);
         cluster.grow_to(nodes);
         let loaded = Self { cluster, acknowledged: Rc::default(), stops: Rc::default() };
         let (acknowledged, stops) = (Rc::clone(&loaded.acknowledged), Rc::clone(&loaded.stops));
@@ -123,6 +123,16 @@ impl Loaded {
         });
         assert_eq!(read.unwrap(), self.acknowledged.take());
     }
+}
+
+/// Creates the log `a` with a replica on each node. It keeps that number of replicas when the cluster grows.
+fn create_on_all_nodes(cluster: &Cluster) {
+    let replicas = u32::try_from(cluster.ids.len()).unwrap();
+    let created = cluster.run_client(0, async move |client| {
+        client.create_log("a", crate::log(1)).await?;
+        client.set_replicas("a", replicas, 0).await
+    });
+    created.unwrap();
 }
 
 #[track_caller]
@@ -281,7 +291,7 @@ fn the_running_leader_of_the_cluster_is_retired() {
 #[test]
 fn an_empty_partition_moves_to_entirely_different_nodes() {
     let mut cluster = Cluster::start(1, 2);
-    cluster.run_client(0, async |client| client.create_log("a", crate::log(1)).await).unwrap();
+    create_on_all_nodes(&cluster);
     cluster.grow_to(4);
     let idle = Loaded { cluster, acknowledged: Rc::default(), stops: Rc::default() };
     idle.start_move(&[2, 3]).unwrap();

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use pyralog_client::{ConsumerConfig, LogConfig, ProducerConfig, Record, Stop};
 use pyralog_runtime::sim::Crash;
 use pyralog_sim::history::RecordId;
-use pyralog_sim::record;
+use pyralog_sim::record::{self, GeneratedRecord};
 use pyralog_wire::{Compaction, Retention};
 
 use crate::cluster::Cluster;
@@ -18,16 +18,16 @@ fn create(cluster: &Cluster, log: &'static str, compaction: Compaction, retentio
 }
 
 /// Appends a value or a tombstone, and waits until housekeeping has closed and compacted its segment.
-fn put(cluster: &Cluster, log: &'static str, key: u8, sequence: Option<u64>) {
+fn put(cluster: &Cluster, log: &'static str, key: u16, sequence: Option<u64>) {
     let put = cluster.run_client(0, async move |client| {
         let mut producer = client.producer(log, ProducerConfig::default()).await?;
-        let value = sequence.map(|sequence| record::encode_to(RecordId { client: 0, sequence }, 0));
-        // The last record of a segment is never removed.
-        let filler = record::encode_to(RecordId { client: 1, sequence: 0 }, 50_000);
-        let key = [key];
-        for (key, value) in [(&key, value.as_deref()), (&[0], Some(&filler[..]))] {
-            let record = Record { value, ..Record::keyed(key, &[]) };
-            producer.send_detached(record).await?;
+        let id = |client| RecordId { client, sequence: sequence.unwrap_or(0) };
+        // The second record makes the log dirty enough for compaction.
+        let records = [(key, sequence.map(|_| 0)), (0, Some(50_000))];
+        for (number, len) in records {
+            let made = GeneratedRecord::keyed(id(number.into()), number, len);
+            let (key, value, headers) = (made.name(), made.value(), &made.headers());
+            producer.send_detached(Record { key, value, headers, ..Record::new(&[]) }).await?;
             producer.flush().await?;
         }
         Ok(())
@@ -37,13 +37,16 @@ fn put(cluster: &Cluster, log: &'static str, key: u8, sequence: Option<u64>) {
 }
 
 /// Returns the records of a key, with the sequence numbers of their values.
-fn records_of(cluster: &Cluster, log: &'static str, key: u8) -> Vec<Option<u64>> {
+fn records_of(cluster: &Cluster, log: &'static str, key: u16) -> Vec<Option<u64>> {
     let read = cluster.run_client(0, async move |client| {
         let config = ConsumerConfig { stop: Stop::AtEnd, ..ConsumerConfig::default() };
         let (mut consumer, mut found) = (client.consumer(log, config).await?, Vec::new());
         while let Some(batch) = consumer.next().await? {
-            let records = batch.records().filter(|it| it.key == Some(&[key][..]));
-            found.extend(records.map(|it| Some(record::decode(it.value?).unwrap().sequence)));
+            for it in batch.records() {
+                let header = it.headers.first(record::TOMBSTONE_HEADER).flatten();
+                let id = record::read(it.key, it.value, header).unwrap();
+                found.extend((id.client == u32::from(key)).then(|| it.value.map(|_| id.sequence)));
+            }
         }
         Ok(found)
     });
