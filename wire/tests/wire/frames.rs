@@ -166,8 +166,8 @@ fn each_fault_of_a_header_is_named() {
     assert_eq!(bad(b"GET / HTTP/1.1\r\n", full), FrameError::BadMagic { found: http });
     assert_eq!(bad(b"\x16\x03", full), FrameError::BadMagic { found: 0x0316 });
     assert_eq!(
-        bad(&with(4, &[4, 0]), full),
-        FrameError::UnsupportedVersion { found: 4, min: 1, max: 3 }
+        bad(&with(4, &[5, 0]), full),
+        FrameError::UnsupportedVersion { found: 5, min: 1, max: 4 }
     );
     assert_eq!(bad(&with(8, &[4, 0]), full), FrameError::BadFlags { flags: 4, reserved: 0 });
     assert_eq!(bad(&with(8, &[2, 0]), full), FrameError::BadFlags { flags: 2, reserved: 0 });

@@ -82,7 +82,7 @@ fn welcome_carries_version_limits_and_fingerprint() {
     let frame = whole(&out);
     assert_eq!(frame.head.header.correlation.get(), 5);
     let expected = pyralog_wire::message::Welcome {
-        protocol: 3,
+        protocol: 4,
         limits_fingerprint: fingerprint(),
         limits: ServerConfig::default().limits,
         ..welcome()
@@ -94,7 +94,7 @@ fn welcome_carries_version_limits_and_fingerprint() {
 fn versions_are_agreed_or_refused_with_the_range() {
     // Each row is an offered version range and whether the server accepts it.
     let table =
-        [(1, 1, true), (1, 9, true), (0, 1, true), (0, 0, false), (4, 9, false), (3, 2, false)];
+        [(1, 1, true), (1, 9, true), (0, 1, true), (0, 0, false), (5, 9, false), (3, 2, false)];
     for (min, max, accepted) in table {
         let mut server = ServerConnection::new(ServerConfig::default());
         let bytes = request(hello(min, max), 5);
@@ -105,7 +105,7 @@ fn versions_are_agreed_or_refused_with_the_range() {
             let (kind, correlation, error) = closes(&mut server, &bytes);
             assert_eq!((kind, correlation), (1, 5), "answers the Hello");
             assert!(error.is(ErrorCode::UnsupportedVersion), "{min}..={max}: {error}");
-            assert_eq!(error.detail, ErrorDetail::UnsupportedVersion { min: 1, max: 3 });
+            assert_eq!(error.detail, ErrorDetail::UnsupportedVersion { min: 1, max: 4 });
         }
     }
 }
@@ -155,7 +155,7 @@ fn protocol_errors_close_an_open_connection_with_an_error_first() {
         bytes
     };
     assert!(closes_open(&with(0, b'X')).is(ErrorCode::BadMagic));
-    assert!(closes_open(&with(4, 4)).is(ErrorCode::UnsupportedVersion));
+    assert!(closes_open(&with(4, 5)).is(ErrorCode::UnsupportedVersion));
     assert!(closes_open(&with(8, 8)).is(ErrorCode::BadFlags));
     assert!(closes_open(&with(15, 0xff)).is(ErrorCode::FrameTooLarge));
     assert!(closes_open(&with(19, 0xff)).is(ErrorCode::FrameTooLarge));
@@ -239,9 +239,9 @@ fn a_client_trusts_no_reply_that_answers_nothing() {
     assert!(matches!(error, ConnectionError::WrongKind { received: 2, .. }), "{error}");
     let mut client = ClientConnection::new("test", "0");
     client.hello(&mut Vec::new());
-    let late = pyralog_wire::message::Welcome { protocol: 4, ..welcome() };
+    let late = pyralog_wire::message::Welcome { protocol: 5, ..welcome() };
     let error = client_fails(&mut client, 1, &Response::Hello(late), 0);
-    assert!(matches!(error, ConnectionError::VersionNotOffered { version: 4 }), "{error}");
+    assert!(matches!(error, ConnectionError::VersionNotOffered { version: 5 }), "{error}");
     let mut client = open_client();
     let step = client.receive_head(&request(Ping { token: 1 }, 5)).is_failure();
     assert!(step, "a request is not accepted as a response");

@@ -10,6 +10,7 @@ use super::compaction::{fill, policy, unpaced};
 use super::simulated::Host;
 use super::tiering::tier_of;
 use super::*;
+use crate::checkpoint::CHECKPOINT_NAME;
 use crate::manifest::{Manifest, SWAP_NAME};
 use crate::rate_limit::BackgroundRateLimiter;
 use crate::remote::memory::MemoryStore;
@@ -62,9 +63,9 @@ fn a_swap_that_broke_off_holds_up_no_upload_if_nobody_compacts_any_more() {
                 .alter(PartitionConfigChanges { segment_bytes, ..bench.changes() })
                 .await
                 .unwrap();
-            broken.at("recycle");
+            broken.at(CHECKPOINT_NAME);
             let failed = partition.compact(&policy(1000, Duration::ZERO), &unpaced()).await;
-            assert!(failed.is_err(), "the directory cannot be synced");
+            assert!(failed.is_err(), "the checkpoint cannot be synced");
             let is_swapping =
                 || partition.shell.files.as_ref().unwrap().manifest.get().swap.is_some();
             assert!(is_swapping() && partition.tier_use().waiting > 0);

@@ -1,6 +1,7 @@
 //! Tests retention and truncation against an in-memory model. After any sequence of operations, the readable records
 //! and the low watermark must match the model.
 
+use pyralog_runtime::limits::CLOCK_STEP_HOLD;
 use pyralog_runtime::sim::{NodeId, Simulation};
 use quickcheck::{Arbitrary, Gen, QuickCheck, seeded};
 
@@ -274,7 +275,12 @@ impl Process {
                 self.model.learn(partition);
             }
             Step::Clock(seconds) => {
-                self.sim.jump_clock(self.node, i64::from(*seconds) * 1_000_000);
+                // A step counts from its first reading, and only after it has lasted.
+                let hold = i64::try_from(CLOCK_STEP_HOLD.as_secs()).unwrap();
+                self.sim.jump_clock(self.node, (i64::from(*seconds) - hold) * 1_000_000);
+                let _first = time::unix_us();
+                time::sleep(CLOCK_STEP_HOLD).await;
+                assert_eq!(time::unix_us(), time::system_unix_us());
             }
             Step::Alter { segment_age, age, bytes } => {
                 let seconds = |bound: &Bound| bound.0.map(Duration::from_secs);
@@ -295,7 +301,7 @@ impl Process {
         let model = &mut self.model;
         let base = model.end();
         let bytes = unsealed(base, 300 + usize::from(size) * 1000, records, None);
-        let (now_us, end) = (time::system_unix_us(), base + u64::from(records));
+        let (now_us, end) = (time::unix_us(), base + u64::from(records));
         let appended = self.bench.append(partition, &bytes, Durability::Synced).await.unwrap();
         assert_eq!((appended.base_offset.get(), appended.next_offset.get()), (base, end));
         let append_us = appended.append_time.get();
@@ -306,7 +312,7 @@ impl Process {
     }
 
     async fn housekeep(&mut self, partition: &Partition) {
-        let now_us = time::system_unix_us();
+        let now_us = time::unix_us();
         let rolls = self.model.rolls(now_us);
         let head = self.model.head;
         partition.roll_if_older(Timestamp::new(now_us)).await;

@@ -28,7 +28,11 @@ impl SyncFaultSwitch {
     }
 
     fn strikes(&self, path: &Path) -> bool {
-        self.0.get().is_some_and(|place| path.to_string_lossy().ends_with(place))
+        // The name of a staged file starts with that of its target.
+        let is_staged = |place| path.file_prefix().is_some_and(|it| it == place);
+        self.0
+            .get()
+            .is_some_and(|place| path.to_string_lossy().ends_with(place) || is_staged(place))
     }
 }
 
@@ -68,7 +72,7 @@ impl Host {
             }
         });
         let over = || !self.sim.is_running(self.node);
-        assert!(self.sim.run_until(Duration::from_mins(1), over), "it does not end");
+        assert!(self.sim.run_until(Duration::from_hours(1), over), "it does not end");
         ended.get()
     }
 

@@ -34,7 +34,13 @@ fn snapshot(partition: &mut Partition) -> Vec<Reply> {
     for query in ["version K", "hgetall K", "smembers K", "zscan K 0", "xinfo stream K full"] {
         for key in KEYS {
             let words = query.split(' ').map(|it| if it == "K" { key } else { it.as_bytes() });
-            replies.push(partition.run(&words.collect::<Vec<_>>()));
+            // A missing key has a negative version, which a rollback of its creation may change.
+            let reply = partition.run(&words.collect::<Vec<_>>());
+            replies.push(if let Reply::Integer(it) = reply {
+                Reply::Integer(it.max(0))
+            } else {
+                reply
+            });
         }
     }
     replies

@@ -29,6 +29,7 @@ use pyralog_client::{
     StartFrom, Stop,
 };
 use pyralog_shard::data_dir::membership::{self, JoiningNode};
+use pyralog_shard::data_dir::offline::recover::{RecoveryMode, recover_replicas};
 use pyralog_shard::{DataConfig, Server, ServerConfig, TierConfig};
 
 fn start(data: &Path) -> Server {
@@ -40,6 +41,12 @@ fn start_with(data: &Path, change: impl FnOnce(&mut ServerConfig)) -> Server {
     let mut config = config(data);
     change(&mut config);
     Server::start(config).unwrap()
+}
+
+/// Lets a stopped node notice that its replicas have lost their files, and accepts that loss.
+fn accept_loss(data: &Path) {
+    start(data).shutdown().unwrap();
+    assert!(!recover_replicas(data, RecoveryMode::Force).unwrap().unwrap().is_empty());
 }
 
 fn config(data: &Path) -> ServerConfig {

@@ -14,7 +14,7 @@ use pyralog_log::proof::Checkpoint;
 use pyralog_shard::Server;
 use pyralog_shard::data_dir::node_key;
 
-use crate::{client, start, three, until};
+use crate::{accept_loss, client, start, three, until};
 
 const LOG: &str = "ledger";
 const PARTITION: PartitionId = PartitionId::ZERO;
@@ -137,6 +137,7 @@ fn a_log_that_all_nodes_have_lost_is_not_taken_for_the_one_that_was_signed() {
     let data = |node: usize| folder.path().join(node.to_string());
     for node in 0..3 {
         std::fs::remove_dir_all(data(node).join("logs")).unwrap();
+        accept_loss(&data(node));
     }
     let servers: Vec<Server> = (0..3).map(|node| start(&data(node))).collect();
     produce(&client(&servers[0]), 0..10);

@@ -14,7 +14,7 @@ use pyralog_wire::name::of_stripes;
 
 use crate::forwarding::{call_node_once, call_until_ok};
 use crate::repair::{append, data_of};
-use crate::{client, start_with, three, three_with, until};
+use crate::{accept_loss, client, start_with, three, three_with, until};
 
 const PARTITION: PartitionId = PartitionId::ZERO;
 
@@ -92,12 +92,12 @@ fn a_stripe_that_has_lost_its_records_reports_them_and_keeps_new_ones() {
     for server in servers {
         server.shutdown().unwrap();
     }
-    let restart = |node| {
-        let data = data_of(folder.path(), node);
+    let directories = [0, 1, 2].map(|node| data_of(folder.path(), node));
+    for data in &directories {
         std::fs::remove_dir_all(data.join(format!("logs/{id}"))).unwrap();
-        start_with(&data, reclaim_often)
-    };
-    let servers = [0, 1, 2].map(restart);
+        accept_loss(data);
+    }
+    let servers = directories.map(|data| start_with(&data, reclaim_often));
     let (first, newest) = (append_until(&servers[0], 1), append_until(&servers[0], 3));
     let fetch = |offset| {
         let (from, level) = (FetchFrom::Offset(offset), ReadLevel::Committed);

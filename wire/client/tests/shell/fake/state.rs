@@ -195,6 +195,9 @@ impl FakeServerState {
                 let page = LogPage { logs, more: names.next().is_some() };
                 ConnectionAction::Answer(Response::ListLogs(page), Vec::new())
             }
+            Request::DescribeProperties(_) => {
+                ConnectionAction::Refuse(ErrorCode::UnknownKind.into())
+            }
             Request::CountMembers(_) => ConnectionAction::Answer(
                 Response::CountMembers(pyralog_wire::message::MemberCount { members: 0 }),
                 Vec::new(),
