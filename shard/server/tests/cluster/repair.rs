@@ -108,6 +108,12 @@ fn a_log_gets_fewer_replicas_and_more_again() {
 
 #[test]
 fn damaged_records_of_a_leader_come_from_another_replica_and_heal() {
+    // Both corrupt the first record.
+    heals_after(|segment| segment[10_000] ^= 1);
+    heals_after(|segment| segment.truncate(8192));
+}
+
+fn heals_after(corrupt: fn(&mut Vec<u8>)) {
     let folder = tempfile::tempdir().unwrap();
     let mut servers = three(folder.path());
     let config = LogConfig { segment_bytes: 1 << 20, ..LogConfig::default() };
@@ -120,7 +126,7 @@ fn damaged_records_of_a_leader_come_from_another_replica_and_heal() {
     let folder_of_log = data_of(folder.path(), 2).join(format!("logs/{log}/0"));
     let path = folder_of_log.join(segment_name(Offset::ZERO));
     let mut segment = std::fs::read(&path).unwrap();
-    segment[10_000] ^= 1; // Corrupts the first record.
+    corrupt(&mut segment);
     std::fs::write(&path, segment).unwrap();
     servers.push(start(&data_of(folder.path(), 2)));
     until(|| {
