@@ -99,7 +99,8 @@ pub(crate) fn replicas(output: Output, data: &Path, mode: RecoveryMode) -> Resul
     output.line(if is_forced {
         "The loss is accepted. Start the node; a partition resumes when all its replicas respond."
     } else {
-        "Nothing has changed. If no other node has the records, repeat the command with --force."
+        "Nothing has changed. If a partition has no leader although all nodes run, repeat the \
+         command with --force."
     })
 }
 

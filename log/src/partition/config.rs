@@ -225,9 +225,10 @@ impl fmt::Display for OpenError {
             }
             Self::Manifest { path, error } => write!(
                 formatter,
-                "{}: {error}, in both copies of the manifest. Restore the partition from a \
-                 backup. Alternatively, if the log was never tiered, move the file away, but \
-                 records that retention removed recently may then reappear",
+                "{}: {error}, in both copies of the manifest. If other nodes have replicas, stop \
+                 this node and delete the partition's directory. Otherwise restore it from a backup \
+                 or, if the log was never tiered, move the file away; records that retention removed \
+                 recently may then reappear",
                 path.display()
             ),
             Self::Changed { segment } => {

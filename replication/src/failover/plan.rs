@@ -95,8 +95,15 @@ impl<'a> Plan<'a> {
         let sets = partition.quorums();
         let round = case.round.as_mut()?;
         for node in sets.iter().flat_map(|set| &set.replicas) {
+            let has_restarted = self.incarnation_of(*node) != round.incarnations.get(node).copied();
             let retry = match round.replies.get(node) {
                 None => now,
+                // An operator may have accepted the loss while the node was stopped.
+                Some(Reply::Sealed(it))
+                    if it.condition == ReplicaCondition::Lost && has_restarted =>
+                {
+                    now
+                }
                 Some(Reply::Refused { retry }) => *retry,
                 Some(Reply::Pending | Reply::Sealed(_)) => continue,
             };

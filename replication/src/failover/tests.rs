@@ -155,6 +155,13 @@ fn a_write_quorum_that_has_lost_state_stops_the_election_unless_the_leader_still
         let epoch = group.epochs.get(key(0)).unwrap().epoch;
         assert_eq!(epoch > Epoch::new(1), is_elected, "{leader:?} {others:?}");
         assert!(others[0] != Lost || group.leader(0) == node(1), "a lost replica leads");
+        // The loss is accepted on one node after the other, while the election continues.
+        for id in [2, 3] {
+            group.conditions.insert(node(id), Incomplete);
+            group.health.insert(node(id), restarted);
+            group.settle();
+        }
+        assert!(group.epochs.get(key(0)).unwrap().epoch > Epoch::new(1), "{leader:?} {others:?}");
     }
 }
 

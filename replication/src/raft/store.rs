@@ -353,8 +353,8 @@ impl Display for StoreError {
             Self::Corrupt { path, what } => write!(
                 formatter,
                 "{} is damaged: {what}. The node may have lost a Raft vote, which could give the \
-                 cluster two leaders: remove the node from the cluster, move its data directory \
-                 away, and let it join again with an empty one",
+                 cluster two leaders: move its data directory away, let it join again with an \
+                 empty one, and then remove the old node from the cluster",
                 path.display()
             ),
             Self::NewerVersion { path } => write!(

@@ -209,7 +209,9 @@ impl Shard {
     /// Describes this node's replica of a partition, if this core owns it.
     pub(crate) fn describe_replica(&self, key: PartitionKey) -> Option<ReplicaDescription> {
         let owned = self.partitions.get(key.log, key.partition)?;
-        let (node, problem) = (self.identity.node_id, owned.failure().unwrap_or_default());
+        let lost = || self.has_lost_state(&owned).then(|| "it has lost state".to_owned());
+        let (node, problem) =
+            (self.identity.node_id, owned.failure().or_else(lost).unwrap_or_default());
         let Ok(partition) = owned.partition() else {
             return Some(ReplicaDescription { node, problem, ..ReplicaDescription::default() });
         };

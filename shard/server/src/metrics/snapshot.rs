@@ -210,8 +210,8 @@ impl NodeSnapshot {
             }
             if partition.has_lost_state {
                 problems.push(format!(
-                    "log {} partition {} has lost state on this node, and must copy it from another replica: start \
-                     all other nodes, or run `pyralog partition recover` if none has the records",
+                    "log {} partition {} has lost state on this node, and must copy it from a leader: start all \
+                     nodes. If there is still no leader, stop this node and run `pyralog partition recover`",
                     partition.name, partition.partition
                 ));
             }
