@@ -235,14 +235,19 @@ impl Export {
         Ok(directories)
     }
 
-    /// Fails if an earlier `COPY` has written files in, above or below a directory that gets new ones. Their rows would be lost or
-    /// repeated. Only an unpartitioned result replaces another one without `OVERWRITE`.
+    /// Fails if an earlier `COPY` has written files in, above or below a directory that gets new ones, or has partitioned by other
+    /// columns. Their rows would be lost or repeated. Only an unpartitioned result replaces another one without `OVERWRITE`.
     async fn check_earlier_exports(&self) -> Result<()> {
         let is_whole = self.target == Target::Directory;
         let (new, mut pending) = (self.new_directories().await?, vec![self.location.clone()]);
+        let columns = |path: &ObjectPath| -> Vec<String> {
+            path.parts().filter_map(|it| Some(it.as_ref().split_once('=')?.0.to_owned())).collect()
+        };
+        let scheme = new.first().map(columns).unwrap_or_default();
         let is_affected = |path: &ObjectPath| {
             path.filename().is_some_and(|name| name.contains('='))
                 && (is_whole
+                    || !scheme.is_empty() && !scheme.starts_with(&columns(path))
                     || new.iter().any(|it| it.prefix_matches(path) || path.prefix_matches(it)))
         };
         while let Some(directory) = pending.pop() {

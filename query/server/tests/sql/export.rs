@@ -418,6 +418,7 @@ fn partitions_of_earlier_runs_are_deleted_only_with_overwrite() {
             (2, "b", ", PARTITION_BY k", false, 3),
             (4, "b", ", PARTITION_BY k", true, 3),
             (8, "c", "", true, 3),
+            (8, "c", ", PARTITION_BY n", true, 3),
             (16, "c", ", PARTITION_BY k, OVERWRITE", false, 16),
             (32, "c", ", OVERWRITE true", false, 32),
             (64, "c", "", false, 64),
