@@ -43,7 +43,7 @@ pub(super) const DEFAULT_READ_ONLY: &str = "default_transaction_read_only";
 
 /// The variables that `PostgreSQL` clients receive when they connect and whenever a value changes, with their defaults. The first
 /// [`CHANGEABLE`] show the value that was set. The version is one that clients know, because some clients reject other servers.
-pub(super) const REPORTED: [(&str, &str); 17] = [
+pub(super) const REPORTED: [(&str, &str); 18] = [
     (TIME_ZONE, "UTC"),
     (STATEMENT_TIMEOUT, "0"),
     ("application_name", ""),
@@ -57,6 +57,7 @@ pub(super) const REPORTED: [(&str, &str); 17] = [
     ("client_encoding", "UTF8"),
     ("DateStyle", "ISO, MDY"),
     ("IntervalStyle", "postgres"),
+    ("in_hot_standby", "off"),
     ("integer_datetimes", "on"),
     ("standard_conforming_strings", "on"),
     ("max_identifier_length", "63"),
