@@ -79,10 +79,11 @@ impl Partition {
         let Some(files) = &self.shell.files else { return Ok(leader.low) };
         let manifest = files.manifest.get();
         let stored = manifest.remote.last().map_or(Offset::ZERO, |remote| remote.end);
-        if stored < leader.stored {
+        let from = leader.low.max(manifest.low);
+        // The leader may still list objects whose records were deleted. No later list will have them.
+        if stored.max(from) < leader.stored {
             return Err(ReplicaError::UnknownObjects);
         }
-        let from = leader.low.max(manifest.low);
         let stored = manifest.stored_from(from);
         Ok(if from < stored { stored } else { leader.low })
     }
@@ -298,7 +299,7 @@ impl PartitionShell {
         self.redirect_reads_to_store(files);
         let mut is_hurt = false;
         for closed in &going {
-            is_hurt |= self.forget_damages(closed.base);
+            is_hurt |= self.forget_damages(&(closed.base..records.end));
             let is_object = remote_of(&files.manifest.get(), closed).is_some();
             if is_object {
                 self.remove_file(files, closed.base).await?;
