@@ -516,17 +516,15 @@ impl<'a> Recovery<'a> {
         };
         if scanned.end.lost {
             let end = ScanEnd { offset: scanned.index.end_offset(), ..scanned.end };
-            let ScannedSegment { index, append_max, .. } = scanned;
-            let offset = end.offset;
-            let promised = self.end;
-            self.close_segment(
-                found.base,
-                header.generation,
-                &ScannedSegment { end, index, append_max },
-            )
-            .await?;
+            assert!(end.offset <= self.end, "the end of the log moved backwards");
             file.close().await?;
-            assert!(offset <= promised, "the end of the log moved backwards");
+            if end.offset == found.base {
+                // A segment without records cannot be rewritten, but a missing one can be restored from a replica.
+                self.quarantine_file(found.base).await?;
+            } else {
+                let scanned = ScannedSegment { end, ..scanned };
+                self.close_segment(found.base, header.generation, &scanned).await?;
+            }
             return self.continue_in_new_segment(false).await;
         }
         self.sessions.roll_back(self.end);

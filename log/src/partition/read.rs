@@ -273,9 +273,12 @@ impl PartitionStateMachine {
     }
 
     /// Removes and returns the corruption entries of a segment. It is called when the segment's file has been deleted
-    /// and its records are read from elsewhere.
-    pub(crate) fn take_damages(&mut self, segment: Offset) -> Vec<CorruptRange> {
-        self.corrupt_ranges.extract_if(.., |damage| damage.segment == segment).collect()
+    /// and its records are read from elsewhere. Records that were lost after the segment's end stay corrupt.
+    pub(crate) fn take_damages(&mut self, segment: &Range<Offset>) -> Vec<CorruptRange> {
+        let found = self.corrupt_ranges.iter().filter(|damage| damage.segment == segment.start);
+        let found = found.cloned().collect();
+        self.forget_damages(segment);
+        found
     }
 
     /// Shrinks the tail to its minimum size, to relieve memory pressure.

@@ -87,7 +87,9 @@ impl PartitionStateMachine {
         let gone = self.closed.partition_point(|closed| closed.end <= self.low);
         let gone: Vec<ClosedSegment> = self.closed.drain(..gone).collect();
         let first = self.closed.first().map_or(self.head.segment, |closed| closed.base);
-        self.corrupt_ranges.retain(|damage| first <= damage.segment || first < damage.offsets.end);
+        // Lost records may precede the first segment.
+        let start = first.min(self.low);
+        self.corrupt_ranges.retain(|damage| first <= damage.segment || start < damage.offsets.end);
         self.stats.removed_records += self.low.since(before);
         self.stats.removed_segments += gone.len() as u64;
         self.stats.removed_bytes +=

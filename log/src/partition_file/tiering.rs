@@ -404,7 +404,7 @@ impl PartitionShell {
         if !is_still.await? {
             return Ok(false);
         }
-        let is_hurt = self.forget_damages(remote.base);
+        let is_hurt = self.forget_damages(&(remote.base..remote.end));
         self.remove_file(files, remote.base).await?;
         drop(turn);
         if is_hurt {

@@ -157,11 +157,7 @@ impl PartitionShell {
                 for slice in &read.slices {
                     push_all(&mut writer, slice, hurt.offsets.end, false, &transactions).await?;
                 }
-            }
-            // A read also succeeds without records if the file is shorter than it was.
-            if writer.end() == before
-                && let Some(batches) = others(from).await
-            {
+            } else if let Some(batches) = others(from).await {
                 push_all(&mut writer, &batches, hurt.offsets.end, true, &transactions).await?;
                 records += writer.end().since(from.min(writer.end()));
             }

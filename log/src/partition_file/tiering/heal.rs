@@ -3,6 +3,7 @@
 //! A segment is verified before it is uploaded, so the object is an intact copy of the file. The corrupt file is
 //! deleted like a file that exceeds local retention, and its corruption entries are cleared.
 
+use std::ops::Range;
 use std::rc::Rc;
 
 use pyralog_runtime::channel::oneshot;
@@ -97,7 +98,7 @@ impl PartitionShell {
 
     /// Clears the corruption entries of a deleted file, and returns whether there were any. The entries are logged
     /// first, because no other trace of the corruption remains.
-    pub(super) fn forget_damages(&self, segment: Offset) -> bool {
+    pub(super) fn forget_damages(&self, segment: &Range<Offset>) -> bool {
         let damages = self.machine.borrow_mut().take_damages(segment);
         for damage in &damages {
             tracing::error!(log = %self.log, partition = %self.partition, %damage,

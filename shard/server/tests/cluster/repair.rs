@@ -109,16 +109,17 @@ fn a_log_gets_fewer_replicas_and_more_again() {
 #[test]
 fn damaged_records_of_a_leader_come_from_another_replica_and_heal() {
     // Both corrupt the first record.
-    heals_after(|segment| segment[10_000] ^= 1);
-    heals_after(|segment| segment.truncate(8192));
+    heals_after(25, |segment| segment[10_000] ^= 1);
+    // The segment is the newest one, and keeps no record.
+    heals_after(2, |segment| segment.truncate(8192));
 }
 
-fn heals_after(corrupt: fn(&mut Vec<u8>)) {
+fn heals_after(batches: u64, corrupt: fn(&mut Vec<u8>)) {
     let folder = tempfile::tempdir().unwrap();
     let mut servers = three(folder.path());
     let config = LogConfig { segment_bytes: 1 << 20, ..LogConfig::default() };
     let log = client(&servers[0]).create_log("a", config).unwrap().id;
-    for sequence in 0..25 {
+    for sequence in 0..batches {
         append(&servers[0], log, sequence);
     }
     settled(&servers);
