@@ -320,7 +320,7 @@ impl Nemesis {
         self.sim.crash_after_calls(node, u64::MAX, Crash::Process);
         let replicas = self.sim.on_node(node, stored::partitions);
         let Some((_, dir)) = replicas.get(self.index(replicas.len().max(1))) else { return };
-        // The cut is inside the first write group, where it shows even if the evidence of the node is a second old.
+        // The cut is inside a block, where it shows even if the evidence of the node is a second old.
         let cut = StateLoss::SegmentEnd(BLOCK_BYTES + 2 * MARK_BYTES);
         let loss = [StateLoss::Manifest, StateLoss::Files, cut][self.index(3)];
         note(format!("{} loses state: {loss:?}", dir.display()));

@@ -8,9 +8,10 @@ use pyralog_log::manifest::MANIFEST_NAME;
 use pyralog_log::partition::{PartitionConfig, ReplicaError};
 use pyralog_log::partition_file::Partition;
 use pyralog_log::recovery::RecoveryReport;
+use pyralog_log::segment::{BLOCK_BYTES, parse_segment_name};
 use pyralog_replication::evidence::{FoundReplica, ReplicaCondition, ReplicaEvidence};
 use pyralog_replication::ids::PartitionKey;
-use pyralog_runtime::{file, time, yield_if_needed};
+use pyralog_runtime::{IoErrorKind, file, time, yield_if_needed};
 use pyralog_wire::LogStorage;
 
 use super::leaving::delete_replica;
@@ -57,7 +58,7 @@ impl Shard {
         storage: LogStorage,
     ) -> Result<(Partition, RecoveryReport), String> {
         let key = PartitionKey { log: config.log, partition: config.partition };
-        self.check_manifest(key, storage).await?;
+        self.check_files(key, storage).await?;
         let opening =
             Partition::open_in(config, Rc::new(ShardCompletions::new(self)), self.tier.clone());
         let (partition, report) = opening.await.map_err(|error| error.to_string())?;
@@ -68,18 +69,27 @@ impl Shard {
         Ok((partition, report))
     }
 
-    /// Records the loss of a replica's manifest, before the replica is opened and creates a new one.
-    async fn check_manifest(&self, key: PartitionKey, storage: LogStorage) -> Result<(), String> {
+    /// Records the losses that opening a replica would hide: it creates a new manifest, and extends a shortened segment.
+    async fn check_files(&self, key: PartitionKey, storage: LogStorage) -> Result<(), String> {
         let (Some(evidence), Some(data)) = (self.evidence_of(key), self.config.data.path()) else {
             return Ok(());
         };
-        let path = log_directory(data, key.log).join(key.partition.to_string()).join(MANIFEST_NAME);
-        if file::exists(path).await.map_err(|error| error.to_string())? {
-            return Ok(());
-        }
+        let dir = log_directory(data, key.log).join(key.partition.to_string());
+        let files = match file::list_dir(dir).await {
+            Err(error) if error.kind() == IoErrorKind::NotFound => Vec::new(),
+            listed => listed.map_err(|error| error.to_string())?,
+        };
+        let has_manifest = files.iter().any(|it| it.name == MANIFEST_NAME);
+        let newest =
+            files.iter().filter_map(|it| Some((parse_segment_name(&it.name)?, it.len))).max();
         let evidence = match storage {
-            LogStorage::Durable => evidence.after_finding(FoundReplica::Missing),
-            LogStorage::Memory => ReplicaEvidence::LOSS_ACCEPTED,
+            LogStorage::Memory if !has_manifest => ReplicaEvidence::LOSS_ACCEPTED,
+            LogStorage::Durable if !has_manifest => evidence.after_finding(FoundReplica::Missing),
+            // Only whole blocks are written, so the file was shortened, even if it ends between two write groups.
+            _ if newest.is_some_and(|(_, len)| !len.is_multiple_of(BLOCK_BYTES as u64)) => {
+                evidence.after_finding(FoundReplica::Torn(Offset::MAX))
+            }
+            _ => return Ok(()),
         };
         self.save_evidence(key, Some(evidence));
         self.sync_evidence().await
