@@ -84,10 +84,14 @@ const CLUSTERS: [u64; 10] = [1, 7, 14, 603, 20_038, 42_045, 70_177, 70_226, 91_4
 
 /// Cluster seeds that need their full duration to reproduce their bug.
 ///
+/// - 17: the newest segment of a replica was shortened to no record, and could not be repaired.
+/// - 101: a leader still listed a deleted object, and its followers waited for a list with that object.
+/// - 767: a replica with an outdated catalog compacted records that were appended after compaction was disabled.
+/// - 851: a segment that was shortened between two write groups passed for a complete one.
 /// - 90383: a leader had corrupt records, and no other replica had a copy of them. As a result, no replica could follow
 ///   that leader.
 /// - 91167: a stopping node waited for leaders that it could no longer learn about.
-const LONG_CLUSTERS: [u64; 2] = [90_383, 91_167];
+const LONG_CLUSTERS: [u64; 6] = [17, 101, 767, 851, 90_383, 91_167];
 
 /// Cluster seeds with their number of nodes and their replication mode.
 const FORCED_CLUSTERS: [(u64, usize, ReplicationMode); 4] = [

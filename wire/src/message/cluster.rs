@@ -228,7 +228,8 @@ pub enum ReplicaPart {
     Checksums,
     /// The producer sessions that have appended nothing at or after the start of the requested range.
     Sessions,
-    /// The offset below which the replica is compacted, and as the payload its newest epoch. Needs feature level 10.
+    /// The offset below which the replica is compacted. The payload has its newest epoch, and whether its catalog enables
+    /// compaction. Needs feature level 10.
     Compacted,
 }
 

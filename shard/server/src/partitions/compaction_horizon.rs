@@ -5,6 +5,9 @@
 //! enough that every replica has *received* the tombstone: a new replica could copy the value from one replica, and
 //! after a failover the rest of the log from another. A tombstone is therefore removed only after every replica has
 //! *compacted* past it. No copy of the value exists then, so the horizon stays valid whatever happens to the replicas.
+//!
+//! A replica can receive records while its catalog is out of date. It therefore compacts new segments only if another
+//! replica confirms that compaction is still enabled, and none denies it.
 
 use std::collections::BTreeSet;
 
@@ -21,34 +24,42 @@ use crate::shard::Shard;
 /// The first feature level at which replicas report how far they are compacted. Below it, all tombstones are kept.
 const FEATURE_LEVEL: u32 = 10;
 
+/// Another replica's response to [`ReplicaPart::Compacted`].
+struct PeerCompaction {
+    until: Offset,
+    is_on: bool,
+}
+
 impl Shard {
-    /// Returns an offset below which all replicas of a partition are compacted. Queries the others only if this
-    /// replica has compacted beyond the last result.
+    /// Returns an offset below which all replicas of a partition are compacted, or `None` if this replica must not
+    /// compact now. Queries the others only if this replica has new segments, or has compacted beyond the last result.
     pub(super) async fn compacted_everywhere(
         &self,
         owned: &OwnedPartition,
         partition: &Partition,
-    ) -> Offset {
-        if self.directory.is_none() {
-            return Offset::MAX;
-        }
+    ) -> Option<Offset> {
+        let Some(directory) = &self.directory else { return Some(Offset::MAX) };
         // The only copy of a partition follows the rule too, because it may get replicas during a compaction run.
-        let mut horizon = partition.compacted_until().await;
+        let own = partition.compacted_until().await;
         if !self.is_replicated(owned.log) {
-            return horizon;
+            return Some(own);
         }
-        let key = owned.key();
-        let Some((epoch, others)) = self.other_replicas(key) else {
-            return owned.compacted_everywhere.get();
-        };
+        let known = owned.compacted_everywhere.get();
+        let is_idle = own <= known && partition.comparable_until() <= own;
+        if is_idle || directory.members().level() < FEATURE_LEVEL {
+            return Some(known);
+        }
+        let (epoch, others) = self.other_replicas(owned.key())?;
+        let (mut horizon, mut is_confirmed) = (own, others.is_empty());
         for node in others {
-            if horizon > owned.compacted_everywhere.get() {
-                horizon =
-                    horizon.min(self.compacted_on(node, key, epoch).await.unwrap_or_default());
+            match self.compaction_on(node, owned.key(), epoch).await {
+                Some(PeerCompaction { is_on: false, .. }) => return None,
+                Some(peer) => (horizon, is_confirmed) = (horizon.min(peer.until), true),
+                None => horizon = Offset::ZERO,
             }
         }
-        owned.compacted_everywhere.update(|known| known.max(horizon));
-        owned.compacted_everywhere.get()
+        owned.compacted_everywhere.set(known.max(horizon));
+        is_confirmed.then(|| owned.compacted_everywhere.get())
     }
 
     /// Returns the partition's epoch, and the other members that have a replica in it or are about to get one.
@@ -62,17 +73,22 @@ impl Shard {
         Some((leadership.epoch, others.copied().collect()))
     }
 
-    async fn compacted_on(&self, node: NodeId, key: PartitionKey, epoch: Epoch) -> Option<Offset> {
-        let directory = self.directory();
-        if directory.members().level() < FEATURE_LEVEL || directory.is_unreachable(node) {
+    async fn compaction_on(
+        &self,
+        node: NodeId,
+        key: PartitionKey,
+        epoch: Epoch,
+    ) -> Option<PeerCompaction> {
+        if self.directory().is_unreachable(node) {
             return None;
         }
         let request =
             read_replica_request(key, ReplicaPart::Compacted, Offset::ZERO..Offset::MAX, 0);
         let reading = read_remote_replica(self, node, request);
-        let (compacted, theirs) =
-            time::timeout(self.config.cluster.silence, reading).await.ok()??;
+        let (until, payload) = time::timeout(self.config.cluster.silence, reading).await.ok()??;
+        let (theirs, is_on) = payload.split_first_chunk()?;
         // A later epoch may have replicas that this node does not know.
-        (u64::from_le_bytes(*theirs.first_chunk()?) <= epoch.get()).then_some(compacted)
+        (u64::from_le_bytes(*theirs) <= epoch.get())
+            .then_some(PeerCompaction { until, is_on: is_on == [1] })
     }
 }

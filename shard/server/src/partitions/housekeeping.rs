@@ -97,12 +97,15 @@ async fn compact(shard: &Shard, owned: &OwnedPartition, partition: &Partition, n
     if !config.is_on {
         return;
     }
+    // This may close a segment, so it comes first.
+    let dirty_percent = super::settings::prepare_compaction(shard, owned, partition).await;
+    let Some(erasable_end) = shard.compacted_everywhere(owned, partition).await else { return };
     let policy = CompactionPolicy {
         now_max: now,
-        erasable_end: shard.compacted_everywhere(owned, partition).await,
+        erasable_end,
         lag: Duration::from_millis(config.lag_ms),
         tombstones: Duration::from_millis(config.tombstone_ms),
-        dirty_percent: super::settings::prepare_compaction(shard, owned, partition).await,
+        dirty_percent,
         memory_bytes: usize::try_from(settings.compaction_memory_bytes).unwrap_or(usize::MAX),
     };
     let before = partition.compaction_stats();

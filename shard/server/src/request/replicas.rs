@@ -249,8 +249,9 @@ pub(super) async fn read(
         ReplicaPart::Compacted => {
             let compacted = partition.compacted_until().await;
             let epoch = partition.history().epochs.last().map_or(Epoch::ZERO, |it| it.epoch);
-            let epoch = Bytes::copy_from_slice(&epoch.get().to_le_bytes());
-            (compacted, Payload::Bytes(vec![epoch]), None)
+            let is_on = [u8::from(owned.config().compaction.is_on)];
+            let payload = [&epoch.get().to_le_bytes()[..], &is_on].concat();
+            (compacted, Payload::Bytes(vec![payload.into()]), None)
         }
         ReplicaPart::Batches => {
             let mut hold = pending.reserve_response_budget(bytes_max.max(1)).await?;
