@@ -1,8 +1,8 @@
 //! Executes the plan for a log: creates the mirror, fences it, attaches it to its source, and copies the settings.
 
 use pyralog_client::{
-    ClientError, ErrorCode, Integrity, KeyPartitioner, LogChanges, LogConfig, LogDescription, LogOptions,
-    LogProperty, PublicKey,
+    ClientError, ErrorCode, Integrity, KeyPartitioner, LogChanges, LogConfig, LogDescription,
+    LogOptions, LogProperty, PublicKey,
 };
 use pyralog_network_program::{Failure, Status, random};
 
