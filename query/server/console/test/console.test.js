@@ -434,8 +434,11 @@ test("pages show only what the account may see", async () => {
   // Two accounts use one browser, one after the other.
   page = await openPage();
   const logIn = (/** @type {string} */ user) => page.setExtraHTTPHeaders({ Authorization: `Basic ${btoa(`${user}:${password}`)}` });
+  // This query server has no account to list databases with, and its 401 would open the browser's password prompt.
+  await page.route("**/sql", (route) => route.abort());
   await logIn("ann");
   await runQuery("SELECT 'private'");
+  await page.getByRole("alert").first().waitFor();
   await open("sql");
   assert.equal(await editor().inputValue(), "SELECT 'private'");
   await logIn("bob");
