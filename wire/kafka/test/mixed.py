@@ -24,7 +24,8 @@ def both_split_a_topic_and_hand_it_over(program: str, address: str) -> None:
     poll(kafka, 6)
     kafka.commit(asynchronous=False)
     command = [program, "consume", topic, "--group", group, "--split", "--max", "3"]
-    with subprocess.Popen([*command, "--template", r"{partition} {value}\n"], stdout=subprocess.PIPE) as ours:
+    command += ["--template", r"{partition} {value}\n"]
+    with tempfile.TemporaryFile("w+") as output, subprocess.Popen(command, stdout=output) as ours:
         try:
             settle([kafka], [3], time.monotonic() + PATIENCE)
             produce("both")
@@ -34,7 +35,8 @@ def both_split_a_topic_and_hand_it_over(program: str, address: str) -> None:
                 assert time.monotonic() < until and kafka.poll(0) is None
                 with suppress(subprocess.TimeoutExpired):
                     ours.wait(0.05)
-            lines = ours.communicate()[0].decode().splitlines()
+            output.seek(0)
+            lines = output.read().splitlines()
         finally:
             ours.kill()
     lines += [f"{it.partition()} {(it.value() or b'').decode()}" for it in messages]
