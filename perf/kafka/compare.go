@@ -1,4 +1,4 @@
-// Compares a server of ours with Apache Kafka, for the same client: `perf/kafka/run`.
+// Compares a server of ours with Apache Kafka, for the same client: `tools/task bench.kafka`.
 package main
 
 import (

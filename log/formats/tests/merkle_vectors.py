@@ -2,8 +2,8 @@
 
     pip install blake3 && python3 log/formats/tests/merkle_vectors.py > log/formats/tests/golden/merkle_vectors.txt
 
-Written from docs/reference/formats.md and RFC 9162, section 2.1, in the most direct way: trees are computed anew from their leaves,
-paths by the recursive definitions of the RFC. Only the record counts are ours.
+Written from docs/internals/formats.md and RFC 9162, section 2.1, in the most direct way: trees are computed anew from
+their leaves, paths by the recursive definitions of the RFC. Only the record counts are ours.
 """
 
 import pathlib
@@ -13,7 +13,7 @@ from blake3 import blake3
 
 LEAF = "pyralog 2026 merkle leaf"
 NODE = "pyralog 2026 merkle node"
-SIZES = list(range(21)) + [31, 32, 33, 63, 64, 65, 127, 128, 129, 255, 256, 257, 1023, 1024, 1025]
+SIZES = [*list(range(21)), 31, 32, 33, 63, 64, 65, 127, 128, 129, 255, 256, 257, 1023, 1024, 1025]
 GOLDEN = pathlib.Path(__file__).parent / "golden"
 
 
@@ -51,9 +51,9 @@ def inclusion(leaves, offset):
     left, right = root(leaves[:k]), root(leaves[k:])
     if offset < left[1]:
         steps, index, first = inclusion(leaves[:k], offset)
-        return [(right[0], left[1])] + steps, index, first
+        return [(right[0], left[1]), *steps], index, first
     steps, index, first = inclusion(leaves[k:], offset - left[1])
-    return [(left[0], left[1])] + steps, index + k, first + left[1]
+    return [(left[0], left[1]), *steps], index + k, first + left[1]
 
 
 def consistency(m, leaves, whole=True):
@@ -62,8 +62,8 @@ def consistency(m, leaves, whole=True):
         return [] if whole else [root(leaves)]
     k = split(len(leaves))
     if m <= k:
-        return consistency(m, leaves[:k], whole) + [root(leaves[k:])]
-    return consistency(m - k, leaves[k:], False) + [root(leaves[:k])]
+        return [*consistency(m, leaves[:k], whole), root(leaves[k:])]
+    return [*consistency(m - k, leaves[k:], False), root(leaves[:k])]
 
 
 def proof(nodes):

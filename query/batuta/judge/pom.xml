@@ -1,4 +1,4 @@
-<!-- The reference implementation that `query/batuta/judge/run` compares Batuta with. -->
+<!-- The reference implementation that `tools/task batuta` compares Batuta with. -->
 <project xmlns="http://maven.apache.org/POM/4.0.0">
   <modelVersion>4.0.0</modelVersion>
   <groupId>pyralog</groupId>

@@ -9,7 +9,7 @@ import { WebSocket } from "ws";
 import { Generator, Model, SQL, TABLES } from "./model.js";
 import { Servers } from "./servers.js";
 
-const servers = new Servers("target/debug/pyralog");
+const servers = new Servers(process.env.PYRALOG ?? "target/debug/pyralog");
 
 /** @type {import("graphql").GraphQLSchema} */
 let schema;

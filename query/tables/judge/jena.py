@@ -10,6 +10,7 @@ import argparse
 import json
 import math
 import shutil
+import sys
 from collections import Counter
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
@@ -273,7 +274,7 @@ def compare(endpoints: list[Endpoint], seed: int) -> int:
 
 
 def start_jena(stack: ExitStack) -> Endpoint:
-    port, jar = free_port(), Path("target/drivers/jena-fuseki-server.jar").resolve()
+    port, jar = free_port(), Path(sys.prefix, "jena-fuseki-server.jar")
     java = [shutil.which("java") or "java", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-cp", str(jar)]
     options = ["--localhost", f"--port={port}", "--set=arq:optimization=false", "--mem", JENA_PATH]
     server = Process(

@@ -1,4 +1,4 @@
-"""Runs the end-to-end tests as the first process of the namespaces that `run` creates."""
+"""Runs the end-to-end tests as the first process of the namespaces that `tools/task kubernetes.cluster` creates."""
 
 import os
 import sys

@@ -33,7 +33,7 @@ def ip(commands: str, *options: str) -> None:
 class Network:
     def __init__(self, directory: Path) -> None:
         links = subprocess.check_output(["ip", "-brief", "link", "show", "up"], text=True)
-        assert not links, "this test needs a new network namespace: start it with tools/kubernetes/test/run"
+        assert not links, "this test needs a new network namespace: start it with tools/task kubernetes.cluster"
         ip(f"link set lo up; link add pods up type bridge; address add {GATEWAY}/24 dev pods")
         # Without a fixed address, the bridge would take that of a port, and change it when the pod ends.
         ip("link set pods address 02:00:00:00:00:01")

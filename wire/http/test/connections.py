@@ -1,4 +1,4 @@
-"""Checks that idle connections, long polls and stalled uploads do not block other clients: `wire/http/test/run`."""
+"""Checks that idle connections, long polls and stalled uploads do not block other clients."""
 
 import json
 import os

@@ -1,4 +1,4 @@
-"""Checks the OTLP endpoints with OpenTelemetry's SDK and its generated Protobuf classes: `wire/http/test/run`."""
+"""Checks the OTLP endpoints with OpenTelemetry's SDK and its generated Protobuf classes."""
 
 import base64
 import json

@@ -1,4 +1,4 @@
-"""Writes to a public log with the manual's client, and overloads the log: `wire/http/test/run`."""
+"""Writes to a public log with the manual's client, and overloads the log."""
 
 import hashlib
 import itertools

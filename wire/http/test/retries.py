@@ -1,4 +1,4 @@
-"""Repeats requests with an idempotency key across restarts and a failover: `wire/http/test/run`."""
+"""Repeats requests with an idempotency key across restarts and a failover."""
 
 import gzip
 import json

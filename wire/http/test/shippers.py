@@ -1,4 +1,4 @@
-"""Runs the manual's recipes for Debian's shippers, and sends the formats of other shippers: `wire/http/test/run`.
+"""Runs the manual's recipes for Debian's shippers, and sends the formats of other shippers.
 
 The recipes for Telegraf and Fluent Bit, which Debian does not have, run if these programs are on the PATH.
 """

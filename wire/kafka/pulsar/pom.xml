@@ -1,4 +1,4 @@
-<!-- Lists a Pulsar broker, the runner of `pulsar-admin sinks localrun` and the Kafka sink, which `wire/kafka/pulsar/run` fetches. -->
+<!-- Lists a Pulsar broker, the runner of `pulsar-admin sinks localrun` and the Kafka sink, which `tools/task pulsar` fetches. -->
 <project xmlns="http://maven.apache.org/POM/4.0.0">
   <modelVersion>4.0.0</modelVersion>
   <groupId>pyralog</groupId>

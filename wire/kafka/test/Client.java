@@ -24,7 +24,7 @@ import org.apache.kafka.common.header.internals.RecordHeader;
 import org.apache.kafka.common.serialization.StringDeserializer;
 import org.apache.kafka.common.serialization.StringSerializer;
 
-/** Has Kafka's own libraries work with the server at an address: {@code wire/kafka/test/run}. */
+/** Has Kafka's own libraries work with the server at an address. */
 final class Client {
     private static final int PARTITIONS = 6;
     private static final Duration PATIENCE = Duration.ofSeconds(30);

@@ -7,7 +7,7 @@ import org.apache.kafka.common.serialization.Serdes.StringSerde;
 import org.apache.kafka.streams.KafkaStreams;
 import org.apache.kafka.streams.StreamsBuilder;
 
-/** Has Kafka Streams count words, whose state is in topics of the server at an address: {@code wire/kafka/test/run}. */
+/** Has Kafka Streams count words, whose state is in topics of the server at an address. */
 final class Streams {
     private Streams() {}
 

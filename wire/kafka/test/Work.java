@@ -9,7 +9,7 @@ import org.apache.kafka.clients.producer.ProducerRecord;
 import org.apache.kafka.common.TopicPartition;
 import org.apache.kafka.common.serialization.StringSerializer;
 
-/** Has Kafka's own libraries run transactions and administer the server at an address: {@code wire/kafka/test/run}. */
+/** Has Kafka's own libraries run transactions and administer the server at an address. */
 final class Work {
     private Work() {}
 

@@ -1,4 +1,4 @@
-"""Has librdkafka log in, be refused, and change ACLs on a server with accounts: `wire/kafka/test/run`."""
+"""Has librdkafka log in, be refused, and change ACLs on a server with accounts."""
 
 import os
 import subprocess

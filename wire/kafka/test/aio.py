@@ -1,4 +1,4 @@
-"""Has aiokafka work with the server at an address: `wire/kafka/test/run`."""
+"""Has aiokafka work with the server at an address."""
 
 import asyncio
 import logging

@@ -1,4 +1,4 @@
-// Has franz-go work with the server at an address: `wire/kafka/test/run`.
+// Has franz-go work with the server at an address.
 package main
 
 import (

@@ -1,4 +1,4 @@
-// Has KafkaJS work with the server at an address: `wire/kafka/test/run`.
+// Has KafkaJS work with the server at an address.
 
 import assert from "node:assert/strict";
 import { SchemaRegistry, SchemaType } from "@kafkajs/confluent-schema-registry";

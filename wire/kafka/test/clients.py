@@ -1,4 +1,4 @@
-"""Has clients of Kafka that we did not write work with a server of ours: `wire/kafka/test/run`."""
+"""Has clients of Kafka that we did not write work with a server of ours."""
 
 import json
 import os

@@ -1,4 +1,4 @@
-"""Checks that topic configs hold in a cluster, and survive restarts and a backup: `wire/kafka/test/run`."""
+"""Checks that topic configs hold in a cluster, and survive restarts and a backup."""
 
 import sys
 import tempfile

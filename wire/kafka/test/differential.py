@@ -1,6 +1,6 @@
 """Sends the same requests to Apache Kafka and to Pyralog, in every advertised version, and compares the responses.
 
-Kafka's own schemas encode the requests and decode the responses. `wire/kafka/test/run` runs this test.
+Kafka's own schemas encode the requests and decode the responses.
 """
 
 import re

@@ -1,4 +1,4 @@
-"""Kills and pauses the nodes of a cluster under librdkafka's producers and a group: `wire/kafka/test/run`.
+"""Kills and pauses the nodes of a cluster under librdkafka's producers and a group.
 
 The seed fixes the faults, not the timing. Each round hits the node that leads what a client depends on.
 """

@@ -1,4 +1,4 @@
-"""Migrates from Apache Kafka with each security protocol, and compares the two: `wire/kafka/test/run PROGRAM all`."""
+"""Migrates from Apache Kafka with each security protocol, and compares the two."""
 
 import json
 import os

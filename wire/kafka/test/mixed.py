@@ -1,4 +1,4 @@
-"""Has a client of Kafka and `pyralog consume --split` read in one group: `wire/kafka/test/run`."""
+"""Has a client of Kafka and `pyralog consume --split` read in one group."""
 
 import subprocess
 import sys

@@ -1,6 +1,6 @@
-"""Runs the programs in the manual's quick starts and compares their output with the pages: `wire/kafka/test/run`.
+"""Runs the programs in the manual's quick starts and compares their output with the pages.
 
-The arguments are the server program, the directory in which `run` has installed the clients, and the languages to test.
+The arguments are the server program, the directory in which the clients are installed, and the languages to test.
 """
 
 import re

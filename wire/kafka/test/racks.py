@@ -1,4 +1,4 @@
-"""Checks that librdkafka fetches from the follower in its rack, and loses no record with it: `wire/kafka/test/run`."""
+"""Checks that librdkafka fetches from the follower in its rack, and loses no record with it."""
 
 import json
 import sys

@@ -1,4 +1,4 @@
-"""Moves replicas and leaders in a cluster with Kafka's own tools: `wire/kafka/test/run target/debug/pyralog all`."""
+"""Moves replicas and leaders in a cluster with Kafka's own tools."""
 
 import json
 import subprocess

@@ -4,12 +4,13 @@ import json
 import os
 import socket
 import subprocess
+import sys
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
-JARS = Path(__file__).resolve().parents[3] / "target/kafka/jars"
+JARS = Path(sys.prefix, "jars")
 USER, PASSWORD = "root", "a-long-password"
 START_SECONDS_MAX = 180
 

@@ -1,8 +1,6 @@
 """Runs the test suites of kafka-python and aiokafka against Pyralog or Apache Kafka. It takes about ten minutes.
 
-    target/kafka/bin/python wire/kafka/test/suites.py PROGRAM [AIOKAFKA_CHECKOUT]
-
-PROGRAM is a `pyralog` binary, or the word `kafka`. Run `wire/kafka/test/run` once before, to install Kafka.
+Usage: suites.py PROGRAM [AIOKAFKA_CHECKOUT]. PROGRAM is a `pyralog` binary, or the word `kafka`.
 kafka-python's tests come from its source distribution on PyPI. aiokafka's source distribution has no tests, so they
 are taken from a checkout of its tag v0.14.0, if one is given. The script fails if a test fails that is not listed
 below.

@@ -1,4 +1,4 @@
-"""Migrates a running Redis and its dump file, and compares every key: `wire/resp/test/run`.
+"""Migrates a running Redis and its dump file, and compares every key.
 
 `migration.py PROGRAM [SERVER...]` uses other servers than Debian's redis-server, such as Redis 6 or Valkey.
 """

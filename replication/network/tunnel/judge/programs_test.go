@@ -1,4 +1,4 @@
-// Package judge checks Pyralog's post-quantum transports against independent implementations. Start it with ./run.
+// Package judge checks Pyralog's post-quantum transports against independent implementations. Start it with `tools/task network.tunnel`.
 package judge
 
 import (
@@ -21,7 +21,7 @@ type session struct {
 
 func newSession(t *testing.T) session {
 	if !*isolated {
-		t.Fatal("start the judge with ./run")
+		t.Fatal("start the judge with `tools/task network.tunnel`")
 	}
 	return session{t, t.TempDir()}
 }

@@ -22,7 +22,7 @@ func must[T any](value T, err error) T {
 
 func connect(t *testing.T) *pyralog.Client {
 	if os.Getenv("ws") == "" {
-		t.Fatal("this test needs a server: use wire/sdk/test/run")
+		t.Fatal("this test needs a server: use tools/task sdk.go")
 	}
 	client := must(pyralog.Connect(t.Context(), pyralog.Config{URLs: []string{os.Getenv("ws")}}))
 	t.Cleanup(client.Close)

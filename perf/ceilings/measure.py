@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Measures ingest and single-record latency relative to the machine's ceilings.
 
-    perf/ceilings/run [PROGRAM [ROUNDS [SCENARIO]]]
+    perf/ceilings/measure.py [PROGRAM [ROUNDS [SCENARIO]]]
 
 The speed of a shared machine changes within seconds. Each round therefore measures the ceilings and then the scenarios,
 all briefly, and the result is the median of the rounds' ratios.

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # The processor time of one node and of three with a replica each, for the same records at the same rate. Needs target/release/pyralog or another
 # program, and `perf` to tell how much of it the cipher takes.
-#   perf/replicas/run [PROGRAM [RECORDS A SECOND]]
+#   perf/replicas/measure.sh [PROGRAM [RECORDS A SECOND]]
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 

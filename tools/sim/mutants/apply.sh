@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
 # Applies one bug at a time and counts the seeds that the simulator needs to detect it. Prints a Markdown table.
 #
-#   tools/sim/mutants/run                       test all patches
-#   tools/sim/mutants/run 06 45-skip-the-seal   test the given patches, by number, name or path
+#   tools/task mutants                       test all patches
+#   tools/task mutants 06 45-skip-the-seal   test the given patches, by number, name or path
 #
 # The header of each patch describes the bug (`# Breaks:`) and lists the oracles that should detect it (`# Objects:`).
 # If the bug occurs only in certain simulations, the header also gives the pyralog-sim flags for them (`# Worlds:`).

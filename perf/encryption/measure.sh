@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # What encryption at rest costs: the same synced writes, and reads from files, on two servers with one core that take turns. One
 # encrypts every log. Prints the medians of the rounds and their ratios. Needs python3.
-#   perf/encryption/run [PROGRAM [ROUNDS [SECONDS]]]
+#   perf/encryption/measure.sh [PROGRAM [ROUNDS [SECONDS]]]
 set -euo pipefail
 
 program=${1:-target/release/pyralog}

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # What TLS costs: the same writes and reads in plain text and encrypted, in turn, against one server with one core. Logs are in
 # memory, so that no disk hides the cipher. Prints the medians of the rounds and their ratios. Needs python3.
-#   perf/tls/run [PROGRAM [ROUNDS [SECONDS]]]
+#   perf/tls/measure.sh [PROGRAM [ROUNDS [SECONDS]]]
 set -euo pipefail
 
 program=${1:-target/release/pyralog}

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Measures how long one core takes to start and to stop with many idle partitions, each of which has a few records.
-#   perf/startup/run [PROGRAM [THOUSANDS OF PARTITIONS]]
+#   perf/startup/measure.sh [PROGRAM [THOUSANDS OF PARTITIONS]]
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Measures whether an account over its quota slows another one. The account `steady` appends at a fixed rate three times: alone,
 # beside the account `greedy` without a quota, and beside `greedy` with one.
-#   perf/quota/run [PROGRAM [DURATION]]
+#   perf/quota/measure.sh [PROGRAM [DURATION]]
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 

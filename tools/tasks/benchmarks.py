@@ -1,0 +1,118 @@
+"""Benchmarks that need more than `pyralog bench`: a peer, several servers, or alternating runs."""
+
+from pathlib import Path
+
+from .commands import ROOT, cargo, release_program, run
+from .installs import TOOLS, node, require
+from .registry import declare, task
+from .suites import network, queries, server
+
+
+def script(name: str, path: str, summary: str) -> None:
+    """Declares a benchmark whose script needs no installed tools, and takes the server as its first argument."""
+    declare(f"bench.{name}", summary, lambda *arguments: run(path, release_program(), *arguments))
+
+
+script("ceilings", "perf/ceilings/measure.py", "[ROUNDS [SCENARIO...]] Ingest and latency against their ceilings.")
+script("startup", "perf/startup/measure.sh", "[THOUSANDS] The time to start and to stop with many idle partitions.")
+script("quota", "perf/quota/measure.sh", "[DURATION] The latency of an account beside one that exceeds its quota.")
+script("tls", "perf/tls/measure.sh", "[ROUNDS [SECONDS]] The cost of TLS.")
+script("encryption", "perf/encryption/measure.sh", "[ROUNDS [SECONDS]] The cost of encryption at rest.")
+script("replicas", "perf/replicas/measure.sh", "[RATE] The CPU time of three replicas against one node. Needs perf.")
+script("modes", "perf/replicas/modes.py", "[NODES] The replication modes and quorums. Needs ss.")
+script("transforms", "perf/batuta/transform.py", "[RECORDS] A Batuta transform between two logs.")
+
+
+@task("bench.instructions")
+def instructions(*arguments: str) -> None:
+    """[--write] Fails if the instruction count of an append differs from the stored one by more than 2 %."""
+    require("valgrind")
+    # These settings build quickly, and produce the same code every time.
+    settings = "--config", "profile.release.lto=false", "--config", "profile.release.codegen-units=8"
+    bench = "cargo", "bench", "--quiet", "-p", "pyralog-perf", "--bench", "instructions"
+    run(*bench, *settings, "--", "--count", *arguments, env=cargo())
+
+
+@task("bench.kafka")
+def kafka(records: str = "2000000") -> None:
+    """[RECORDS] Rates, latency and CPU time against Apache Kafka, with the client franz-go. Needs two cores."""
+    program, client = release_program(), TOOLS / "kafka-benchmark"
+    broker = server.kafka_tools().home / "jars"
+    run("go", "-C", "perf/kafka", "vet", ".")
+    run("go", "-C", "perf/kafka", "build", "-o", client, ".")
+    run("taskset", "-c", "1", client, program, f"{broker}/*", records)
+
+
+@task("bench.redis")
+def redis(*parts: str) -> None:
+    """[rates durable shards latency memory budget hits steps] A space against redis-server, or the server in PEER."""
+    run("taskset", "-c", "1", server.redis_tools().home / "bin/python", "perf/kv/measure.py", release_program(), *parts)
+
+
+@task("bench.batuta")
+def batuta() -> None:
+    """Batuta's interpreter against Python."""
+    run("perf/batuta/compare.py", release_program(), "batuta")
+
+
+@task("bench.events")
+def events(*arguments: str) -> None:
+    """[EVENTS] Queries on JSON events against DuckDB."""
+    queries.duckdb().run("query/judge/speed.py", release_program(), *arguments)
+
+
+@task("bench.tpch")
+def tpch(source: str = "parquet", *arguments: str) -> None:
+    """[parquet|logs [SCALE [ROUNDS]]] TPC-H against DuckDB."""
+    queries.duckdb().run("query/judge/tpch.py", release_program(), source, *arguments)
+
+
+@task("bench.scaling")
+def scaling(*arguments: str) -> None:
+    """[EVENTS] Two query servers against one, and the export to Iceberg."""
+    queries.duckdb().run("query/judge/scaling.py", release_program(), *arguments)
+
+
+@task("bench.tables")
+def tables(model: str = "speed", *arguments: str) -> None:
+    """[speed|graph_speed|rdf_speed|text_speed|vector_speed [OPTION...]] A data model against its peer."""
+    if model == "vector_speed":
+        queries.drivers().install("lancedb==0.42.1", "usearch==2.26.6")
+    queries.judge_tables(release_program(), model, *arguments)
+
+
+@task("bench.iceberg")
+def iceberg(*arguments: str) -> None:
+    """[--records N] The export of a log to Iceberg."""
+    queries.judge_iceberg(release_program(), "speed", *arguments)
+
+
+@task("bench.graphql")
+def graphql(*arguments: str) -> None:
+    """[--users N --subscriptions N --rounds N --cpu N] GraphQL queries and subscriptions."""
+    judge = node(TOOLS / "graphql", "query/graphql/judge")
+    run("node", judge / "speed.js", "--program", release_program(), *arguments)
+
+
+def network_programs() -> dict[str, Path]:
+    return {"PYRALOG": release_program(), "PYRALOG_NETWORK": network.program()}
+
+
+@task("bench.mirror")
+def mirror() -> None:
+    """The lag of a mirror, and the rate of its initial copy. GIB sets the amount of data."""
+    run("perf/network/mirror", env=network_programs())
+
+
+@task("bench.proofs")
+def proofs() -> None:
+    """The time to make and to verify zero-knowledge proofs."""
+    run("perf/network/proofs", env=network_programs())
+
+
+@task("bench.ledger")
+def ledger(*arguments: str) -> None:
+    """[OPTION...] A ledger of four members against CometBFT."""
+    network.cargo_release("build", "--bins", "--example", "ledger-load")
+    programs = release_program(), ROOT / network.WORKSPACE / "target/release"
+    run("perf/network/ledger/compare.py", *programs, *arguments)

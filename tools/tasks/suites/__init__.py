@@ -1,0 +1,5 @@
+"""Suites in which other people's programs judge ours."""
+
+from . import clients, network, operations, queries, server
+
+__all__ = ["clients", "network", "operations", "queries", "server"]
