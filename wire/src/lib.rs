@@ -3,7 +3,7 @@
 //! A connection carries *frames*. A frame consists of a 32-byte header, a small rkyv body and a payload of batches. The
 //! batches have their own checksums and are never copied into a message. A decoder returns the payload as a slice of
 //! the receive buffer. An encoder writes only the header and body, and the caller sends the payload. This crate does
-//! not use sockets or clocks. `docs/reference/protocol.md` is the specification for writing a client in another
+//! not use sockets or clocks. `docs/internals/protocol.md` is the specification for writing a client in another
 //! language.
 //!
 //! On the server, decoding an append costs one CRC over about 60 bytes, one `bytecheck` over 13 bytes, and no

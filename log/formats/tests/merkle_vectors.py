@@ -2,7 +2,7 @@
 
     pip install blake3 && python3 log/formats/tests/merkle_vectors.py > log/formats/tests/golden/merkle_vectors.txt
 
-Written from docs/reference/formats.md and RFC 9162, section 2.1, in the most direct way: trees are computed anew from their leaves,
+Written from docs/internals/formats.md and RFC 9162, section 2.1, in the most direct way: trees are computed anew from their leaves,
 paths by the recursive definitions of the RFC. Only the record counts are ours.
 """
 

@@ -1,4 +1,4 @@
-//! Notarizes documents, and verifies their receipts offline. `docs/reference/formats.md` defines the receipt format.
+//! Notarizes documents, and verifies their receipts offline. `docs/internals/formats.md` defines the receipt format.
 
 use std::fmt;
 use std::io::{self, Read};

@@ -9,7 +9,7 @@ use crate::raw::OptionalDurabilityAsNumber;
 
 /// Appends the batches in the payload to one partition atomically.
 ///
-/// The payload is one or more unsealed batches, each padded to 64 bytes (`docs/reference/formats.md`).
+/// The payload is one or more unsealed batches, each padded to 64 bytes (`docs/internals/formats.md`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Append {
     /// The log id.

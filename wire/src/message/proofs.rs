@@ -18,7 +18,7 @@ pub struct GetCheckpoint {
 /// The response to a [`GetCheckpoint`].
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct CheckpointGot {
-    /// The checkpoint in the format of `docs/reference/formats.md`. It has 224 bytes if it is signed. If the log is not
+    /// The checkpoint in the format of `docs/internals/formats.md`. It has 224 bytes if it is signed. If the log is not
     /// signed, it consists of only the 128-byte statement. It is empty if there is no checkpoint yet.
     pub checkpoint: Vec<u8>,
     /// The offset after the last hashed record.
@@ -58,7 +58,7 @@ pub struct ProveConsistency {
 /// The response to a [`ProveRecord`] or a [`ProveConsistency`].
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Proven {
-    /// The proof in the format of `docs/reference/formats.md`.
+    /// The proof in the format of `docs/internals/formats.md`.
     pub proof: Vec<u8>,
 }
 
@@ -92,7 +92,7 @@ pub struct HandOverKey {}
 /// The response to a [`HandOverKey`]. Its `Debug` output omits the key.
 #[derive(Clone, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct KeyHandedOver {
-    /// The contents of `keys/node.ed25519`, in the format of `docs/reference/formats.md`.
+    /// The contents of `keys/node.ed25519`, in the format of `docs/internals/formats.md`.
     pub file: Vec<u8>,
 }
 

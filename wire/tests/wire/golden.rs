@@ -84,7 +84,7 @@ fn protocol_page_shows_the_golden_bytes() {
     for part in page.split("<!-- golden: ").skip(1) {
         let (name, rest) = part.split_once(" -->\n```text\n").expect("a block after its name");
         let (block, _) = rest.split_once("```").expect("an end of the block");
-        assert_eq!(block, read(name), "docs/reference/protocol.md shows other bytes than {name}");
+        assert_eq!(block, read(name), "docs/internals/protocol.md shows other bytes than {name}");
         shown += 1;
     }
     assert!(shown >= 6, "the page shows {shown} examples");
@@ -95,17 +95,17 @@ fn protocol_page_lists_every_kind_and_error() {
     let page = page();
     for kind in Kind::ALL {
         let row = format!("| {} | {kind} |", kind.number());
-        assert!(page.contains(&row), "docs/reference/protocol.md lacks {row}");
+        assert!(page.contains(&row), "docs/internals/protocol.md lacks {row}");
     }
     for code in ErrorCode::ALL {
         let retry = code.retryability();
         let row = format!("| {} | {code} | {retry:?} |", code.number());
-        assert!(page.contains(&row), "docs/reference/protocol.md lacks {row}");
+        assert!(page.contains(&row), "docs/internals/protocol.md lacks {row}");
     }
 }
 
 pub(crate) fn page() -> String {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/reference/protocol.md");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/internals/protocol.md");
     fs::read_to_string(path).unwrap()
 }
 

@@ -1,4 +1,4 @@
-//! A client written only from `docs/reference/protocol.md`, without rkyv or this crate's structs. If it matches the
+//! A client written only from `docs/internals/protocol.md`, without rkyv or this crate's structs. If it matches the
 //! implementation byte for byte, the specification is complete.
 
 use std::mem::size_of;
@@ -251,6 +251,6 @@ fn structs_have_the_documented_sizes() {
         ("**ShardStats**", size_of::<ArchivedShardStats>()),
     ] {
         let text = format!("{name} ({bytes} bytes");
-        assert!(page.contains(&text), "docs/reference/protocol.md lacks {text}");
+        assert!(page.contains(&text), "docs/internals/protocol.md lacks {text}");
     }
 }

@@ -22,7 +22,7 @@ use crate::state::Role;
 
 const ORIGINAL_HEADER: &str = "mirrored";
 
-/// The header with the delivery state of a share group; see `docs/reference/formats.md`.
+/// The header with the delivery state of a share group; see `docs/internals/formats.md`.
 const SHARE_HEADER: &str = "share";
 
 /// The maximum size of a header that is copied. The server's own headers are far smaller, and two of this size fit in a

@@ -14,7 +14,7 @@ use pyralog_formats::batch::{
 };
 use pyralog_formats::limits::{BATCH_BYTES_MAX, RECORDS_PER_BATCH_MAX};
 
-/// The position of the producer session in a batch header; see `docs/reference/formats.md`.
+/// The position of the producer session in a batch header; see `docs/internals/formats.md`.
 const SESSION_BYTES: Range<usize> = 104..124;
 
 /// The maximum number of offsets in the batches of one append, which is the server's limit.

@@ -52,7 +52,7 @@ pub struct LogChanges {
     pub lifecycle: LifecycleChanges,
 }
 
-/// An error response from the server, with its code and detail as defined in docs/reference/protocol.md.
+/// An error response from the server, with its code and detail as defined in docs/internals/protocol.md.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ErrorResponse {
     /// The error code, or 0 if the client gave up on a request that the server had not accepted.

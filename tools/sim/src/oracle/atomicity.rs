@@ -1,6 +1,6 @@
 //! Checks that the records of an append are stored atomically, contiguously and in order.
 //!
-//! The server accepts all batches of an append atomically (docs/reference/protocol.md), so no other record comes
+//! The server accepts all batches of an append atomically (docs/internals/protocol.md), so no other record comes
 //! between them. They are written in one write group, which recovery keeps or truncates as a whole. Eviction and
 //! visibility also work on whole write groups. Only corruption removes single batches from a write group.
 //!

@@ -6,7 +6,7 @@
 //! | `written` | survives | survives | may be lost |
 //! | `synced` | survives | survives | survives |
 //!
-//! The table follows from the meaning of an acknowledgement (docs/reference/protocol.md, Append) and of a shutdown
+//! The table follows from the meaning of an acknowledgement (docs/internals/protocol.md, Append) and of a shutdown
 //! (docs/operate/running.md: accepted work is finished and synced). The table also applies to records that a reader has
 //! seen, because a visible record has reached the *log's* durability level (decision 5). If operations on the
 //! partition's files failed before a clean shutdown, `memory` records may be lost too. An in-memory log loses

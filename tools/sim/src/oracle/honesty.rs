@@ -2,7 +2,7 @@
 //! before.
 //!
 //! - Every error except those of the retry class `UnknownOutcome` guarantees that the request had no effect
-//!   (docs/reference/protocol.md section 7). After such an error, the client may resend its records under another
+//!   (docs/internals/protocol.md section 7). After such an error, the client may resend its records under another
 //!   producer session or by another route. If the server had silently accepted the records, the resend would create a
 //!   duplicate that no producer session prevents. A record whose attempts were all rejected must therefore never be
 //!   read. The exception is a log with `memory` durability, which makes records visible as soon as it accepts them. If

@@ -7,7 +7,7 @@
 //!   or retention may have removed them. Retention explains a removal if all removed records are older than the
 //!   retention time, or if the partition exceeded the retention size.
 //! - An in-memory log evicts records, oldest first, when the log exceeds its memory budget or the records are older
-//!   than its time to live (docs/reference/protocol.md, `LogConfig`). A partition whose payload is less than [a
+//!   than its time to live (docs/internals/protocol.md, `LogConfig`). A partition whose payload is less than [a
 //!   sixteenth](OVERHEAD_MAX) of the budget is never over budget. The budget therefore justifies an eviction only after
 //!   more payload than that was sent. No record expires before its time to live has passed on the wall clock. Expiry is
 //!   not checked after that clock has jumped.

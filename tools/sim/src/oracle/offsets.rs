@@ -8,7 +8,7 @@
 //! - **Real-time order.** Records that were known to exist before an append was first sent have lower offsets than that
 //!   append. The log has no gaps, so this covers all offsets below an acknowledged or visible append.
 //! - **Session order.** Of two appends in one producer session, the one with the lower sequence number has the lower
-//!   offset. This follows from docs/reference/protocol.md: appends to one partition on one connection keep their order,
+//!   offset. This follows from docs/internals/protocol.md: appends to one partition on one connection keep their order,
 //!   and a session rejects gaps in sequence numbers.
 //!
 //! The first two checks are exact, because the server accepts an append atomically, at the next free offset. No

@@ -6,7 +6,7 @@
 //!   at `next` skips nothing. Offsets may be missing only if compaction may have been enabled, in which case the
 //!   `compaction` oracle checks them.
 //! - All records are below `high`: uncommitted records are not returned.
-//! - A read below `high` makes progress by returning at least one batch (docs/reference/protocol.md, Fetch).
+//! - A read below `high` makes progress by returning at least one batch (docs/internals/protocol.md, Fetch).
 //! - An out-of-range error names a range that really excludes the requested offset.
 //! - A final read has every offset from `low` to `high`, except in ranges that were rejected as corrupt.
 //!

@@ -1,7 +1,7 @@
 //! Checks that every record has a Scarab id that never changes.
 //!
 //! The core that appends a batch assigns it a run of ids, which is stored in the batch header
-//! (`docs/reference/formats.md`). Every simulated server issues ids, so every record has one. A record is appended only
+//! (`docs/internals/formats.md`). Every simulated server issues ids, so every record has one. A record is appended only
 //! once, so every reader sees the same id, across all restarts. When recovery rewrites a batch, it does not assign new
 //! ids.
 //!
