@@ -11,8 +11,9 @@ use crate::cases::answer;
 use crate::program::text;
 use crate::server::Served;
 
-/// Returns the manual with the actual results. The `<<'END'` here-documents of shell examples fill the logs. Each `sql`
-/// block is a statement, and the `text` block after it is its result. A page that mentions `pyralog example shop` runs on that database.
+/// Returns the manual with the actual results. Shell examples create the logs, and fill them from `<<'END'` here-documents.
+/// Each `sql` block is a statement, and the `text` block after it is its result.
+/// A page that mentions `pyralog example shop` runs on that database.
 fn rerun(text: &str) -> String {
     let folder = tempfile::tempdir().unwrap();
     let served = Served::start_with(DataConfig::Dir(folder.path().join("data")));
@@ -57,6 +58,8 @@ fn rerun(text: &str) -> String {
         if language == "sh" {
             for log in body.split("pyralog produce ").skip(1) {
                 let (name, rest) = log.split_once(" <<'END'\n").unwrap();
+                let create = format!("pyralog log create {name} --partitions 1\n");
+                assert!(body.contains(&create), "the example must create the log {name}");
                 served.fill(name, 1, rest.split_once("\nEND").unwrap().0.lines());
             }
         }
