@@ -1,5 +1,5 @@
 //! The list of objects that each partition has in the object store. A new leader needs this list. See
-//! `docs/internals/decisions/0017-tiered-replicas.md`.
+//! `docs/internals/decisions/0011-tiering.md`.
 //!
 //! The list is kept in the Raft group, not only in the replicas' manifests. This is because the next leader is the
 //! replica with the most records, and that replica may not have the newest manifest. Epoch starts and changes to the
