@@ -1,5 +1,5 @@
 //! Tries every native request and HTTP path with each single grant. The results form the table in
-//! `docs/operate/accounts.md`.
+//! `docs/reference/permissions.md`.
 //!
 //! `UPDATE_GOLDEN=1 cargo test -p pyralog-shard --test server permissions` rewrites the table.
 
@@ -284,7 +284,7 @@ fn the_manual_says_what_each_request_and_each_path_takes() {
             writeln!(table, "| {takes} | {} | {} |", cell(false), cell(true)).unwrap();
         }
     }
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/operate/accounts.md");
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/permissions.md");
     let manual = std::fs::read_to_string(path).unwrap();
     let start = manual.find("| it takes |").unwrap();
     let written = &manual[start..=start + manual[start..].find("\n\n").unwrap()];

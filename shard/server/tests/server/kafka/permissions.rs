@@ -1,5 +1,5 @@
 //! Determines the permissions that each kind of Kafka request requires by sending it with different grants, and
-//! compares the result with the table in `docs/clients/kafka.md`. `UPDATE_GOLDEN=1 cargo test -p pyralog-shard --test
+//! compares the result with the table in `docs/reference/permissions.md`. `UPDATE_GOLDEN=1 cargo test -p pyralog-shard --test
 //! server kafka::permissions` rewrites the table.
 
 use std::collections::BTreeSet;
@@ -13,7 +13,7 @@ use pyralog_wire::rights::{Grant, Rights};
 use super::accounts::ServerWithAccounts;
 use super::{Client, name, records, text};
 
-const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/clients/kafka.md");
+const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/permissions.md");
 const HEAD: &str = "| request | needs |\n|---|---|\n";
 
 /// Grants on the topic `T`, the consumer group `G`, the transactional id `ID` and the server. They are ordered so that
@@ -543,5 +543,5 @@ fn compare(table: &str) {
     if std::env::var_os("UPDATE_GOLDEN").is_some() {
         return std::fs::write(PAGE, [&page[..start], table, &page[end..]].concat()).unwrap();
     }
-    assert!(page[start..end] == *table, "docs/clients/kafka.md should have:\n{table}");
+    assert!(page[start..end] == *table, "docs/reference/permissions.md should have:\n{table}");
 }
