@@ -5,7 +5,7 @@ from pathlib import Path
 from .commands import ROOT, cargo, release_program, run
 from .installs import TOOLS, node, require
 from .registry import declare, task
-from .suites import network, queries, server
+from .suites import clients, network, queries, server
 
 
 def script(name: str, path: str, summary: str) -> None:
@@ -47,6 +47,12 @@ def kafka(records: str = "2000000") -> None:
 def redis(*parts: str) -> None:
     """[rates durable shards latency memory budget hits steps] A space against redis-server, or the server in PEER."""
     run("taskset", "-c", "1", server.redis_tools().home / "bin/python", "perf/kv/measure.py", release_program(), *parts)
+
+
+@task("bench.python")
+def python(*arguments: str) -> None:
+    """[RECORDS [ROUNDS]] The Python client against confluent-kafka."""
+    clients.wheel("release").run("perf/python/produce.py", release_program(), *arguments)
 
 
 @task("bench.batuta")

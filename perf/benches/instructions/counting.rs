@@ -37,7 +37,7 @@ const DRIFTED: u8 = 1;
 const FAILED: u8 = 2;
 
 const PREFACE: &str = "\
-# Instructions of the append path per batch, counted by callgrind. Made and compared by perf/instructions/run, which
+# Instructions of the append path per batch, counted by callgrind. The task bench.instructions compares them, and
 # says how the program is built (release, lto off, 8 codegen units: other numbers than those of what is shipped, but
 # the same every time). Other versions of rustc move them, and processors without AVX2, where memory is copied
 # differently: count again with --write on the commit before yours, then compare. What is counted: see

@@ -8,7 +8,7 @@
 //! is the difference between two runs with different numbers of appends, so the cost of opening the partition cancels
 //! out.
 //!
-//! `perf/instructions/run` builds this benchmark with the same settings as the baseline, counts, and compares.
+//! `tools/task bench.instructions` builds this benchmark with the same settings as the baseline, counts, and compares.
 
 #![forbid(unsafe_code)]
 #![expect(clippy::unwrap_used, reason = "a benchmark fails by panicking, like a test")]
@@ -38,7 +38,7 @@ fn main() -> ExitCode {
                 shape.run(1);
                 println!("{:<22} runs", shape.name);
             }
-            println!("no instructions were counted: use perf/instructions/run to count them");
+            println!("no instructions were counted: use tools/task bench.instructions to count them");
             ExitCode::SUCCESS
         }
     }

@@ -16,7 +16,7 @@ def programs() -> dict[str, Word]:
 
 
 @cache
-def wheel() -> Python:
+def wheel(profile: str = "dev") -> Python:
     """Returns an environment with the Python package, which the tests can import only from its wheel."""
     frames = "numpy==2.4.6 pandas==3.1.2 polars==2.2.0 pyarrow==27.0.0"
     checkers = "mypy==2.5.0 pytest==9.2.0 pytest-timeout==2.4.0"
@@ -26,7 +26,7 @@ def wheel() -> Python:
     run(programs_ / "mypy", "pyralog", "test", ROOT / "perf/python", cwd=PACKAGE, env=env)
     run("cargo", "clippy", "--quiet", "--locked", "--", "-D", "warnings", cwd=PACKAGE, env=env)
     shutil.rmtree(wheels, ignore_errors=True)
-    run(programs_ / "maturin", "build", "--quiet", "--out", wheels, cwd=PACKAGE, env=env)
+    run(programs_ / "maturin", "build", "--quiet", "--profile", profile, "--out", wheels, cwd=PACKAGE, env=env)
     tools.install("--no-deps", "--force-reinstall", *wheels.glob("*.whl"))
     run(programs_ / "stubtest", "--mypy-config-file", config, "--concise", "pyralog._native", cwd=tools.home, env=env)
     return tools

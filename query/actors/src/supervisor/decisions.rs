@@ -1,6 +1,6 @@
 //! The state machine that decides which child a supervisor starts or stops next.
 //!
-//! Without a backoff, its decisions are those of Erlang/OTP's `supervisor`, which `query/actors/judge/run` checks. All times are
+//! Without a backoff, its decisions are those of Erlang/OTP's `supervisor`, which `tools/task actors` checks. All times are
 //! measured from the start of the supervisor.
 
 use std::collections::VecDeque;

@@ -1,4 +1,4 @@
-//! Tests of the language, the sandbox and the host interface. `judge/run` compares the rest with Clojure.
+//! Tests of the language, the sandbox and the host interface. `tools/task batuta` compares the rest with Clojure.
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
