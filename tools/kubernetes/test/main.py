@@ -1,6 +1,7 @@
 """Runs the end-to-end tests as the first process of the namespaces that `tools/task kubernetes.cluster` creates."""
 
 import os
+import subprocess
 import sys
 from pathlib import Path
 
@@ -29,6 +30,7 @@ def main(directory: Path, *programs: str) -> None:
     except Exception:
         for log in sorted(directory.glob("*.log"), key=lambda it: it.stat().st_mtime)[-LOGS_SHOWN:]:
             print(f"== {log.name}", *log.read_text().splitlines()[-LOG_LINES_SHOWN:], sep="\n", flush=True)
+        subprocess.run(["kubectl", "get", "pods,pvc,events", "--all-namespaces"], check=False)
         raise
 
 
