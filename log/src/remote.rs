@@ -148,7 +148,7 @@ pub enum RemoteErrorKind {
 }
 
 /// A failed request to the object store. The request may have partially taken effect.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub struct RemoteError {
     /// The operation that failed.
     pub operation: Operation,
@@ -195,5 +195,3 @@ impl fmt::Display for RemoteError {
         write!(formatter, "the object store failed while {operation} {key}: {problem} ({advice})")
     }
 }
-
-impl std::error::Error for RemoteError {}

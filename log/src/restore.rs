@@ -6,7 +6,6 @@
 //! the partition once afterwards. Opening scans everything, creates the indexes and the checkpoint, and restores the
 //! producer sessions. That scan also verifies every written byte.
 
-use std::fmt;
 use std::path::{Path, PathBuf};
 
 use pyralog_runtime::{IoError, file, rng};
@@ -21,16 +20,20 @@ use crate::segment_writer::{NewSegment, SegmentWriteError, SegmentWriter};
 use crate::transactions::{BatchVisibility, is_transactional_data, release};
 
 /// The reason why a partition cannot be restored. The directory must be discarded.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum RestoreError {
     /// A file system operation failed.
-    Io(IoError),
+    #[error("{0}")]
+    Io(#[from] IoError),
     /// A batch cannot be written.
-    Write(SegmentWriteError),
+    #[error("{0}")]
+    Write(#[from] SegmentWriteError),
     /// The bytes are not a valid batch.
-    Batch(BatchError),
+    #[error("{0}")]
+    Batch(#[from] BatchError),
     /// A batch starts before the end of the previous batch.
+    #[error("a batch starts at offset {found}, but the previous batch ends at offset {expected}")]
     Order {
         /// The end offset of the previous batch.
         expected: Offset,
@@ -38,55 +41,8 @@ pub enum RestoreError {
         found: Offset,
     },
     /// The saved nodes do not match the signed Merkle tree.
-    Tree(ProofError),
-}
-
-impl fmt::Display for RestoreError {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Io(error) => error.fmt(formatter),
-            Self::Write(error) => error.fmt(formatter),
-            Self::Batch(error) => error.fmt(formatter),
-            Self::Tree(error) => write!(formatter, "cannot restore the Merkle tree: {error}"),
-            Self::Order { expected, found } => {
-                write!(
-                    formatter,
-                    "a batch starts at offset {found}, but the previous batch ends at offset \
-                     {expected}"
-                )
-            }
-        }
-    }
-}
-
-impl std::error::Error for RestoreError {
-    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        match self {
-            Self::Io(error) => Some(error),
-            Self::Write(error) => Some(error),
-            Self::Batch(error) => Some(error),
-            Self::Tree(error) => Some(error),
-            Self::Order { .. } => None,
-        }
-    }
-}
-
-impl From<IoError> for RestoreError {
-    fn from(error: IoError) -> Self {
-        Self::Io(error)
-    }
-}
-
-impl From<SegmentWriteError> for RestoreError {
-    fn from(error: SegmentWriteError) -> Self {
-        Self::Write(error)
-    }
-}
-
-impl From<BatchError> for RestoreError {
-    fn from(error: BatchError) -> Self {
-        Self::Batch(error)
-    }
+    #[error("cannot restore the Merkle tree: {0}")]
+    Tree(#[source] ProofError),
 }
 
 /// The description of a partition to restore.

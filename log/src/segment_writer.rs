@@ -10,7 +10,6 @@
 //! Each batch is copied twice: into the pending data and into the write buffer. Only its header is verified, so the
 //! caller must ensure that its body is intact.
 
-use std::fmt;
 use std::path::Path;
 
 use pyralog_runtime::buffer::BufferMut;
@@ -73,58 +72,23 @@ impl WrittenSegment {
 }
 
 /// The reason why a batch cannot be written. The file must be discarded.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum SegmentWriteError {
     /// A file system operation failed.
-    Io(IoError),
+    #[error("{0}")]
+    Io(#[from] IoError),
     /// The bytes are not a sealed batch.
-    Batch(BatchError),
+    #[error("not a sealed batch: {0}")]
+    Batch(#[from] BatchError),
     /// The batch does not continue where the previous batch ended.
+    #[error("a batch covers offsets starting at {found}, but offset {expected} was expected")]
     Chain {
         /// The end offset of the previous batch.
         expected: Offset,
         /// The first offset that the batch covers.
         found: Offset,
     },
-}
-
-impl fmt::Display for SegmentWriteError {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Io(error) => error.fmt(formatter),
-            Self::Batch(error) => write!(formatter, "not a sealed batch: {error}"),
-            Self::Chain { expected, found } => {
-                write!(
-                    formatter,
-                    "a batch covers offsets starting at {found}, but offset {expected} was \
-                     expected"
-                )
-            }
-        }
-    }
-}
-
-impl std::error::Error for SegmentWriteError {
-    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        match self {
-            Self::Io(error) => Some(error),
-            Self::Batch(error) => Some(error),
-            Self::Chain { .. } => None,
-        }
-    }
-}
-
-impl From<IoError> for SegmentWriteError {
-    fn from(error: IoError) -> Self {
-        Self::Io(error)
-    }
-}
-
-impl From<BatchError> for SegmentWriteError {
-    fn from(error: BatchError) -> Self {
-        Self::Batch(error)
-    }
 }
 
 /// The write group that is being filled.

@@ -12,7 +12,6 @@
 
 use std::cmp::Reverse;
 use std::collections::VecDeque;
-use std::fmt;
 use std::time::Duration;
 
 use hashbrown::{HashMap, HashSet};
@@ -60,49 +59,30 @@ pub enum SequenceVerdict {
 }
 
 /// The reason why a batch failed the sequence check. The session is unchanged.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SessionError {
     /// The session is unknown, and the batch does not start at sequence 0.
+    #[error("unknown session: start a new session at sequence 0")]
     Unknown,
     /// A producer with a higher epoch has taken over the session.
+    #[error("fenced: the session is at epoch {epoch}")]
     Fenced {
         /// The current epoch of the session.
         epoch: u32,
     },
     /// Earlier batches of the session are missing.
+    #[error("sequence gap: the next expected sequence number is {expected}")]
     Gap {
         /// The next expected sequence number.
         expected: u64,
     },
     /// The batch is older than the deduplication window. It may be in the partition, but its offset is no longer known.
+    #[error("duplicate older than the deduplication window: the next sequence is {expected}")]
     TooOld {
         /// The next expected sequence number.
         expected: u64,
     },
 }
-
-impl fmt::Display for SessionError {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Unknown => {
-                formatter.write_str("unknown session: start a new session at sequence 0")
-            }
-            Self::Fenced { epoch } => write!(formatter, "fenced: the session is at epoch {epoch}"),
-            Self::Gap { expected } => {
-                write!(formatter, "sequence gap: the next expected sequence number is {expected}")
-            }
-            Self::TooOld { expected } => {
-                write!(
-                    formatter,
-                    "duplicate older than the deduplication window: the next sequence is \
-                     {expected}"
-                )
-            }
-        }
-    }
-}
-
-impl std::error::Error for SessionError {}
 
 /// A batch in a session's deduplication window.
 #[derive(Clone, Copy, Debug)]

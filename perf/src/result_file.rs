@@ -34,7 +34,7 @@ pub const SERIES_MAX: usize = 2 * 86_400;
 pub const STEPS_MAX: usize = 1000;
 
 /// The reason why a result file was rejected.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ReadError {
     /// The file could not be read.
@@ -99,16 +99,6 @@ impl fmt::Display for ReadError {
             Self::Inconsistent { path, problem } => {
                 write!(f, "{}: inconsistent result: {problem}", path.display())
             }
-        }
-    }
-}
-
-impl std::error::Error for ReadError {
-    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        match self {
-            Self::Unreadable { source, .. } => Some(source),
-            Self::Malformed { source, .. } => Some(source),
-            Self::TooLarge { .. } | Self::Format { .. } | Self::Inconsistent { .. } => None,
         }
     }
 }

@@ -44,39 +44,28 @@ pub struct Position {
 }
 
 /// The reason why a leader's request to a follower failed.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FollowError {
     /// The follower is in a different epoch. If the follower's epoch is lower than the leader's, the follower has
     /// restarted and needs a `follow` request first.
+    #[error("the follower is in epoch {current}")]
     WrongEpoch {
         /// The follower's current epoch.
         current: Epoch,
     },
     /// The batches do not start at the end of the follower's log.
+    #[error("the follower's log ends at offset {expected}")]
     OffsetMismatch {
         /// The follower's log end offset.
         expected: Offset,
     },
     /// The follower did not respond. It may or may not have executed the request.
+    #[error("the follower does not respond")]
     Unreachable,
     /// The follower cannot execute the request now, for the given reason.
+    #[error("{0}")]
     Refused(String),
 }
-
-impl fmt::Display for FollowError {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::WrongEpoch { current } => write!(formatter, "the follower is in epoch {current}"),
-            Self::OffsetMismatch { expected } => {
-                write!(formatter, "the follower's log ends at offset {expected}")
-            }
-            Self::Unreachable => formatter.write_str("the follower does not respond"),
-            Self::Refused(reason) => formatter.write_str(reason),
-        }
-    }
-}
-
-impl std::error::Error for FollowError {}
 
 /// The leader's handle to a replica on another node. A dropped call may or may not have taken effect. Calls from one
 /// leader should arrive in the order in which they were first polled. A call to an unresponsive or dead node fails with

@@ -13,7 +13,6 @@
 //! as many members as are requested. Source: Karger et al., "Consistent Hashing and Random Trees", 1997.
 
 use std::collections::BTreeMap;
-use std::fmt;
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -47,39 +46,25 @@ impl Member {
 }
 
 /// The reason why a ring cannot be built.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum RingError {
     /// Two members have the same id.
+    #[error("two members of the ring have the id {id}")]
     DuplicateMember {
         /// The duplicate id.
         id: u64,
     },
     /// The weights add up to more than [`RING_WEIGHT_MAX`].
+    #[error("the total weight of the ring is {weight}, but the limit is {RING_WEIGHT_MAX}")]
     WeightTooLarge {
         /// The sum of the weights.
         weight: u64,
     },
     /// No member has a nonzero weight.
+    #[error("the ring has no member with a nonzero weight")]
     Empty,
 }
-
-impl fmt::Display for RingError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::DuplicateMember { id } => write!(f, "two members of the ring have the id {id}"),
-            Self::WeightTooLarge { weight } => {
-                write!(
-                    f,
-                    "the total weight of the ring is {weight}, but the limit is {RING_WEIGHT_MAX}"
-                )
-            }
-            Self::Empty => f.write_str("the ring has no member with a nonzero weight"),
-        }
-    }
-}
-
-impl std::error::Error for RingError {}
 
 /// A consistent hash ring. Invariant: it has at least one point, and the points are sorted by position, then by member
 /// id.

@@ -86,24 +86,15 @@ pub enum ClockTrust {
 }
 
 /// The error for a wall clock that is outside the time range of ids. Such a clock was never set.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "the system clock shows {wall_unix_ms} ms since 1970, but ids only cover {EPOCH_UNIX_MS} \
+     (2025-01-01) to {EXHAUSTED_UNIX_MS} (2094-09-07): set the clock"
+)]
 pub struct ClockUnset {
     /// The wall clock time, in milliseconds since 1970.
     pub wall_unix_ms: u64,
 }
-
-impl fmt::Display for ClockUnset {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "the system clock shows {} ms since 1970, but ids only cover {EPOCH_UNIX_MS} \
-             (2025-01-01) to {EXHAUSTED_UNIX_MS} (2094-09-07): set the clock",
-            self.wall_unix_ms
-        )
-    }
-}
-
-impl std::error::Error for ClockUnset {}
 
 /// A clock that follows the wall clock only while the wall clock is plausible. Invariant: readings never decrease, and
 /// are never below the `floor_ms` given at startup.

@@ -13,8 +13,6 @@
 //! Callers and the keeper share the state machine through a `RefCell`, which is never borrowed across an `await`.
 
 use std::cell::RefCell;
-use std::error::Error;
-use std::fmt;
 use std::num::NonZeroU64;
 use std::ops::Range;
 use std::path::Path;
@@ -29,39 +27,23 @@ use crate::obelisk::{EnqueueError, Mode, Obelisk};
 use crate::obelisk_file::{ObeliskError, ObeliskFile, Options, Stat};
 
 /// The reason why a counter issued no numbers.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum CounterError {
     /// Too many requests are already waiting. Retry later.
+    #[error("{WAITING_MAX} requests are already waiting for the counter")]
     Busy,
     /// The counter does not have enough numbers left.
+    #[error("the counter does not have enough numbers left")]
     Exhausted,
     /// The request was waiting for an extension of the reservation, and that extension failed. If the cause is
     /// [retryable](ObeliskError::is_retryable), the request can be retried. If not, the counter issues no more numbers
     /// until it is reopened.
-    Failed(Rc<ObeliskError>),
+    #[error("{0}")]
+    Failed(#[source] Rc<ObeliskError>),
     /// The counter was closed.
+    #[error("the counter was closed")]
     Closed,
-}
-
-impl fmt::Display for CounterError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Busy => write!(f, "{WAITING_MAX} requests are already waiting for the counter"),
-            Self::Exhausted => f.write_str("the counter does not have enough numbers left"),
-            Self::Failed(error) => error.fmt(f),
-            Self::Closed => f.write_str("the counter was closed"),
-        }
-    }
-}
-
-impl Error for CounterError {
-    fn source(&self) -> Option<&(dyn Error + 'static)> {
-        match self {
-            Self::Failed(error) => Some(&**error),
-            _ => None,
-        }
-    }
 }
 
 /// Durable storage for the value up to which a counter's numbers are reserved.

@@ -21,7 +21,6 @@
 //! value. Persisting the sequence number instead of the timestamp could repeat a sequence number within the same
 //! millisecond after the clock has gone back.
 
-use std::fmt;
 use std::ops::Range;
 
 use crate::limits::{AHEAD_MS_MAX, DEAL_COUNT_MAX, READY_COUNT_MAX};
@@ -51,36 +50,21 @@ const _: () = assert!(
 );
 
 /// The reason why ids cannot be issued right now.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NotReady {
     /// All id slots have reached their maximum lead over the clock.
+    #[error("the id slots have already issued all ids for the next few seconds: wait {wait_ms} ms")]
     Ahead {
         /// Milliseconds until a slot can issue ids again.
         wait_ms: u64,
     },
     /// The high-water mark must be extended first; see [`Minter::poll_extend`].
+    #[error("the high-water mark of ids is being written")]
     NotDurable,
     /// The time range that ids can represent has ended.
+    #[error("the time range of ids is exhausted")]
     Exhausted,
 }
-
-impl fmt::Display for NotReady {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Ahead { wait_ms } => {
-                write!(
-                    f,
-                    "the id slots have already issued all ids for the next few seconds: wait \
-                     {wait_ms} ms"
-                )
-            }
-            Self::NotDurable => f.write_str("the high-water mark of ids is being written"),
-            Self::Exhausted => f.write_str("the time range of ids is exhausted"),
-        }
-    }
-}
-
-impl std::error::Error for NotReady {}
 
 /// An id slot and the number of its next tick.
 #[derive(Clone, Copy, Debug)]

@@ -10,7 +10,6 @@
 //! requested within the last few seconds. After an idle period, the first caller waits for one fsync.
 
 use std::cell::{Cell, RefCell};
-use std::fmt;
 use std::mem;
 use std::ops::Range;
 use std::path::Path;
@@ -44,76 +43,40 @@ pub struct IdGeneratorOptions {
 }
 
 /// The reason why a `IdGenerator` cannot be opened.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum OpenError {
     /// The wall clock is not set.
-    Clock(ClockUnset),
+    #[error("{0}")]
+    Clock(#[source] ClockUnset),
     /// A shard's high-water mark cannot be read, or this shard's mark cannot be written.
-    Mark(ObeliskError),
-}
-
-impl fmt::Display for OpenError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Clock(error) => error.fmt(f),
-            Self::Mark(error) => write!(f, "cannot open the high-water mark of ids: {error}"),
-        }
-    }
-}
-
-impl std::error::Error for OpenError {
-    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        match self {
-            Self::Clock(error) => Some(error),
-            Self::Mark(error) => Some(error),
-        }
-    }
+    #[error("cannot open the high-water mark of ids: {0}")]
+    Mark(#[source] ObeliskError),
 }
 
 /// The reason why a `IdGenerator` issued no ids.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum IdGeneratorError {
     /// Ids cannot be issued right now.
-    NotReady(NotReady),
+    #[error("{0}")]
+    NotReady(#[source] NotReady),
     /// The high-water mark could not be written. A [retryable](ObeliskError::is_retryable) error is retried
     /// automatically; any other error requires a restart.
-    Mark(Rc<ObeliskError>),
+    #[error(
+        "the high-water mark of ids cannot be written{until}: {0}",
+        until = if .0.is_retryable() { "" } else { " until the server is started again" }
+    )]
+    Mark(#[source] Rc<ObeliskError>),
     /// The `IdGenerator` is closed.
+    #[error("the server is stopping")]
     Closed,
     /// The lease on the id slots has expired.
+    #[error(
+        "the node's lease on its id slots has expired: it needs a quorum of the storage nodes, \
+         and a correct clock, to renew the lease"
+    )]
     LeaseExpired,
-}
-
-impl fmt::Display for IdGeneratorError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::NotReady(reason) => reason.fmt(f),
-            Self::Mark(error) if error.is_retryable() => {
-                write!(f, "the high-water mark of ids cannot be written: {error}")
-            }
-            Self::Mark(error) => write!(
-                f,
-                "the high-water mark of ids cannot be written until the server is started again: {error}"
-            ),
-            Self::Closed => f.write_str("the server is stopping"),
-            Self::LeaseExpired => f.write_str(
-                "the node's lease on its id slots has expired: it needs a quorum of the storage \
-                 nodes, and a correct clock, to renew the lease",
-            ),
-        }
-    }
-}
-
-impl std::error::Error for IdGeneratorError {
-    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        match self {
-            Self::NotReady(reason) => Some(reason),
-            Self::Mark(error) => Some(&**error),
-            Self::Closed | Self::LeaseExpired => None,
-        }
-    }
 }
 
 /// The status of a `IdGenerator`.

@@ -19,11 +19,12 @@ use crate::kind::Kind;
 type BodySerializer<'v, 'a> = HighSerializer<&'v mut Vec<u8>, ArenaHandle<'a>, rancor::Error>;
 
 /// The error for a body that is not a valid rkyv archive of the message type for its frame's kind.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub struct MalformedBody {
     /// The kind in the frame header.
     pub kind: u16,
     /// The validation error from `bytecheck`.
+    #[source]
     pub cause: rancor::Error,
 }
 
@@ -33,12 +34,6 @@ impl fmt::Display for MalformedBody {
             Some(kind) => write!(f, "the body is not a valid {kind} message: {}", self.cause),
             None => write!(f, "the body is not a valid error reply: {}", self.cause),
         }
-    }
-}
-
-impl core::error::Error for MalformedBody {
-    fn source(&self) -> Option<&(dyn core::error::Error + 'static)> {
-        Some(&self.cause)
     }
 }
 

@@ -6,8 +6,6 @@
 //! [`ClientConnection::receive`], or to [`ClientConnection::receive_head`] to receive a fetch payload directly into its
 //! own aligned buffer.
 
-use core::fmt;
-
 use crate::error::ErrorReply;
 use crate::frame::{
     Correlation, Decoded, EncodeError, Frame, FrameDecoder, FrameError, FrameLimits,
@@ -59,28 +57,40 @@ pub enum ClientStep<'b> {
 }
 
 /// The reason why a connection has failed.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ConnectionError {
     /// The server rejected or closed the connection.
-    Refused(ErrorReply),
+    #[error("the server ended the connection: {0}")]
+    Refused(#[source] ErrorReply),
     /// The received bytes are not a valid frame.
-    Frame(FrameError),
+    #[error("{}", match .0 {
+        FrameError::BadMagic { found } => format!(
+            "the server sent {found:#010x}, which is not a Pyralog frame: check the address and port"
+        ),
+        error => error.to_string(),
+    })]
+    Frame(#[source] FrameError),
     /// The received frame does not contain a readable message.
-    Read(ReadError),
+    #[error("the server's response cannot be read: {0}")]
+    Read(#[source] ReadError),
     /// The server chose a protocol version that the client did not offer.
+    #[error("the server chose protocol version {version}, which was not offered")]
     VersionNotOffered {
         /// The version that the server chose.
         version: u16,
     },
     /// The server sent a frame that is not a response.
+    #[error("the server sent a request frame instead of a response: check the port")]
     NotAResponse,
     /// A reply does not match any request in flight.
+    #[error("the server replied to request {correlation}, which is not in flight")]
     UnknownCorrelation {
         /// The correlation id of the reply.
         correlation: Correlation,
     },
     /// The kind of a reply differs from the kind of its request.
+    #[error("the server replied to {sent} with a response of kind {received}")]
     WrongKind {
         /// The kind of the request.
         sent: Kind,
@@ -88,112 +98,46 @@ pub enum ConnectionError {
         received: u16,
     },
     /// A reply has a payload although its kind does not allow one.
+    #[error("the server sent a payload with a response of kind {kind}, which must not have one")]
     UnexpectedPayload {
         /// The kind of the reply.
         kind: u16,
     },
     /// The connection was used after it had failed.
+    #[error("the connection is closed: connect again")]
     Closed,
 }
 
-impl fmt::Display for ConnectionError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Refused(error) => write!(f, "the server ended the connection: {error}"),
-            Self::Frame(FrameError::BadMagic { found }) => write!(
-                f,
-                "the server sent {found:#010x}, which is not a Pyralog frame: check the address \
-                 and port"
-            ),
-            Self::Frame(error) => error.fmt(f),
-            Self::Read(error) => write!(f, "the server's response cannot be read: {error}"),
-            Self::VersionNotOffered { version } => {
-                write!(f, "the server chose protocol version {version}, which was not offered")
-            }
-            Self::NotAResponse => {
-                f.write_str("the server sent a request frame instead of a response: check the port")
-            }
-            Self::UnknownCorrelation { correlation } => {
-                write!(f, "the server replied to request {correlation}, which is not in flight")
-            }
-            Self::WrongKind { sent, received } => {
-                write!(f, "the server replied to {sent} with a response of kind {received}")
-            }
-            Self::UnexpectedPayload { kind } => {
-                write!(
-                    f,
-                    "the server sent a payload with a response of kind {kind}, which must not \
-                     have one"
-                )
-            }
-            Self::Closed => f.write_str("the connection is closed: connect again"),
-        }
-    }
-}
-
-impl core::error::Error for ConnectionError {
-    fn source(&self) -> Option<&(dyn core::error::Error + 'static)> {
-        match self {
-            Self::Refused(error) => Some(error),
-            Self::Frame(error) => Some(error),
-            Self::Read(error) => Some(error),
-            _ => None,
-        }
-    }
-}
-
 /// The reason why a request was not sent. The output buffer is unchanged.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum SendError {
     /// The connection's credit is used up. Send again after the next reply.
+    #[error("too many requests or bytes are in flight: send again after the next reply")]
     NoCredit,
     /// The handshake is not complete, or the connection has failed.
+    #[error("the connection is not open: wait for the handshake to complete")]
     NotOpen,
     /// The request is a Hello, which only [`ClientConnection::hello`] may send.
+    #[error(
+        "Hello cannot be sent as a request: the connection performs the handshake itself, once"
+    )]
     Handshake,
     /// The request exceeds the server's size limits.
-    TooLarge(EncodeError),
+    #[error("{0}")]
+    TooLarge(#[source] EncodeError),
     /// The server is too old to support an option of the request. Without that option, the request would have a weaker
     /// guarantee.
+    #[error(
+        "the server supports protocol version {spoken}, but this request needs version {needed}: \
+         upgrade the server, or use the default acks and read level"
+    )]
     NeedsVersion {
         /// The protocol version that the request requires.
         needed: u16,
         /// The newest protocol version that the server supports.
         spoken: u16,
     },
-}
-
-impl fmt::Display for SendError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::NoCredit => f.write_str(
-                "too many requests or bytes are in flight: send again after the next reply",
-            ),
-            Self::NotOpen => {
-                f.write_str("the connection is not open: wait for the handshake to complete")
-            }
-            Self::Handshake => f.write_str(
-                "Hello cannot be sent as a request: the connection performs the handshake itself, \
-                 once",
-            ),
-            Self::TooLarge(error) => error.fmt(f),
-            Self::NeedsVersion { needed, spoken } => write!(
-                f,
-                "the server supports protocol version {spoken}, but this request needs version \
-                 {needed}: upgrade the server, or use the default acks and read level"
-            ),
-        }
-    }
-}
-
-impl core::error::Error for SendError {
-    fn source(&self) -> Option<&(dyn core::error::Error + 'static)> {
-        match self {
-            Self::TooLarge(error) => Some(error),
-            _ => None,
-        }
-    }
 }
 
 #[derive(Clone, Copy, Debug)]

@@ -263,10 +263,11 @@ pub struct LogChanges {
 }
 
 /// The reason why a configuration is invalid.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ConfigError {
     /// A value is outside its allowed range.
+    #[error("{field} is {value}: allowed are {min} to {max}")]
     OutOfRange {
         /// The name of the field.
         field: &'static str,
@@ -278,6 +279,7 @@ pub enum ConfigError {
         max: u64,
     },
     /// A value is not a multiple of its required unit.
+    #[error("{field} is {value}: it must be a multiple of {unit}")]
     NotMultiple {
         /// The name of the field.
         field: &'static str,
@@ -287,60 +289,43 @@ pub enum ConfigError {
         unit: u64,
     },
     /// An in-memory log cannot guarantee that records survive the end of the process.
+    #[error(
+        "an in-memory log cannot provide durability {durability}: use durability memory, or \
+         durable storage"
+    )]
     DurabilityInMemory {
         /// The requested durability.
         durability: Durability,
     },
     /// The setting requires files. An in-memory log has no segments to retain, compact, tier or prove.
+    #[error(
+        "{field} requires durable storage: create the log with durable storage (an in-memory log \
+         has ttl_ms and memory_bytes_max instead)"
+    )]
     NeedsFiles {
         /// The name of the field.
         field: &'static str,
     },
     /// Compaction cannot be combined with proofs, because it removes records from batches that were hashed or signed.
+    #[error(
+        "a log with integrity {integrity} must keep every batch as it was hashed, so it cannot be \
+         compacted in place: set retention, or write the newest values to another log that is \
+         compacted"
+    )]
     CompactionWithProofs {
         /// The integrity level of the log.
         integrity: Integrity,
     },
     /// Local retention requires tiering, because a file may be deleted early only if the object store has a copy.
+    #[error(
+        "local retention is for tiered logs: enable tiering, or use retention_ms and \
+         retention_bytes instead"
+    )]
     LocalWithoutTier,
     /// The change sets no field.
+    #[error("no change was specified: set at least one field")]
     NoChange,
 }
-
-impl fmt::Display for ConfigError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::OutOfRange { field, value, min, max } => {
-                write!(f, "{field} is {value}: allowed are {min} to {max}")
-            }
-            Self::NotMultiple { field, value, unit } => {
-                write!(f, "{field} is {value}: it must be a multiple of {unit}")
-            }
-            Self::DurabilityInMemory { durability } => write!(
-                f,
-                "an in-memory log cannot provide durability {durability}: use durability memory, \
-                 or durable storage"
-            ),
-            Self::NeedsFiles { field } => write!(
-                f,
-                "{field} requires durable storage: create the log with durable storage (an \
-                 in-memory log has ttl_ms and memory_bytes_max instead)"
-            ),
-            Self::CompactionWithProofs { integrity } => write!(
-                f,
-                "a log with integrity {integrity} must keep every batch as it was hashed, so it \
-                 cannot be compacted in place: set retention, or write the newest values to \
-                 another log that is compacted"
-            ),
-            Self::LocalWithoutTier => f.write_str(
-                "local retention is for tiered logs: enable tiering, or use retention_ms and retention_bytes instead",
-            ),
-            Self::NoChange => f.write_str("no change was specified: set at least one field"),
-        }
-    }
-}
-
-impl core::error::Error for ConfigError {}
 
 pub(crate) fn range(
     field: &'static str,

@@ -463,7 +463,7 @@ impl ErrorDetail {
 }
 
 /// The reason why a request was rejected or failed.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub struct ErrorReply {
     /// The number of the [`ErrorCode`]. A newer server may send a number that this build does not define.
     pub number: u16,
@@ -550,8 +550,6 @@ impl fmt::Display for ErrorReply {
         }
     }
 }
-
-impl core::error::Error for ErrorReply {}
 
 /// The wire form of an [`ErrorReply`], used as the body of an error reply or as part of a response. The layout is
 /// frozen for all versions. Details are encoded as two plain numbers, so that clients can also decode replies with

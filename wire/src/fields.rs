@@ -5,8 +5,6 @@
 //! the first *flexible* version on, lengths are varints and every structure ends with tagged fields. Tagged fields are
 //! skipped when reading and never written.
 
-use std::fmt;
-
 use bytes::{Buf, Bytes};
 
 /// Maximum total number of array elements in a message. It allows for 10,000 partitions with several fields each. That
@@ -17,16 +15,9 @@ pub const ELEMENTS_MAX: usize = 100_000;
 pub const COPY_BYTES_MAX: usize = 16 << 10;
 
 /// The error for bytes that are not a valid Kafka message.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("malformed Kafka message: {0}")]
 pub struct Malformed(pub &'static str);
-
-impl fmt::Display for Malformed {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(formatter, "malformed Kafka message: {}", self.0)
-    }
-}
-
-impl std::error::Error for Malformed {}
 
 /// A decoder over the unread part of a message.
 #[derive(Debug)]

@@ -268,15 +268,20 @@ impl FrameDecoder {
 
 /// The error for bytes that are not a valid frame. The start of the next frame is then unknown, so the connection must
 /// be closed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum FrameError {
     /// The first bytes are not "PYRW".
+    #[error(
+        "the first bytes are {found:#010x}, not a Pyralog frame: this port accepts only the \
+         native protocol, not HTTP, TLS or Kafka"
+    )]
     BadMagic {
         /// The received bytes as a little-endian number, with zeros for bytes that have not arrived.
         found: u32,
     },
     /// The version is outside the negotiated range.
+    #[error("protocol version {found} is not supported: use version {min} to {max}")]
     UnsupportedVersion {
         /// The version in the header.
         found: u16,
@@ -286,6 +291,7 @@ pub enum FrameError {
         max: u16,
     },
     /// The header sets a flag that this version does not define, or its reserved bits are not zero.
+    #[error("flags {flags:#06x} and reserved bits {reserved:#06x} are not defined in this version")]
     BadFlags {
         /// The flags.
         flags: u16,
@@ -293,6 +299,7 @@ pub enum FrameError {
         reserved: u16,
     },
     /// The body exceeds the size limit.
+    #[error("the frame's body has {len} bytes, but the limit is {max}")]
     BodyTooLarge {
         /// The actual length in bytes.
         len: u32,
@@ -300,6 +307,7 @@ pub enum FrameError {
         max: u32,
     },
     /// The payload exceeds the size limit.
+    #[error("the frame's payload has {len} bytes, but the limit is {max}: send smaller batches")]
     PayloadTooLarge {
         /// The actual length in bytes.
         len: u32,
@@ -307,6 +315,10 @@ pub enum FrameError {
         max: u32,
     },
     /// The header or body was corrupted in transit.
+    #[error(
+        "the frame was corrupted in transit (stored checksum {stored:#010x}, computed \
+         {computed:#010x}): reconnect"
+    )]
     BadChecksum {
         /// The checksum in the header.
         stored: u32,
@@ -314,40 +326,6 @@ pub enum FrameError {
         computed: u32,
     },
 }
-
-impl fmt::Display for FrameError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::BadMagic { found } => write!(
-                f,
-                "the first bytes are {found:#010x}, not a Pyralog frame: this port accepts only \
-                 the native protocol, not HTTP, TLS or Kafka"
-            ),
-            Self::UnsupportedVersion { found, min, max } => {
-                write!(f, "protocol version {found} is not supported: use version {min} to {max}")
-            }
-            Self::BadFlags { flags, reserved } => write!(
-                f,
-                "flags {flags:#06x} and reserved bits {reserved:#06x} are not defined in this \
-                 version"
-            ),
-            Self::BodyTooLarge { len, max } => {
-                write!(f, "the frame's body has {len} bytes, but the limit is {max}")
-            }
-            Self::PayloadTooLarge { len, max } => write!(
-                f,
-                "the frame's payload has {len} bytes, but the limit is {max}: send smaller batches"
-            ),
-            Self::BadChecksum { stored, computed } => write!(
-                f,
-                "the frame was corrupted in transit (stored checksum {stored:#010x}, computed \
-                 {computed:#010x}): reconnect"
-            ),
-        }
-    }
-}
-
-impl core::error::Error for FrameError {}
 
 /// The error for a frame that cannot be encoded, because the peer could not accept it.
 #[derive(Debug)]

@@ -336,34 +336,16 @@ impl Head<'_> {
 }
 
 /// The reason why a valid frame does not contain a readable message. The connection remains usable.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ReadError {
     /// This build does not define the frame's kind.
+    #[error("this version of the server does not support the request (kind {kind})")]
     UnknownKind {
         /// The number in the header.
         kind: u16,
     },
     /// The body is not a valid message of the frame's kind.
-    Malformed(MalformedBody),
-}
-
-impl core::fmt::Display for ReadError {
-    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
-        match self {
-            Self::UnknownKind { kind } => {
-                write!(f, "this version of the server does not support the request (kind {kind})")
-            }
-            Self::Malformed(malformed) => malformed.fmt(f),
-        }
-    }
-}
-
-impl core::error::Error for ReadError {
-    fn source(&self) -> Option<&(dyn core::error::Error + 'static)> {
-        match self {
-            Self::UnknownKind { .. } => None,
-            Self::Malformed(malformed) => Some(malformed),
-        }
-    }
+    #[error("{0}")]
+    Malformed(#[source] MalformedBody),
 }

@@ -7,8 +7,6 @@
 //! A few names are reserved for internal logs. These logs belong to the server, and clients may not alter, truncate or
 //! delete them. Clients create them on first use, except for the catalog log and the audit log.
 
-use core::fmt;
-
 use pyralog_formats::ids::LogId;
 
 use crate::limits::{ACCOUNT_NAME_BYTES_MAX, NAME_BYTES_MAX};
@@ -41,22 +39,26 @@ const CATALOG_LOG: &str = "_catalog";
 const STRIPES_PREFIX: &str = "_pyralog.stripes.";
 
 /// The reason why a name is not a valid log name.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum NameError {
     /// The name is empty.
+    #[error("the name is empty: it must have 1 to {NAME_BYTES_MAX} characters")]
     Empty,
     /// The name is longer than [`NAME_BYTES_MAX`].
+    #[error("the name has {bytes} bytes: at most {NAME_BYTES_MAX} are allowed")]
     TooLong {
         /// The length of the name in bytes.
         bytes: usize,
     },
     /// The name starts with `.`, which is never allowed, or with `_`, which is allowed only for log names.
+    #[error("the name begins with '{start}': it must begin with a letter, a digit or '-'")]
     ReservedStart {
         /// The first character.
         start: char,
     },
     /// The name contains a character that is not allowed.
+    #[error("the name contains {character:?} at byte {at}: use A-Z, a-z, 0-9, '.', '_' and '-'")]
     Character {
         /// The first invalid character.
         character: char,
@@ -64,36 +66,9 @@ pub enum NameError {
         at: usize,
     },
     /// The log is internal, and only the server changes it.
+    #[error("it is an internal log, which only the server may change")]
     Internal,
 }
-
-impl fmt::Display for NameError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Empty => {
-                write!(f, "the name is empty: it must have 1 to {NAME_BYTES_MAX} characters")
-            }
-            Self::TooLong { bytes } => {
-                write!(f, "the name has {bytes} bytes: at most {NAME_BYTES_MAX} are allowed")
-            }
-            Self::ReservedStart { start } => {
-                write!(
-                    f,
-                    "the name begins with '{start}': it must begin with a letter, a digit or '-'"
-                )
-            }
-            Self::Character { character, at } => write!(
-                f,
-                "the name contains {character:?} at byte {at}: use A-Z, a-z, 0-9, '.', '_' and '-'"
-            ),
-            Self::Internal => {
-                f.write_str("it is an internal log, which only the server may change")
-            }
-        }
-    }
-}
-
-impl core::error::Error for NameError {}
 
 /// Validates the name of a counter or consumer group. The rules for log names apply, and the name must not start with
 /// `_`.

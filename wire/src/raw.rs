@@ -1,7 +1,5 @@
 //! Encodes a durability on the wire as its number.
 
-use core::fmt;
-
 use pyralog_formats::durability::Durability;
 use rkyv::Place;
 use rkyv::rancor::{Fallible, Source, fail};
@@ -17,23 +15,11 @@ pub(crate) struct OptionalDurabilityAsNumber;
 pub(crate) const NO_LEVEL: u8 = 255;
 
 /// The error for a number that is not a valid durability.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error("durability {number} is unknown: valid values are 0 (memory), 1 (written) and 2 (synced)")]
 pub(crate) struct UnknownDurability {
     number: u8,
 }
-
-impl fmt::Display for UnknownDurability {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let number = self.number;
-        write!(
-            f,
-            "durability {number} is unknown: valid values are 0 (memory), 1 (written) and 2 \
-             (synced)"
-        )
-    }
-}
-
-impl core::error::Error for UnknownDurability {}
 
 /// Converts a number to a durability.
 fn level(number: u8) -> Result<Durability, UnknownDurability> {

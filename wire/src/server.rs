@@ -17,8 +17,6 @@
 mod config;
 mod reply_size;
 
-use core::fmt;
-
 pub use config::ServerConfig;
 use config::negotiate_version;
 use reply_size::reply_bytes_max;
@@ -101,16 +99,9 @@ pub enum ServerStep<'b> {
 
 /// The error for a reply whose request is no longer in flight. Either the request already got a reply, or the
 /// connection is closed. The caller must drop the reply.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("the request already got a reply, or its connection is closed")]
 pub struct NotInFlight;
-
-impl fmt::Display for NotInFlight {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("the request already got a reply, or its connection is closed")
-    }
-}
-
-impl core::error::Error for NotInFlight {}
 
 /// The state of a request in flight.
 #[derive(Clone, Copy, Debug)]

@@ -104,16 +104,9 @@ impl FromStr for Durability {
 }
 
 /// The error for a string that is not the name of a durability level.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("durability must be `memory`, `written` or `synced`")]
 pub struct UnknownDurability;
-
-impl fmt::Display for UnknownDurability {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str("durability must be `memory`, `written` or `synced`")
-    }
-}
-
-impl std::error::Error for UnknownDurability {}
 
 #[cfg(test)]
 mod tests {

@@ -1,7 +1,5 @@
 //! Little-endian field access for the hand-encoded formats, and the framing of small files.
 
-use std::fmt;
-
 /// Reads the `u32` at byte position `at`.
 #[must_use]
 pub fn u32_at(bytes: &[u8], at: usize) -> u32 {
@@ -31,47 +29,34 @@ pub fn put<const LEN: usize>(bytes: &mut [u8], at: usize, raw: [u8; LEN]) {
 
 /// The reason why a small file (an index, a recovery checkpoint or a list of corrupt ranges) was rejected. Such files
 /// are advisory: if one is rejected, the log is scanned instead, and the error is only reported to the operator.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum FormatError {
     /// The magic does not match, so the file is not of the expected type.
+    #[error("the file has the wrong magic number")]
     Magic,
     /// The format version is not supported by this program.
+    #[error("version {found} is unknown")]
     Version {
         /// The version of the file.
         found: u32,
     },
     /// The checksum does not match.
+    #[error("the checksum does not match")]
     Checksum,
     /// The file ends within a field, or has extra bytes after the last field.
+    #[error("the length of the file does not match its content")]
     Length,
     /// A field has an invalid value.
+    #[error("{field} has an invalid value")]
     Field {
         /// The name of the field.
         field: &'static str,
     },
     /// The file belongs to another segment, partition or log.
+    #[error("the file belongs to another segment or partition")]
     Foreign,
 }
-
-impl fmt::Display for FormatError {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Magic => formatter.write_str("the file has the wrong magic number"),
-            Self::Version { found } => write!(formatter, "version {found} is unknown"),
-            Self::Checksum => formatter.write_str("the checksum does not match"),
-            Self::Length => {
-                formatter.write_str("the length of the file does not match its content")
-            }
-            Self::Field { field } => write!(formatter, "{field} has an invalid value"),
-            Self::Foreign => {
-                formatter.write_str("the file belongs to another segment or partition")
-            }
-        }
-    }
-}
-
-impl std::error::Error for FormatError {}
 
 /// Reads the fields of a small file sequentially.
 #[derive(Debug)]

@@ -134,47 +134,28 @@ fn range(part: &str) -> Result<(u16, u16), ParseIntError> {
 }
 
 /// The error for a string that is not a valid set of slots.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "{part:?} is not a valid id slot or range of id slots: list slots from 0 to {}, each at most \
+     once, as in 0-15,32",
+    SLOTS - 1
+)]
 pub struct ParseSlotsError {
     /// The comma-separated part that is invalid.
     part: String,
 }
 
-impl fmt::Display for ParseSlotsError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "{:?} is not a valid id slot or range of id slots: list slots from 0 to {}, each at \
-             most once, as in 0-15,32",
-            self.part,
-            SLOTS - 1
-        )
-    }
-}
-
-impl std::error::Error for ParseSlotsError {}
-
 /// The error for having fewer id slots than shards. Each shard needs at least one slot.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "{slots} id slots for {shards} shards: each shard needs a slot, so give this server more slots"
+)]
 pub struct TooFewSlots {
     /// The number of slots.
     pub slots: usize,
     /// The number of shards.
     pub shards: usize,
 }
-
-impl fmt::Display for TooFewSlots {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { slots, shards } = self;
-        write!(
-            f,
-            "{slots} id slots for {shards} shards: each shard needs a slot, so give this server \
-             more slots"
-        )
-    }
-}
-
-impl std::error::Error for TooFewSlots {}
 
 /// The role of a node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -213,16 +194,9 @@ impl fmt::Display for Role {
 }
 
 /// The error for a string that is not the name of a role.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("the role must be pyramid (stores records), obelisk (serves ids) or all")]
 pub struct ParseRoleError;
-
-impl fmt::Display for ParseRoleError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("the role must be pyramid (stores records), obelisk (serves ids) or all")
-    }
-}
-
-impl std::error::Error for ParseRoleError {}
 
 impl FromStr for Role {
     type Err = ParseRoleError;

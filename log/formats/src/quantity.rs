@@ -42,7 +42,7 @@ const DURATION_UNITS: [(&str, u64); 8] = [
 const COUNT_UNITS: [(&str, u64); 3] = [("G", 1_000_000_000), ("M", 1_000_000), ("k", 1_000)];
 
 /// The reason why a text is not a valid size, duration or count.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum QuantityError {
     /// The text has no digits where a number is expected.
     NoNumber,
@@ -70,8 +70,6 @@ impl fmt::Display for QuantityError {
         }
     }
 }
-
-impl std::error::Error for QuantityError {}
 
 impl From<QuantityError> for String {
     fn from(error: QuantityError) -> Self {

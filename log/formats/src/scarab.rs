@@ -193,21 +193,13 @@ impl fmt::Display for ScarabId {
 }
 
 /// The error for a string that is not a valid Scarab id.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "not a Scarab id: use a number from 0 to {}, or {TEXT_LEN} characters from 0000000000000 to \
+     FZZZZZZZZZZZZ without I, L, O and U",
+    u64::MAX
+)]
 pub struct ParseIdError;
-
-impl fmt::Display for ParseIdError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "not a Scarab id: use a number from 0 to {}, or {TEXT_LEN} characters from \
-             0000000000000 to FZZZZZZZZZZZZ without I, L, O and U",
-            u64::MAX
-        )
-    }
-}
-
-impl std::error::Error for ParseIdError {}
 
 /// Parses the text form or the decimal form. A string of [`TEXT_LEN`] characters is the text form, which is
 /// case-insensitive and accepts Crockford's aliases I, L and O. A string of any other length is a decimal number. A

@@ -13,7 +13,6 @@ use crate::limits::{
 use crate::recovery::RecoveryExtent;
 use crate::retention::{RetentionLimits, SegmentLifecycle};
 use pyralog_runtime::IoError;
-use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -152,10 +151,11 @@ impl PartitionConfig {
 }
 
 /// The reason that a partition could not be opened. Nothing was changed on disk, unless the variant states otherwise.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum OpenError {
     /// The segment size is out of range.
+    #[error("invalid segment size of {found} bytes: it must be at least {min} and at most {max}")]
     SegmentBytes {
         /// The minimum, in bytes.
         min: u64,
@@ -165,6 +165,7 @@ pub enum OpenError {
         found: u64,
     },
     /// The memory budget of an in-memory log is too small.
+    #[error("a memory-only log of {found} bytes is too small: the minimum is {min}")]
     MemoryBytes {
         /// The minimum, in bytes.
         min: u64,
@@ -172,85 +173,39 @@ pub enum OpenError {
         found: u64,
     },
     /// An in-memory log supports only `memory` durability.
+    #[error("a memory-only log supports only `memory` durability, not `{found}`")]
     Durability {
         /// The requested durability level.
         found: Durability,
     },
     /// The directory belongs to another partition.
+    #[error("{dir} holds segments of another partition")]
     WrongPartition {
         /// The directory.
         dir: PathBuf,
     },
     /// Both copies of the manifest are corrupt, so the start offset of the log is unknown.
+    #[error(
+        "{path}: {error}, in both copies of the manifest. If other nodes have replicas, stop this \
+         node and delete the partition's directory. Otherwise restore it from a backup or, if the \
+         log was never tiered, move the file away; records that retention removed recently may \
+         then reappear"
+    )]
     Manifest {
         /// The path of the file.
         path: PathBuf,
         /// The reason that the file is invalid.
+        #[source]
         error: FormatError,
     },
     /// Two reads of a segment returned different data. Opening the partition again rescans the segment.
+    #[error("two reads of segment {segment:020} returned different data")]
     Changed {
         /// The base offset of the segment.
         segment: Offset,
     },
     /// A file system operation failed. Recovery may already have moved corrupt bytes to quarantine. Opening the
     /// partition again resumes from the point of failure.
-    Io(IoError),
-}
-
-impl fmt::Display for OpenError {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::SegmentBytes { min, max, found } => {
-                write!(
-                    formatter,
-                    "invalid segment size of {found} bytes: it must be at least {min} and at most \
-                     {max}"
-                )
-            }
-            Self::MemoryBytes { min, found } => {
-                write!(
-                    formatter,
-                    "a memory-only log of {found} bytes is too small: the minimum is {min}"
-                )
-            }
-            Self::Durability { found } => {
-                write!(
-                    formatter,
-                    "a memory-only log supports only `memory` durability, not `{found}`"
-                )
-            }
-            Self::WrongPartition { dir } => {
-                write!(formatter, "{} holds segments of another partition", dir.display())
-            }
-            Self::Manifest { path, error } => write!(
-                formatter,
-                "{}: {error}, in both copies of the manifest. If other nodes have replicas, stop \
-                 this node and delete the partition's directory. Otherwise restore it from a backup \
-                 or, if the log was never tiered, move the file away; records that retention removed \
-                 recently may then reappear",
-                path.display()
-            ),
-            Self::Changed { segment } => {
-                write!(formatter, "two reads of segment {segment:020} returned different data")
-            }
-            Self::Io(error) => error.fmt(formatter),
-        }
-    }
-}
-
-impl std::error::Error for OpenError {
-    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        match self {
-            Self::Io(error) => Some(error),
-            Self::Manifest { error, .. } => Some(error),
-            _ => None,
-        }
-    }
-}
-
-impl From<IoError> for OpenError {
-    fn from(error: IoError) -> Self {
-        Self::Io(error)
-    }
+    #[error("{0}")]
+    Io(#[from] IoError),
 }

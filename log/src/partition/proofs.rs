@@ -174,12 +174,22 @@ impl fmt::Display for TreeFault {
 }
 
 /// The reason why a proof cannot be produced.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum TreeError {
     /// Proofs are not enabled for the log.
+    #[error(
+        "the log has no proofs: they can only be enabled when a log is created (`log create \
+         --integrity signed`)"
+    )]
     NoTree,
     /// No checkpoint of the requested size has been published.
+    #[error("{}", match .published {
+        0 => "no Merkle tree has been published yet".to_owned(),
+        _ => format!(
+            "no Merkle tree of {asked} batches has been published: valid sizes are 1 to {published}"
+        ),
+    })]
     Size {
         /// The requested tree size, in batches.
         asked: u64,
@@ -187,6 +197,7 @@ pub enum TreeError {
         published: u64,
     },
     /// The tree of the requested size does not contain the offset.
+    #[error("the tree of {size} batches ends before offset {offset}")]
     Beyond {
         /// The requested offset.
         offset: Offset,
@@ -194,16 +205,27 @@ pub enum TreeError {
         size: u64,
     },
     /// The tree has not been opened yet, so its published checkpoint is unknown. Retry later.
+    #[error("the partition's Merkle tree is being opened: try again later")]
     Opening,
     /// The tree nodes are being rebuilt. Retry later.
+    #[error("the partition's Merkle tree is being rebuilt: try again later")]
     Rebuilding,
     /// The tree nodes do not hash to the published root.
+    #[error("the nodes of the Merkle tree are corrupt on disk: restart the server to rebuild them")]
     Damaged,
     /// The tree nodes could not be read.
-    Io(IoError),
+    #[error("{0}")]
+    Io(#[from] IoError),
     /// The tree has stopped because of a fault, so this replica does not store checkpoints.
+    #[error("{0}")]
     Stopped(TreeFault),
     /// The leader's checkpoint is signed with a key that differs from this node's key.
+    #[error(
+        "the leader signs with {}, but this node has {}: copy `keys/node.ed25519` from the node \
+         that has the correct key, and restart",
+        .found.map_or("no key".into(), |key| key.to_string()),
+        .own.map_or("no key".into(), |key| key.to_string())
+    )]
     OtherKey {
         /// This node's key.
         own: Option<PublicKey>,
@@ -211,58 +233,8 @@ pub enum TreeError {
         found: Option<PublicKey>,
     },
     /// The replica rejects the operation in its current state.
-    Replica(ReplicaError),
-}
-
-impl fmt::Display for TreeError {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::NoTree => formatter.write_str(
-                "the log has no proofs: they can only be enabled when a log is created (`log create --integrity signed`)",
-            ),
-            Self::Size { published: 0, .. } => formatter.write_str("no Merkle tree has been published yet"),
-            Self::Size { asked, published } => write!(
-                formatter,
-                "no Merkle tree of {asked} batches has been published: valid sizes are 1 to \
-                 {published}"
-            ),
-            Self::Beyond { offset, size } => {
-                write!(formatter, "the tree of {size} batches ends before offset {offset}")
-            }
-            Self::Opening => {
-                formatter.write_str("the partition's Merkle tree is being opened: try again later")
-            }
-            Self::Rebuilding => {
-                formatter.write_str("the partition's Merkle tree is being rebuilt: try again later")
-            }
-            Self::Damaged => formatter.write_str(
-                "the nodes of the Merkle tree are corrupt on disk: restart the server to rebuild them",
-            ),
-            Self::Io(error) => error.fmt(formatter),
-            Self::Stopped(fault) => fault.fmt(formatter),
-            Self::OtherKey { own, found } => {
-                let name = |key: &Option<PublicKey>| key.map_or("no key".into(), |key| key.to_string());
-                write!(
-                    formatter,
-                    "the leader signs with {}, but this node has {}: copy `keys/node.ed25519` \
-                     from the node that has the correct key, and restart",
-                    name(found),
-                    name(own)
-                )
-            }
-            Self::Replica(error) => error.fmt(formatter),
-        }
-    }
-}
-
-impl std::error::Error for TreeError {
-    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        match self {
-            Self::Io(error) => Some(error),
-            Self::Replica(error) => Some(error),
-            _ => None,
-        }
-    }
+    #[error("{0}")]
+    Replica(#[source] ReplicaError),
 }
 
 impl From<RestoreError> for TreeError {
@@ -271,12 +243,6 @@ impl From<RestoreError> for TreeError {
             RestoreError::Io(error) => Self::Io(error),
             _ => Self::Damaged,
         }
-    }
-}
-
-impl From<IoError> for TreeError {
-    fn from(error: IoError) -> Self {
-        Self::Io(error)
     }
 }
 

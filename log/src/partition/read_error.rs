@@ -1,6 +1,5 @@
 //! The error type for reading records.
 
-use std::fmt;
 use std::ops::Range;
 
 use pyralog_runtime::{IoError, IoErrorKind};
@@ -9,10 +8,11 @@ use crate::ids::Offset;
 use crate::remote::RemoteError;
 
 /// The reason why a read failed.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ReadError {
     /// The offset is below the low watermark or above the high watermark.
+    #[error("offset out of range: the readable offsets are {low} to {high} (exclusive)")]
     OutOfRange {
         /// The first readable offset.
         low: Offset,
@@ -20,19 +20,32 @@ pub enum ReadError {
         high: Offset,
     },
     /// The records are corrupt on disk. A reader can resume at the end of the range.
+    #[error(
+        "the records at offsets {} to {} (exclusive) are corrupt on disk",
+        .offsets.start,
+        .offsets.end
+    )]
     Corrupt {
         /// The offsets of the corrupt records.
         offsets: Range<Offset>,
     },
     /// The file could not be read.
-    Io(IoError),
+    #[error("{0}")]
+    Io(#[from] IoError),
     /// The records are in the object store, and the request to it failed. Local records remain readable.
-    Remote(RemoteError),
+    #[error("{0}")]
+    Remote(#[from] RemoteError),
     /// The records are in the object store, but the server has no object store configured.
+    #[error(
+        "the records are in an object store: start the server with the tier.url that was set when \
+         they were uploaded"
+    )]
     NoTier,
     /// The partition has no key index.
+    #[error("the partition has no key index")]
     NoKeyIndex,
     /// The partition is closed.
+    #[error("the partition is closed")]
     Closed,
 }
 
@@ -46,53 +59,5 @@ impl ReadError {
             Self::Io(error) => matches!(error.kind(), IoErrorKind::Device | IoErrorKind::NotFound),
             _ => false,
         }
-    }
-}
-
-impl fmt::Display for ReadError {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::OutOfRange { low, high } => {
-                write!(
-                    formatter,
-                    "offset out of range: the readable offsets are {low} to {high} (exclusive)"
-                )
-            }
-            Self::Corrupt { offsets } => write!(
-                formatter,
-                "the records at offsets {} to {} (exclusive) are corrupt on disk",
-                offsets.start, offsets.end
-            ),
-            Self::Io(error) => error.fmt(formatter),
-            Self::Remote(error) => error.fmt(formatter),
-            Self::NoTier => formatter.write_str(
-                "the records are in an object store: start the server with the tier.url that was \
-                 set when they were uploaded",
-            ),
-            Self::NoKeyIndex => formatter.write_str("the partition has no key index"),
-            Self::Closed => formatter.write_str("the partition is closed"),
-        }
-    }
-}
-
-impl std::error::Error for ReadError {
-    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        match self {
-            Self::Io(error) => Some(error),
-            Self::Remote(error) => Some(error),
-            _ => None,
-        }
-    }
-}
-
-impl From<RemoteError> for ReadError {
-    fn from(error: RemoteError) -> Self {
-        Self::Remote(error)
-    }
-}
-
-impl From<IoError> for ReadError {
-    fn from(error: IoError) -> Self {
-        Self::Io(error)
     }
 }

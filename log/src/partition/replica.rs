@@ -4,7 +4,6 @@
 //! This module does not elect the leader. Each replica enforces these rules locally: it accepts records from one leader
 //! at a time, never from the leader of a past epoch, and never with a gap. It never truncates a committed record.
 
-use std::fmt;
 use std::ops::Range;
 
 use pyralog_runtime::IoError;
@@ -83,11 +82,12 @@ impl History {
 }
 
 /// The reason why a replica rejected or failed a request from a leader or from the election coordinator.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ReplicaError {
     /// The request's epoch does not match the replica's. If the request's epoch is lower, its sender is no longer the
     /// leader. If it is higher, the replica must follow that epoch first.
+    #[error("the request is for epoch {asked}, but the replica is at epoch {current}")]
     Epoch {
         /// The epoch in the request.
         asked: Epoch,
@@ -95,11 +95,16 @@ pub enum ReplicaError {
         current: Epoch,
     },
     /// The batches do not start at the end of the log.
+    #[error("the batches do not begin at the log's end offset {expected}")]
     OffsetMismatch {
         /// The next expected offset.
         expected: Offset,
     },
     /// The leader is missing records that this replica has committed, so it must not lead.
+    #[error(
+        "the leader's log matches this replica's only up to offset {agreed}, but records up to \
+         {committed} are committed: choose another leader"
+    )]
     LeaderMissingCommitted {
         /// The offset up to which the leader's log matches this replica's.
         agreed: Offset,
@@ -107,87 +112,33 @@ pub enum ReplicaError {
         committed: Offset,
     },
     /// The replica has not yet received the leader's list of objects in the object store.
+    #[error("the replica has not yet received the list of objects in the object store")]
     UnknownObjects,
     /// The replica must restart its log, and needs the leader's producer sessions first.
+    #[error("the replica needs the producer sessions before offset {end}")]
     NeedsSessions {
         /// The offset at which the log restarts.
         end: Offset,
     },
     /// The partition is in memory, and has no directory for the state of a replica.
+    #[error("the in-memory partition is not part of a cluster")]
     InMemory,
     /// The partition cannot accept the records now.
-    Append(AppendError),
+    #[error("{0}")]
+    Append(#[from] AppendError),
     /// The records before the leader's low watermark could not be removed.
-    Truncate(TruncateError),
+    #[error("{0}")]
+    Truncate(#[source] TruncateError),
     /// The bytes are not a valid encoding of another replica's producer sessions.
-    Sessions(FormatError),
+    #[error("invalid producer session data from another replica: {0}")]
+    Sessions(#[source] FormatError),
     /// The manifest or the recovery checkpoint could not be written.
-    Io(IoError),
+    #[error("{0}")]
+    Io(#[from] IoError),
     /// The partition could not be reopened to truncate its log. The records have been truncated, or will be when the
     /// partition is next opened.
-    Open(OpenError),
-}
-
-impl fmt::Display for ReplicaError {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Epoch { asked, current } => {
-                write!(
-                    formatter,
-                    "the request is for epoch {asked}, but the replica is at epoch {current}"
-                )
-            }
-            Self::OffsetMismatch { expected } => {
-                write!(formatter, "the batches do not begin at the log's end offset {expected}")
-            }
-            Self::LeaderMissingCommitted { agreed, committed } => write!(
-                formatter,
-                "the leader's log matches this replica's only up to offset {agreed}, but records \
-                 up to {committed} are committed: choose another leader"
-            ),
-            Self::UnknownObjects => formatter.write_str(
-                "the replica has not yet received the list of objects in the object store",
-            ),
-            Self::NeedsSessions { end } => {
-                write!(formatter, "the replica needs the producer sessions before offset {end}")
-            }
-            Self::InMemory => {
-                formatter.write_str("the in-memory partition is not part of a cluster")
-            }
-            Self::Append(error) => error.fmt(formatter),
-            Self::Truncate(error) => error.fmt(formatter),
-            Self::Sessions(error) => {
-                write!(formatter, "invalid producer session data from another replica: {error}")
-            }
-            Self::Io(error) => error.fmt(formatter),
-            Self::Open(error) => error.fmt(formatter),
-        }
-    }
-}
-
-impl std::error::Error for ReplicaError {
-    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        match self {
-            Self::Append(error) => Some(error),
-            Self::Truncate(error) => Some(error),
-            Self::Sessions(error) => Some(error),
-            Self::Io(error) => Some(error),
-            Self::Open(error) => Some(error),
-            _ => None,
-        }
-    }
-}
-
-impl From<AppendError> for ReplicaError {
-    fn from(error: AppendError) -> Self {
-        Self::Append(error)
-    }
-}
-
-impl From<IoError> for ReplicaError {
-    fn from(error: IoError) -> Self {
-        Self::Io(error)
-    }
+    #[error("{0}")]
+    Open(#[source] OpenError),
 }
 
 impl PartitionStateMachine {

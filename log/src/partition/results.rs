@@ -77,14 +77,17 @@ impl From<&IoError> for StorageFault {
 }
 
 /// The reason that an append was rejected or will never be acknowledged.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum AppendError {
     /// The bytes are not valid producer batches.
-    Invalid(BatchError),
+    #[error("not a valid batch: {0}")]
+    Invalid(#[from] BatchError),
     /// The append contains no batch.
+    #[error("the append contains no batch")]
     Empty,
     /// The append exceeds the maximum size.
+    #[error("an append of {found} bytes exceeds the limit of {max}")]
     TooLarge {
         /// The limit, in bytes.
         max: usize,
@@ -92,6 +95,7 @@ pub enum AppendError {
         found: usize,
     },
     /// The append exceeds the maximum number of records.
+    #[error("an append of {found} records exceeds the limit of {max}")]
     TooManyRecords {
         /// The limit.
         max: u64,
@@ -99,125 +103,80 @@ pub enum AppendError {
         found: u64,
     },
     /// Earlier batches of the producer session are missing. Nothing was appended.
+    #[error("sequence gap: the next expected sequence number is {expected}")]
     SequenceGap {
         /// The next expected sequence number.
         expected: u64,
     },
     /// The partition does not know the producer session. It was never started, or was evicted after a long period of
     /// inactivity.
+    #[error("unknown producer session: begin at sequence 0")]
     UnknownSession,
     /// The producer session was taken over with a newer epoch.
+    #[error("the producer session was taken over and is now at epoch {epoch}")]
     SessionFenced {
         /// The current epoch of the session.
         epoch: u32,
     },
     /// The append is a duplicate, but is so old that the offsets of the original are no longer known.
+    #[error(
+        "the duplicate is older than the deduplication window: the next expected sequence number \
+         is {expected}"
+    )]
     DuplicateTooOld {
         /// The next expected sequence number.
         expected: u64,
     },
     /// Some batches of the append are duplicates and some are new. Send them one at a time.
+    #[error("some batches are duplicates and some are new: send them one at a time")]
     PartlyDuplicate,
     /// A batch has offsets that do not continue from the end of the log. Nothing was appended.
+    #[error("the batches do not begin at offset {expected}, where the log ends")]
     OffsetMismatch {
         /// The next expected offset.
         expected: Offset,
     },
     /// The partition does not end at the offset that a conditional append expects. Nothing was appended.
+    #[error("the partition ends at offset {end}, not at the expected offset")]
     ConditionFailed {
         /// The offset at which the partition ended. All records below it are committed.
         end: Offset,
     },
     /// The log is an in-memory log, so it cannot provide the requested durability.
+    #[error("a memory-only log does not support `{requested}` durability")]
     Unsupported {
         /// The requested durability level.
         requested: Durability,
     },
     /// The log has proofs, so it accepts neither transactions nor offset gaps. Proofs cover every record, so aborted
     /// records could not be hidden.
+    #[error(
+        "a log with proofs does not accept transactions or gaps in its offsets: use another log"
+    )]
     ProofsEnabled,
     /// The partition has reached its limit of tracked offset ranges for aborted transactions.
+    #[error(
+        "the log has too many aborted transactions: shorten its retention, or enable compaction"
+    )]
     TooManyTransactions,
     /// Another replica leads the partition. Either nothing was appended, or the records were appended here and may or
     /// may not exist on the new leader.
+    #[error("another replica leads the partition: send the request to the leader")]
     NotLeader,
     /// The disk cannot keep up, and the memory for unwritten records is exhausted. Nothing was appended. Retry shortly.
+    #[error("the partition's buffers are full: try again")]
     Busy,
     /// The device is full, or the quota or file size limit is reached. Nothing was appended. The partition resumes as
     /// soon as space is available.
+    #[error("{}", .0.remedy())]
     NoSpace(StorageFault),
     /// A write or sync failed, so the state on disk is unknown. Nothing is acknowledged until the partition is
     /// reopened. The reopened log may or may not contain the append.
+    #[error("the partition stopped after a disk error: {0}")]
     Poisoned(StorageFault),
     /// The partition is closed or closing. A pending append may or may not be in the log afterwards.
+    #[error("the partition is closed")]
     Closed,
-}
-
-impl fmt::Display for AppendError {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Invalid(error) => write!(formatter, "not a valid batch: {error}"),
-            Self::Empty => formatter.write_str("the append contains no batch"),
-            Self::TooLarge { max, found } => {
-                write!(formatter, "an append of {found} bytes exceeds the limit of {max}")
-            }
-            Self::TooManyRecords { max, found } => {
-                write!(formatter, "an append of {found} records exceeds the limit of {max}")
-            }
-            Self::SequenceGap { expected } => {
-                write!(formatter, "sequence gap: the next expected sequence number is {expected}")
-            }
-            Self::UnknownSession => formatter.write_str("unknown producer session: begin at sequence 0"),
-            Self::SessionFenced { epoch } => {
-                write!(formatter, "the producer session was taken over and is now at epoch {epoch}")
-            }
-            Self::DuplicateTooOld { expected } => {
-                write!(formatter, "the duplicate is older than the deduplication window: the next expected \
-                     sequence number is {expected}")
-            }
-            Self::PartlyDuplicate => {
-                formatter.write_str("some batches are duplicates and some are new: send them one at a time")
-            }
-            Self::OffsetMismatch { expected } => {
-                write!(formatter, "the batches do not begin at offset {expected}, where the log ends")
-            }
-            Self::ConditionFailed { end } => {
-                write!(formatter, "the partition ends at offset {end}, not at the expected offset")
-            }
-            Self::Unsupported { requested } => {
-                write!(formatter, "a memory-only log does not support `{requested}` durability")
-            }
-            Self::ProofsEnabled => formatter.write_str("a log with proofs does not accept transactions or gaps in its offsets: use another \
-                 log"),
-            Self::TooManyTransactions => formatter.write_str(
-                "the log has too many aborted transactions: shorten its retention, or enable compaction",
-            ),
-            Self::NotLeader => {
-                formatter.write_str("another replica leads the partition: send the request to the leader")
-            }
-            Self::Busy => formatter.write_str("the partition's buffers are full: try again"),
-            Self::NoSpace(fault) => formatter.write_str(fault.remedy()),
-            Self::Poisoned(fault) => {
-                write!(formatter, "the partition stopped after a disk error: {fault}")
-            }
-            Self::Closed => formatter.write_str("the partition is closed"),
-        }
-    }
-}
-
-impl std::error::Error for AppendError {
-    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        match self {
-            Self::Invalid(error) => Some(error),
-            _ => None,
-        }
-    }
-}
-
-impl From<BatchError> for AppendError {
-    fn from(error: BatchError) -> Self {
-        Self::Invalid(error)
-    }
 }
 
 impl From<SessionError> for AppendError {

@@ -18,7 +18,6 @@ mod replicas;
 mod upload;
 
 use std::cell::{Cell, RefCell};
-use std::fmt;
 use std::future::poll_fn;
 use std::pin::pin;
 use std::rc::Rc;
@@ -60,16 +59,24 @@ pub struct TierUsage {
 }
 
 /// The reason why a tiering step failed. The next round retries the step.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum TierError {
     /// A request to the object store failed.
-    Remote(RemoteError),
+    #[error("{0}")]
+    Remote(#[from] RemoteError),
     /// A disk operation failed.
-    Io(IoError),
+    #[error("{0}")]
+    Io(#[from] IoError),
     /// A segment could not be read.
-    Read(ReadError),
+    #[error("{0}")]
+    Read(#[from] ReadError),
     /// The object in the store is missing or differs from the uploaded one.
+    #[error("{sent} bytes were uploaded as {key}, but the object {}", match .found {
+        Some(found) => format!("has {found} bytes; it is not used"),
+        None => "does not exist: tier.url must name the same location at all times and on all \
+                 nodes".to_owned(),
+    })]
     ObjectMismatch {
         /// The object key.
         key: String,
@@ -78,59 +85,6 @@ pub enum TierError {
         /// The length in the store, or `None` if the object does not exist.
         found: Option<u64>,
     },
-}
-
-impl fmt::Display for TierError {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Remote(error) => error.fmt(formatter),
-            Self::Io(error) => error.fmt(formatter),
-            Self::Read(error) => error.fmt(formatter),
-            Self::ObjectMismatch { key, sent, found: Some(found) } => {
-                write!(
-                    formatter,
-                    "{sent} bytes were uploaded as {key}, but the object has {found} bytes; it is \
-                     not used"
-                )
-            }
-            Self::ObjectMismatch { key, sent, found: None } => {
-                write!(
-                    formatter,
-                    "{sent} bytes were uploaded as {key}, but the object does not exist: tier.url \
-                     must name the same location at all times and on all nodes"
-                )
-            }
-        }
-    }
-}
-
-impl std::error::Error for TierError {
-    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        match self {
-            Self::Remote(error) => Some(error),
-            Self::Io(error) => Some(error),
-            Self::Read(error) => Some(error),
-            Self::ObjectMismatch { .. } => None,
-        }
-    }
-}
-
-impl From<RemoteError> for TierError {
-    fn from(error: RemoteError) -> Self {
-        Self::Remote(error)
-    }
-}
-
-impl From<IoError> for TierError {
-    fn from(error: IoError) -> Self {
-        Self::Io(error)
-    }
-}
-
-impl From<ReadError> for TierError {
-    fn from(error: ReadError) -> Self {
-        Self::Read(error)
-    }
 }
 
 /// The tiering state that a partition keeps between rounds. None of it needs to survive a restart.

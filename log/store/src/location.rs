@@ -1,6 +1,5 @@
 //! Opens the client of a store, and maps keys to its paths.
 
-use std::fmt;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -16,12 +15,17 @@ use url::Url;
 const STICKY: u32 = 0o1000;
 
 /// The reason why a store cannot be opened. The message includes a remedy.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum OpenError {
     /// The URL cannot be parsed, or its scheme is not supported.
+    #[error("{0}")]
     Url(String),
     /// The directory of a `file` URL does not exist or cannot be used.
+    #[error(
+        "the directory of tier.url, {path}, cannot be used: {problem}; create it, or mount its \
+         file system"
+    )]
     Directory {
         /// The path of the directory.
         path: PathBuf,
@@ -29,6 +33,10 @@ pub enum OpenError {
         problem: String,
     },
     /// The client rejected its configuration.
+    #[error(
+        "the object store {url} cannot be used: {problem}; check tier.url, tier.endpoint and the \
+         variables AWS_*, GOOGLE_*, AZURE_*"
+    )]
     Client {
         /// The URL.
         url: String,
@@ -36,31 +44,9 @@ pub enum OpenError {
         problem: String,
     },
     /// The store's threads could not be started.
+    #[error("cannot start the object store's threads: {0}")]
     Threads(String),
 }
-
-impl fmt::Display for OpenError {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Url(problem) => formatter.write_str(problem),
-            Self::Directory { path, problem } => write!(
-                formatter,
-                "the directory of tier.url, {}, cannot be used: {problem}; create it, or mount its file system",
-                path.display()
-            ),
-            Self::Client { url, problem } => write!(
-                formatter,
-                "the object store {url} cannot be used: {problem}; check tier.url, tier.endpoint \
-                 and the variables AWS_*, GOOGLE_*, AZURE_*"
-            ),
-            Self::Threads(problem) => {
-                write!(formatter, "cannot start the object store's threads: {problem}")
-            }
-        }
-    }
-}
-
-impl std::error::Error for OpenError {}
 
 /// The client of a store, and the prefix of its keys.
 #[derive(Debug)]

@@ -5,7 +5,6 @@
 //! pass through the mailbox, so a full one cannot delay them.
 
 use std::collections::VecDeque;
-use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -26,24 +25,29 @@ pub struct Mailbox<M>(Arc<Queue<M>>);
 pub struct Reply<R>(oneshot::Sender<R>);
 
 /// The reason why a message was not sent, with that message.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum SendError<M> {
     /// The mailbox is at its capacity.
+    #[error("the mailbox is full")]
     Full(M),
     /// The mailbox is closed.
+    #[error("the mailbox is closed")]
     Closed(M),
 }
 
 /// The reason why a request has no reply.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum AskError {
     /// The mailbox is closed, so the request had no effect.
+    #[error("the mailbox is closed")]
     Closed,
     /// The actor has failed, ended or dropped the request. The request may have had an effect.
+    #[error("the actor did not reply")]
     NoReply,
     /// The time limit has elapsed. The request may still have an effect.
+    #[error("the request timed out")]
     Timeout,
 }
 
@@ -184,26 +188,3 @@ impl<M> Drop for Mailbox<M> {
         }
     }
 }
-
-impl<M> fmt::Display for SendError<M> {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str(match self {
-            Self::Full(_) => "the mailbox is full",
-            Self::Closed(_) => "the mailbox is closed",
-        })
-    }
-}
-
-impl<M: fmt::Debug> std::error::Error for SendError<M> {}
-
-impl fmt::Display for AskError {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str(match self {
-            Self::Closed => "the mailbox is closed",
-            Self::NoReply => "the actor did not reply",
-            Self::Timeout => "the request timed out",
-        })
-    }
-}
-
-impl std::error::Error for AskError {}

@@ -50,7 +50,6 @@
 //! let pair: (Channel<Sends<u32, End>>, Channel<Sends<u32, End>>) = Channel::pair();
 //! ```
 
-use std::fmt;
 use std::marker::PhantomData;
 
 use serde::Serialize;
@@ -138,15 +137,18 @@ pub enum Repetition<T, Next, Via = Queues> {
 }
 
 /// The reason why a session has ended early.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum SessionError {
     /// The other party has dropped its channel, or cannot be reached.
+    #[error("the session was closed")]
     Closed,
     /// The other party has not finished in time.
+    #[error("the session timed out")]
     Timeout,
     /// A message does not have the type of its step.
-    Invalid(serde_json::Error),
+    #[error("invalid message: {0}")]
+    Invalid(#[source] serde_json::Error),
 }
 
 impl<T: 'static, Next: Protocol> Protocol for Sends<T, Next> {
@@ -345,24 +347,5 @@ impl<Via: Transport> Transport for &mut Via {
 
     async fn closed(&mut self) -> Via::Error {
         Via::closed(self).await
-    }
-}
-
-impl fmt::Display for SessionError {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Closed => formatter.write_str("the session was closed"),
-            Self::Timeout => formatter.write_str("the session timed out"),
-            Self::Invalid(error) => write!(formatter, "invalid message: {error}"),
-        }
-    }
-}
-
-impl std::error::Error for SessionError {
-    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        match self {
-            Self::Invalid(error) => Some(error),
-            Self::Closed | Self::Timeout => None,
-        }
     }
 }

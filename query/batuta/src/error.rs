@@ -117,7 +117,7 @@ pub enum ErrorKind {
 }
 
 /// The reason why a program stopped. It prints as a report with the source line and the unfinished calls.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, thiserror::Error)]
 pub struct Error(Box<Report>);
 
 #[derive(Clone, Debug)]
@@ -180,5 +180,3 @@ impl fmt::Display for Error {
         })
     }
 }
-
-impl std::error::Error for Error {}

@@ -5,10 +5,11 @@ use std::fmt;
 pub(crate) type Result<T> = std::result::Result<T, DocumentError>;
 
 /// The reason why an input was rejected.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum DocumentError {
     /// The input is malformed or cannot be applied.
+    #[error("invalid {input}: {reason}")]
     Invalid {
         /// The kind of input, such as `JSON` or `XPath`.
         input: &'static str,
@@ -16,6 +17,7 @@ pub enum DocumentError {
         reason: String,
     },
     /// A quantity exceeds its limit.
+    #[error("{quantity} exceeds the limit of {max}")]
     Limit {
         /// The name of the quantity.
         quantity: &'static str,
@@ -23,20 +25,9 @@ pub enum DocumentError {
         max: usize,
     },
     /// The query has ended, or has exceeded its time limit.
+    #[error("the query has ended")]
     Interrupted,
 }
-
-impl fmt::Display for DocumentError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Invalid { input, reason } => write!(f, "invalid {input}: {reason}"),
-            Self::Limit { quantity, max } => write!(f, "{quantity} exceeds the limit of {max}"),
-            Self::Interrupted => f.write_str("the query has ended"),
-        }
-    }
-}
-
-impl std::error::Error for DocumentError {}
 
 pub(crate) fn invalid(input: &'static str, reason: impl fmt::Display) -> DocumentError {
     DocumentError::Invalid { input, reason: format!("{reason:#}") }

@@ -37,7 +37,8 @@ impl SourceSpan {
 }
 
 /// The error of a failed statement.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{message}")]
 pub struct Failure {
     status: Status,
     message: String,
@@ -177,14 +178,6 @@ impl Failure {
         Some(marked)
     }
 }
-
-impl std::fmt::Display for Failure {
-    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        formatter.write_str(&self.message)
-    }
-}
-
-impl std::error::Error for Failure {}
 
 impl From<DataFusionError> for Failure {
     fn from(error: DataFusionError) -> Self {

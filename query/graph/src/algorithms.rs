@@ -9,7 +9,6 @@ mod tests;
 
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};
-use std::fmt;
 
 /// A step visits one vertex or edge. At 100 ns for a cache miss, this many steps take 7 ms.
 const STEPS_PER_CALLBACK: usize = 1 << 16;
@@ -51,14 +50,20 @@ pub(crate) struct ShortestPaths {
 }
 
 /// The reason why an algorithm returned no result.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub(crate) enum AlgorithmError {
+    #[error("the graph algorithm was cancelled")]
     Cancelled,
+    #[error("vertex {vertex} is not in the graph")]
     UnknownVertex { vertex: u32 },
+    #[error("the graph has {count} edges, but the maximum is {}", u32::MAX)]
     TooManyEdges { count: usize },
+    #[error("weights must be zero or positive, but edge {edge} has weight {weight}")]
     InvalidWeight { edge: u32, weight: f64 },
+    #[error("expected {expected} edge weights, found {found}")]
     WeightCount { expected: usize, found: usize },
+    #[error("the damping factor must be between 0 and 1, but is {damping}")]
     InvalidDamping { damping: f64 },
 }
 
@@ -112,29 +117,6 @@ impl Csr {
         vec![value; index(self.vertex_count)]
     }
 }
-
-impl fmt::Display for AlgorithmError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Cancelled => f.write_str("the graph algorithm was cancelled"),
-            Self::UnknownVertex { vertex } => write!(f, "vertex {vertex} is not in the graph"),
-            Self::TooManyEdges { count } => {
-                write!(f, "the graph has {count} edges, but the maximum is {}", u32::MAX)
-            }
-            Self::InvalidWeight { edge, weight } => {
-                write!(f, "weights must be zero or positive, but edge {edge} has weight {weight}")
-            }
-            Self::WeightCount { expected, found } => {
-                write!(f, "expected {expected} edge weights, found {found}")
-            }
-            Self::InvalidDamping { damping } => {
-                write!(f, "the damping factor must be between 0 and 1, but is {damping}")
-            }
-        }
-    }
-}
-
-impl std::error::Error for AlgorithmError {}
 
 /// The edges in one direction. The row of vertex `v` is `entries[starts[v]..starts[v + 1]]`.
 struct Adjacency {

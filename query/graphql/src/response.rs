@@ -1,7 +1,5 @@
 //! Responses and their errors. A response is written as text, so that numbers in documents keep their digits.
 
-use std::fmt;
-
 use apollo_compiler::parser::LineColumn;
 use apollo_compiler::response::GraphQLError;
 use serde::Serialize;
@@ -14,7 +12,8 @@ use crate::scalar::Scalar;
 pub(crate) type Result<T> = std::result::Result<T, Error>;
 
 /// An entry of the list `errors`.
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Serialize, thiserror::Error)]
+#[error("{message}")]
 pub struct Error {
     message: String,
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -92,14 +91,6 @@ impl Error {
         self.extensions.get("sqlstate").is_some_and(|it| it == "40001")
     }
 }
-
-impl fmt::Display for Error {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str(&self.message)
-    }
-}
-
-impl std::error::Error for Error {}
 
 impl From<Error> for Response {
     /// Returns the response to a request that was rejected.

@@ -18,43 +18,22 @@ mod merge;
 mod metadata;
 mod schema;
 
-use std::fmt;
-
 pub use manifest::{DataFile, Entry, EntryStatus, Extent, Manifest, ManifestFile, Metrics};
 pub use merge::{plan_merges, plan_rewrites};
 pub use metadata::{Operation, Position, Snapshot, TableMetadata};
 pub use schema::{Evolution, Field, Schema, Type};
 
 /// The reason why a file cannot be decoded.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum FormatError {
     /// An Avro file is truncated, or has an unexpected value.
+    #[error("the Avro file is corrupt")]
     Avro,
     /// A JSON document is malformed, or has an unexpected value.
-    Json(serde_json::Error),
+    #[error("the metadata is corrupt: {0}")]
+    Json(#[from] serde_json::Error),
     /// The metadata was not written by this package under this version number.
+    #[error("another program has written this file")]
     ForeignWriter,
-}
-
-impl fmt::Display for FormatError {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Avro => formatter.write_str("the Avro file is corrupt"),
-            Self::Json(error) => write!(formatter, "the metadata is corrupt: {error}"),
-            Self::ForeignWriter => formatter.write_str("another program has written this file"),
-        }
-    }
-}
-
-impl std::error::Error for FormatError {
-    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        if let Self::Json(error) = self { Some(error) } else { None }
-    }
-}
-
-impl From<serde_json::Error> for FormatError {
-    fn from(error: serde_json::Error) -> Self {
-        Self::Json(error)
-    }
 }

@@ -28,8 +28,6 @@ mod term;
 mod update;
 mod value;
 
-use std::fmt;
-
 pub use budget::Environment;
 pub use dump::{dump, negotiate_dump};
 pub use format::Format;
@@ -44,25 +42,34 @@ pub use update::{GraphChange, change_graph, update};
 pub type Result<T> = std::result::Result<T, Error>;
 
 /// The reason why an operation has failed.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// A request is not valid.
+    #[error("{0}")]
     Syntax(String),
     /// The data is not valid in its format, or does not allow the operation.
+    #[error("{0}")]
     Data(String),
     /// The graph with this name has no triples.
+    #[error("the graph <{0}> does not exist")]
     MissingGraph(String),
     /// The client accepts none of these media types.
+    #[error("the result is available only as {}", .0.join(", "))]
     NotAcceptable(Vec<&'static str>),
     /// A request needs a feature that does not exist.
+    #[error("{0} is not supported")]
     Unsupported(String),
     /// An input exceeds a limit.
+    #[error("{0}")]
     Limit(String),
     /// The request needs more memory than its [`Environment`] has.
+    #[error("the SPARQL request exceeds the memory limit")]
     Memory,
     /// The request was cancelled, or the receiver of its result needs no more.
+    #[error("the SPARQL request was cancelled")]
     Cancelled,
     /// The store or the receiver of a result has failed.
+    #[error("{0}")]
     External(Box<dyn std::error::Error + Send + Sync>),
 }
 
@@ -107,24 +114,6 @@ pub trait MutableStore {
     /// Fails if the store does.
     fn remove(&mut self, quad: Quad<'_>) -> Result<bool>;
 }
-
-impl fmt::Display for Error {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Syntax(text) | Self::Data(text) | Self::Limit(text) => out.write_str(text),
-            Self::MissingGraph(name) => write!(out, "the graph <{name}> does not exist"),
-            Self::NotAcceptable(offered) => {
-                write!(out, "the result is available only as {}", offered.join(", "))
-            }
-            Self::Unsupported(feature) => write!(out, "{feature} is not supported"),
-            Self::Memory => out.write_str("the SPARQL request exceeds the memory limit"),
-            Self::Cancelled => out.write_str("the SPARQL request was cancelled"),
-            Self::External(error) => error.fmt(out),
-        }
-    }
-}
-
-impl std::error::Error for Error {}
 
 impl From<std::io::Error> for Error {
     fn from(error: std::io::Error) -> Self {

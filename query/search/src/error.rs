@@ -6,21 +6,14 @@ use std::fmt;
 pub type Result<T> = std::result::Result<T, SearchError>;
 
 /// An invalid input, an exceeded limit or a corrupt index.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{message}")]
 pub struct SearchError {
     /// The SQLSTATE.
     pub sqlstate: &'static str,
     /// A description for the user.
     pub message: String,
 }
-
-impl fmt::Display for SearchError {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str(&self.message)
-    }
-}
-
-impl std::error::Error for SearchError {}
 
 pub(crate) fn error(sqlstate: &'static str, message: impl Into<String>) -> SearchError {
     SearchError { sqlstate, message: message.into() }

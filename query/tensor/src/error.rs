@@ -6,21 +6,14 @@ use std::fmt;
 pub type Result<T> = std::result::Result<T, TensorError>;
 
 /// An invalid input or an exceeded limit.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{message}")]
 pub struct TensorError {
     /// The SQLSTATE. For a vector, it is the one that pgvector reports.
     pub code: &'static str,
     /// A description for the user.
     pub message: String,
 }
-
-impl fmt::Display for TensorError {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str(&self.message)
-    }
-}
-
-impl std::error::Error for TensorError {}
 
 pub(crate) fn error(code: &'static str, message: impl Into<String>) -> TensorError {
     TensorError { code, message: message.into() }

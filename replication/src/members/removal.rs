@@ -1,7 +1,6 @@
 //! Removes a node from the cluster and reassigns its replicas.
 
 use std::collections::BTreeSet;
-use std::fmt;
 
 use pyralog_log::ids::LogId;
 
@@ -10,38 +9,22 @@ use crate::ids::NodeId;
 use crate::placement;
 
 /// The reason why a node cannot be removed from the cluster.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum RemoveNodeError {
     /// The node has the only replica of one of a log's partitions.
+    #[error("only this node has the records of log {log}: start the node again, or delete the log")]
     OnlyReplica {
         /// The id of the log.
         log: LogId,
     },
     /// No other node is available to take over the node's replicas of a log.
+    #[error("no other node can take over this node's replicas of log {log}: add a node first")]
     TooFewNodes {
         /// The id of the log.
         log: LogId,
     },
 }
-
-impl fmt::Display for RemoveNodeError {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::OnlyReplica { log } => write!(
-                formatter,
-                "only this node has the records of log {log}: start the node again, or delete the \
-                 log"
-            ),
-            Self::TooFewNodes { log } => write!(
-                formatter,
-                "no other node can take over this node's replicas of log {log}: add a node first"
-            ),
-        }
-    }
-}
-
-impl std::error::Error for RemoveNodeError {}
 
 impl Members {
     /// Returns the commands that remove a permanently lost node and reassign its replicas. The commands must be

@@ -5,7 +5,6 @@
 //! Every top-level value starts with the encoding version; see [`encode`].
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 
 use openraft::impls::leader_id_adv::LeaderId;
 use openraft::type_config::alias::{EntryOf, LogIdOf, SnapshotMetaOf, StoredMembershipOf, VoteOf};
@@ -22,38 +21,22 @@ const VERSION: u8 = 1;
 pub(crate) const PARTITION_RECORD_VERSION: u8 = 2;
 
 /// The reason why bytes cannot be decoded.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Malformed {
     /// The bytes have an unsupported encoding version, such as that of a newer release.
+    #[error("encoding version {found} is not supported, only version {VERSION} is")]
     Version {
         /// The version in the bytes.
         found: u8,
     },
     /// The input is truncated or has trailing bytes.
+    #[error("the encoded data is truncated or has trailing bytes")]
     Length,
     /// The named field has an invalid value.
+    #[error("{0} has an invalid value")]
     Field(&'static str),
 }
-
-impl fmt::Display for Malformed {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Version { found } => {
-                write!(
-                    formatter,
-                    "encoding version {found} is not supported, only version {VERSION} is"
-                )
-            }
-            Self::Length => {
-                formatter.write_str("the encoded data is truncated or has trailing bytes")
-            }
-            Self::Field(field) => write!(formatter, "{field} has an invalid value"),
-        }
-    }
-}
-
-impl std::error::Error for Malformed {}
 
 /// A type with a stable binary encoding.
 pub(crate) trait Encoded: Sized {

@@ -37,16 +37,9 @@ pub trait Transport: 'static {
 }
 
 /// The error for a node that is currently unreachable. It contains the reason.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
 pub struct Unreachable(pub String);
-
-impl fmt::Display for Unreachable {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str(&self.0)
-    }
-}
-
-impl std::error::Error for Unreachable {}
 
 /// The connection to the other members of a Raft group.
 #[derive(Clone)]

@@ -311,10 +311,15 @@ impl Debug for GroupLog {
 }
 
 /// The reason why a Raft store cannot be opened.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum StoreError {
     /// Data that was on stable storage is missing or corrupt.
+    #[error(
+        "{path} is damaged: {what}. The node may have lost a Raft vote, which could give the \
+         cluster two leaders: move its data directory away, let it join again with an empty one, \
+         and then remove the old node from the cluster"
+    )]
     Corrupt {
         /// The affected file or directory.
         path: PathBuf,
@@ -322,16 +327,20 @@ pub enum StoreError {
         what: String,
     },
     /// The data was written by a newer release.
+    #[error("{path} was written by a newer release: start that release instead")]
     NewerVersion {
         /// The affected file or directory.
         path: PathBuf,
     },
     /// The partition that stores the Raft log cannot be opened.
-    Log(OpenError),
+    #[error("cannot open the node's Raft log: {0}")]
+    Log(#[from] OpenError),
     /// The file system failed.
-    Io(IoError),
+    #[error("{0}")]
+    Io(#[from] IoError),
     /// The leftover snapshot of a removed Raft group cannot be deleted.
-    Remove(io::Error),
+    #[error("cannot delete an obsolete Raft snapshot: {0}")]
+    Remove(#[source] io::Error),
 }
 
 impl StoreError {
@@ -344,53 +353,6 @@ impl StoreError {
             Malformed::Version { .. } => Self::NewerVersion { path: path.to_owned() },
             _ => Self::damaged(path, &error),
         }
-    }
-}
-
-impl Display for StoreError {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Corrupt { path, what } => write!(
-                formatter,
-                "{} is damaged: {what}. The node may have lost a Raft vote, which could give the \
-                 cluster two leaders: move its data directory away, let it join again with an \
-                 empty one, and then remove the old node from the cluster",
-                path.display()
-            ),
-            Self::NewerVersion { path } => write!(
-                formatter,
-                "{} was written by a newer release: start that release instead",
-                path.display()
-            ),
-            Self::Log(error) => write!(formatter, "cannot open the node's Raft log: {error}"),
-            Self::Io(error) => Display::fmt(error, formatter),
-            Self::Remove(error) => {
-                write!(formatter, "cannot delete an obsolete Raft snapshot: {error}")
-            }
-        }
-    }
-}
-
-impl std::error::Error for StoreError {
-    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        match self {
-            Self::Log(error) => Some(error),
-            Self::Io(error) => Some(error),
-            Self::Remove(error) => Some(error),
-            Self::Corrupt { .. } | Self::NewerVersion { .. } => None,
-        }
-    }
-}
-
-impl From<OpenError> for StoreError {
-    fn from(error: OpenError) -> Self {
-        Self::Log(error)
-    }
-}
-
-impl From<IoError> for StoreError {
-    fn from(error: IoError) -> Self {
-        Self::Io(error)
     }
 }
 

@@ -58,19 +58,12 @@ pub struct TlsConfig {
 }
 
 /// An error in a certificate or key file. It displays as the path and an actionable message.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{path}: {problem}")]
 pub struct TlsError {
     path: PathBuf,
     problem: String,
 }
-
-impl fmt::Display for TlsError {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(formatter, "{}: {}", self.path.display(), self.problem)
-    }
-}
-
-impl std::error::Error for TlsError {}
 
 /// A certificate with its matching private key, ready for handshakes.
 #[derive(Debug)]

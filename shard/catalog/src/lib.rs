@@ -12,7 +12,6 @@
 #![forbid(unsafe_code)]
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 use std::ops::Bound;
 
 use pyralog_formats::ids::{LogId, Timestamp};
@@ -142,107 +141,88 @@ pub enum Applied {
 }
 
 /// The reason why the catalog rejects a command.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CatalogError {
     /// The name is invalid.
+    #[error("{0}")]
     Name(NameError),
     /// The configuration is invalid.
+    #[error("{0}")]
     Config(ConfigError),
     /// A log with this name already exists.
+    #[error("a log with this name already exists (id {id})")]
     NameTaken {
         /// The id of the existing log.
         id: LogId,
     },
     /// No log has this id.
+    #[error("there is no log with id {id}")]
     UnknownLog {
         /// The unknown id.
         id: LogId,
     },
     /// The command alters a field that cannot be changed this way. The storage and integrity settings are fixed at
     /// creation, and partitions are added with a separate command.
+    #[error("{field} is fixed at creation: create another log")]
     Immutable {
         /// The field that would change.
         field: &'static str,
     },
     /// The command would reduce the number of partitions, which is not supported.
+    #[error(
+        "the log has {now} partitions, and none can be removed: create a log with fewer \
+         partitions and copy the records"
+    )]
     FewerPartitions {
         /// The current number of partitions.
         now: u32,
     },
     /// Partitions cannot be added, because a feature of the log requires all records of a key to be in one partition.
+    #[error(
+        "cannot add partitions to a log with {feature}, because keys would move to other \
+         partitions, away from their earlier records. Create a log with more partitions and copy \
+         the records"
+    )]
     WouldSplitKeys {
         /// The feature of the log that prevents the change.
         feature: &'static str,
     },
     /// A key-based feature cannot be enabled, because partitions were added and a key may have records in two of them.
+    #[error(
+        "partitions were added to the log, so a key may have records in two of them, and \
+         {feature} would give wrong results: create another log with {feature} and copy the \
+         records"
+    )]
     KeysSplit {
         /// The feature that requires all records of a key in one partition.
         feature: &'static str,
     },
     /// The account change is invalid, for the given reason.
+    #[error("{0}")]
     Account(String),
     /// The change is invalid for a key-value space, for the given reason.
+    #[error("{0}")]
     Space(String),
     /// The node has reached the maximum number of logs.
+    #[error("the limit of {LOGS_MAX} logs is reached: delete some first")]
     TooManyLogs,
     /// The logs and accounts together would no longer fit in a Raft snapshot.
+    #[error(
+        "the definitions of all logs and accounts are limited to {} MiB: delete logs or accounts, \
+         or replace grants with roles and prefixes",
+        CATALOG_BYTES_MAX >> 20
+    )]
     TooLarge,
     /// The node would exceed the maximum number of partitions.
+    #[error(
+        "a node holds at most {PARTITIONS_TOTAL_MAX} partitions, and only {free} more can be \
+         added: use fewer partitions or delete logs"
+    )]
     TooManyPartitions {
         /// The number of partitions that can still be added.
         free: u64,
     },
 }
-
-impl fmt::Display for CatalogError {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Name(error) => error.fmt(formatter),
-            Self::Config(error) => error.fmt(formatter),
-            Self::NameTaken { id } => {
-                write!(formatter, "a log with this name already exists (id {id})")
-            }
-            Self::UnknownLog { id } => write!(formatter, "there is no log with id {id}"),
-            Self::Immutable { field } => {
-                write!(formatter, "{field} is fixed at creation: create another log")
-            }
-            Self::FewerPartitions { now } => write!(
-                formatter,
-                "the log has {now} partitions, and none can be removed: create a log with fewer \
-                 partitions and copy the records"
-            ),
-            Self::WouldSplitKeys { feature } => write!(
-                formatter,
-                "cannot add partitions to a log with {feature}, because keys would move to other \
-                 partitions, away from their earlier records. Create a log with more partitions \
-                 and copy the records"
-            ),
-            Self::KeysSplit { feature } => write!(
-                formatter,
-                "partitions were added to the log, so a key may have records in two of them, and \
-                 {feature} would give wrong results: create another log with {feature} and copy \
-                 the records"
-            ),
-            Self::Account(reason) | Self::Space(reason) => formatter.write_str(reason),
-            Self::TooManyLogs => {
-                write!(formatter, "the limit of {LOGS_MAX} logs is reached: delete some first")
-            }
-            Self::TooLarge => write!(
-                formatter,
-                "the definitions of all logs and accounts are limited to {} MiB: delete logs or \
-                 accounts, or replace grants with roles and prefixes",
-                CATALOG_BYTES_MAX >> 20
-            ),
-            Self::TooManyPartitions { free } => write!(
-                formatter,
-                "a node holds at most {PARTITIONS_TOTAL_MAX} partitions, and only {free} more can \
-                 be added: use fewer partitions or delete logs"
-            ),
-        }
-    }
-}
-
-impl std::error::Error for CatalogError {}
 
 /// The catalog's entry for a log.
 #[derive(Debug, Clone, PartialEq, Eq)]

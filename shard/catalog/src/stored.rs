@@ -15,8 +15,6 @@
 //! Enums are stored with numbers defined here, so that a change in a library or in the wire protocol cannot change the
 //! meaning of an old catalog. The tests contain golden bytes, which are never removed.
 
-use std::fmt;
-
 use pyralog_formats::durability::Durability;
 use pyralog_formats::ids::{LogId, Timestamp};
 use pyralog_wire::config::{Compaction, Integrity, Retention};
@@ -105,15 +103,23 @@ struct ConfigWithoutKeys {
 
 /// The error for bytes that this build cannot decode as a command. The record's checksums were valid, so the bytes are
 /// not corrupt and must come from another release.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum MalformedCommand {
     /// The first byte is not a version that this build supports.
+    #[error("the catalog has {}", match .found {
+        Some(found) => format!(
+            "a command of version {found}, and this release reads versions up to {VERSION}: run \
+             the release that wrote it"
+        ),
+        None => "an empty command".to_owned(),
+    })]
     UnknownVersion {
         /// The first byte, or `None` if the command is empty.
         found: Option<u8>,
     },
     /// An enum field has an unknown value.
+    #[error("a catalog command has the unknown value {found} for {field}")]
     UnknownNumber {
         /// The name of the field.
         field: &'static str,
@@ -121,39 +127,11 @@ pub enum MalformedCommand {
         found: u8,
     },
     /// The bytes after the version are not a valid command archive.
-    Archive(rancor::Error),
+    #[error("malformed catalog command: {0}")]
+    Archive(#[source] rancor::Error),
     /// An entry of a saved catalog is not a command that creates a log.
+    #[error("an entry of the saved catalog does not create a log")]
     NotACreation,
-}
-
-impl fmt::Display for MalformedCommand {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::UnknownVersion { found: Some(found) } => write!(
-                formatter,
-                "the catalog has a command of version {found}, and this release reads versions up to {VERSION}: run the release that wrote it"
-            ),
-            Self::UnknownVersion { found: None } => {
-                formatter.write_str("the catalog has an empty command")
-            }
-            Self::UnknownNumber { field, found } => {
-                write!(formatter, "a catalog command has the unknown value {found} for {field}")
-            }
-            Self::Archive(cause) => write!(formatter, "malformed catalog command: {cause}"),
-            Self::NotACreation => {
-                formatter.write_str("an entry of the saved catalog does not create a log")
-            }
-        }
-    }
-}
-
-impl std::error::Error for MalformedCommand {
-    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        match self {
-            Self::Archive(cause) => Some(cause),
-            _ => None,
-        }
-    }
 }
 
 /// Encodes a command for storage.

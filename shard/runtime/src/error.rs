@@ -51,7 +51,7 @@ pub enum IoErrorKind {
 }
 
 /// A failed operation on a file or socket.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub struct IoError {
     kind: IoErrorKind,
     operation: &'static str,
@@ -120,12 +120,6 @@ impl fmt::Display for IoError {
             f.write_str("; raise the limit of open files (`ulimit -n`, LimitNOFILE=) and restart")?;
         }
         Ok(())
-    }
-}
-
-impl std::error::Error for IoError {
-    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        Some(&self.source)
     }
 }
 

@@ -6,7 +6,6 @@ use crate::glommio_backend::{self, CoreLaunchConfig, CoreThread, StartDecision};
 use crate::limits::{MEMLOCK_BYTES_MIN, SHARDS_MAX};
 use crate::{core_context, probe, rng};
 use rustix::process::{Resource, Rlimit};
-use std::fmt;
 use std::future::Future;
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -72,20 +71,26 @@ impl Default for MachineConfig {
 }
 
 /// The reason why the cores could not be started.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum StartError {
     /// The number of shards is not in `1..=SHARDS_MAX`.
+    #[error("invalid number of shards {found}: must be between 1 and {SHARDS_MAX}")]
     Shards {
         /// The requested number of shards.
         found: usize,
     },
     /// The kernel has no usable `io_uring`: it is too old, or `io_uring` is disabled.
+    #[error("no usable io_uring: {reason}")]
     IoUring {
         /// A description of the problem and its remedy.
         reason: String,
     },
     /// `RLIMIT_MEMLOCK` is below the minimum for an executor and could not be raised.
+    #[error(
+        "the locked memory limit is {found} bytes, but at least {needed} are needed: raise it \
+         with `ulimit -l` or LimitMEMLOCK="
+    )]
     Memlock {
         /// The limit in bytes.
         found: u64,
@@ -93,13 +98,20 @@ pub enum StartError {
         needed: u64,
     },
     /// The process cannot allocate the memory for the buffers of all cores.
+    #[error(
+        "cannot allocate {} MiB for buffers: raise the process memory limit (`ulimit -v`), or use \
+         fewer shards or smaller buffers",
+        .needed >> 20
+    )]
     Memory {
         /// Total size of the buffers in bytes.
         needed: u64,
     },
     /// The CPUs in [`Pin::List`] are invalid or too few.
-    Pin(io::Error),
+    #[error("cannot pin the cores: {0}")]
+    Pin(#[source] io::Error),
     /// A core could not be created.
+    #[error("cannot start core {shard}: {source}")]
     Core {
         /// The index of the core.
         shard: usize,
@@ -108,58 +120,15 @@ pub enum StartError {
     },
 }
 
-impl fmt::Display for StartError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Shards { found } => {
-                write!(f, "invalid number of shards {found}: must be between 1 and {SHARDS_MAX}")
-            }
-            Self::IoUring { reason } => write!(f, "no usable io_uring: {reason}"),
-            Self::Memlock { found, needed } => write!(
-                f,
-                "the locked memory limit is {found} bytes, but at least {needed} are needed: \
-                 raise it with `ulimit -l` or LimitMEMLOCK="
-            ),
-            Self::Memory { needed } => write!(
-                f,
-                "cannot allocate {} MiB for buffers: raise the process memory limit (`ulimit \
-                 -v`), or use fewer shards or smaller buffers",
-                needed >> 20
-            ),
-            Self::Pin(source) => write!(f, "cannot pin the cores: {source}"),
-            Self::Core { shard, source } => write!(f, "cannot start core {shard}: {source}"),
-        }
-    }
-}
-
-impl std::error::Error for StartError {
-    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        match self {
-            Self::Pin(source) | Self::Core { source, .. } => Some(source),
-            Self::Shards { .. }
-            | Self::IoUring { .. }
-            | Self::Memlock { .. }
-            | Self::Memory { .. } => None,
-        }
-    }
-}
-
 /// The error returned when a core panicked instead of returning.
-#[derive(Clone, Debug, Eq, PartialEq)]
+#[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
+#[error("core {shard} panicked: {message}")]
 pub struct JoinError {
     /// The index of the core, or the lowest index if several cores panicked.
     pub shard: usize,
     /// The panic message.
     pub message: String,
 }
-
-impl fmt::Display for JoinError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "core {} panicked: {}", self.shard, self.message)
-    }
-}
-
-impl std::error::Error for JoinError {}
 
 /// The stop flag, and every core's `Doorbell`, which wakes that core when the flag is set.
 #[derive(Debug)]

@@ -16,7 +16,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 /// The reason why a message was not sent, together with the message.
-#[derive(Clone, Copy, Eq, PartialEq)]
+#[derive(Clone, Copy, Eq, PartialEq, thiserror::Error)]
 pub enum SendError<M> {
     /// The lane is full because the receiver is not keeping up.
     Full(M),
@@ -50,8 +50,6 @@ impl<M> fmt::Display for SendError<M> {
         f.write_str(if self.is_full() { "the lane is full" } else { "the receiver is closed" })
     }
 }
-
-impl<M> std::error::Error for SendError<M> {}
 
 /// The sender of a message.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]

@@ -28,7 +28,8 @@ pub enum Class {
 }
 
 /// The error of a task that ended without a value, because it panicked or its core shut down first.
-#[derive(Clone, Debug, Eq, PartialEq)]
+#[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
+#[error("the task {}: {message}", if *.cancelled { "cancelled" } else { "panicked" })]
 pub struct Panicked {
     message: String,
     cancelled: bool,
@@ -66,15 +67,6 @@ impl Panicked {
         Self { message, cancelled: false }
     }
 }
-
-impl fmt::Display for Panicked {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let verb = if self.cancelled { "cancelled" } else { "panicked" };
-        write!(f, "the task {verb}: {}", self.message)
-    }
-}
-
-impl std::error::Error for Panicked {}
 
 /// A spawned task. Await it for its value, or [`detach`](Task::detach) it. Dropping this handle, or a future that
 /// awaits the handle, cancels the task at its current `await`.

@@ -1,7 +1,6 @@
 //! Monotonic time, wall time, timers and deadlines.
 
 use crate::{backend, clock};
-use std::fmt;
 use std::future::Future;
 use std::ops::{Add, Sub};
 use std::pin::{Pin, pin};
@@ -72,16 +71,9 @@ impl Sub for Monotonic {
 }
 
 /// The error returned when a deadline passes before a future completes.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
+#[error("the deadline passed")]
 pub struct Elapsed;
-
-impl fmt::Display for Elapsed {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("the deadline passed")
-    }
-}
-
-impl std::error::Error for Elapsed {}
 
 /// Returns the current monotonic time. Works on any thread.
 #[must_use]

@@ -8,7 +8,6 @@ mod check;
 mod kafka;
 mod redis;
 
-use std::fmt;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -243,7 +242,8 @@ pub struct ServerLimits {
 }
 
 /// An invalid setting. Displays as one sentence that names the key, the value and the rule.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{key} = {value}: {problem}")]
 pub struct ConfigError {
     /// The key as it appears in the settings file, for example `server.shards`.
     pub key: &'static str,
@@ -252,14 +252,6 @@ pub struct ConfigError {
     /// A description of the problem and of the valid values.
     pub problem: String,
 }
-
-impl fmt::Display for ConfigError {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(formatter, "{} = {}: {}", self.key, self.value, self.problem)
-    }
-}
-
-impl std::error::Error for ConfigError {}
 
 impl Default for ServerConfig {
     fn default() -> Self {

@@ -12,8 +12,6 @@
 //! The seed of a keyed record also includes the key, so a value under another key is invalid. A tombstone has no value,
 //! so it carries its identity in a header. The header is encoded like a value of minimum length.
 
-use std::fmt;
-
 use fastrand::Rng;
 
 use crate::history::{Key, RecordId};
@@ -31,18 +29,24 @@ pub const TOMBSTONE_HEADER: &str = "record";
 const KEY_PREFIX: &str = "key-";
 
 /// The reason why a record is invalid.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RecordValueError {
     /// The value is shorter than any value that clients write.
+    #[error("a value of {len} bytes, which is shorter than any written value")]
     Short {
         /// The length in bytes.
         len: usize,
     },
     /// The record has neither a value nor a header with its identity.
+    #[error("a record without a value")]
     Missing,
     /// The key is not one that clients write.
+    #[error("a key that was never written")]
     Key,
     /// The body does not match the identity that the value claims.
+    #[error(
+        "a value of {len} bytes that claims to be {claims}, but is wrong from byte {at} onward"
+    )]
     Body {
         /// The identity that the value claims.
         claims: RecordId,
@@ -52,27 +56,6 @@ pub enum RecordValueError {
         at: usize,
     },
 }
-
-impl fmt::Display for RecordValueError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Short { len } => {
-                write!(f, "a value of {len} bytes, which is shorter than any written value")
-            }
-            Self::Missing => f.write_str("a record without a value"),
-            Self::Key => f.write_str("a key that was never written"),
-            Self::Body { claims, len, at } => {
-                write!(
-                    f,
-                    "a value of {len} bytes that claims to be {claims}, but is wrong from byte \
-                     {at} onward"
-                )
-            }
-        }
-    }
-}
-
-impl std::error::Error for RecordValueError {}
 
 /// The distribution of value lengths.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]

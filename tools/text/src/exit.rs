@@ -3,7 +3,6 @@
 //! Scripts check the exit code and people read the message, so a [`Failure`] carries both, plus an optional hint that
 //! suggests the next command. A `Failure` is created where the cause is known, and is printed once, in `main`.
 
-use std::fmt;
 use std::io;
 use std::process::ExitCode;
 
@@ -60,7 +59,8 @@ impl From<Status> for ExitCode {
 }
 
 /// The error of a failed command.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{message}")]
 pub struct Failure {
     status: Status,
     message: String,
@@ -138,14 +138,6 @@ impl Failure {
         }
     }
 }
-
-impl fmt::Display for Failure {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.message)
-    }
-}
-
-impl std::error::Error for Failure {}
 
 impl From<anyhow::Error> for Failure {
     fn from(error: anyhow::Error) -> Self {

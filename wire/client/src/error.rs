@@ -17,10 +17,11 @@ use crate::verifying::Unverified;
 
 /// The reason why a call failed or a record was not delivered. It is cheap to clone, because all records of a failed
 /// batch report the same error.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ClientError {
     /// A setting is invalid.
+    #[error("setting `{setting}`: {problem}")]
     Config {
         /// The name of the setting.
         setting: &'static str,
@@ -28,8 +29,13 @@ pub enum ClientError {
         problem: String,
     },
     /// The name of the log or counter is invalid.
-    Name(NameError),
+    #[error("{0}")]
+    Name(#[source] NameError),
     /// The log has no such partition.
+    #[error(
+        "partition {partition} does not exist: the log has {partitions} partitions, numbered from \
+         0"
+    )]
     Partition {
         /// The requested partition.
         partition: PartitionId,
@@ -37,17 +43,30 @@ pub enum ClientError {
         partitions: u32,
     },
     /// The record does not fit in a batch.
-    Record(PushError),
+    #[error("{0}")]
+    Record(#[source] PushError),
     /// The producer's buffer is full. The record was not accepted.
+    #[error("the producer's buffer is full: wait for deliveries, or increase `buffer_bytes`")]
     BufferFull,
     /// A blocking method was called inside an async runtime, where it would block the runtime's thread.
+    #[error(
+        "a blocking method was called inside an async runtime: use the async client, or call the \
+         method in `spawn_blocking`"
+    )]
     InsideRuntime,
     /// The producer, consumer or client was closed, or its runtime has shut down.
+    #[error("the client is closed, or its runtime has shut down")]
     Closed,
     /// The error passed to `skip` has no range of offsets. Only corrupt records can be skipped.
+    #[error("only corrupt records can be skipped")]
     NothingToSkip,
 
     /// The client could not connect to the server.
+    #[error("cannot connect to {address}: {source}{}", match .source.kind() {
+        io::ErrorKind::ConnectionRefused => "; is the server running there?",
+        io::ErrorKind::TimedOut => "; is a firewall dropping the packets?",
+        _ => "",
+    })]
     Connect {
         /// The last address that was tried.
         address: String,
@@ -55,6 +74,7 @@ pub enum ClientError {
         source: Arc<io::Error>,
     },
     /// The connection closed before the response arrived. It is unknown whether the server executed the request.
+    #[error("the connection to {address} was lost: {source}")]
     Disconnected {
         /// The address of the server.
         address: String,
@@ -62,6 +82,7 @@ pub enum ClientError {
         source: Arc<io::Error>,
     },
     /// The received data violates the protocol, or the server closed the connection with an error.
+    #[error("{address}: {source}")]
     Connection {
         /// The address of the server.
         address: String,
@@ -69,6 +90,7 @@ pub enum ClientError {
         source: Arc<ConnectionError>,
     },
     /// No response arrived in time. It is unknown whether the server has executed the request or will still execute it.
+    #[error("{operation}: no response within {after:?}")]
     Timeout {
         /// The operation that timed out.
         operation: &'static str,
@@ -77,8 +99,10 @@ pub enum ClientError {
     },
 
     /// The server rejected the request or failed to execute it.
-    Server(ErrorReply),
+    #[error("{0}")]
+    Server(#[source] ErrorReply),
     /// The log does not exist.
+    #[error("there is no log `{name}`: create it first")]
     UnknownLog {
         /// The name of the log.
         name: String,
@@ -86,11 +110,21 @@ pub enum ClientError {
     /// The log for which the producer or consumer was created has been replaced by another log with the same name.
     /// Either the log was deleted and recreated, or the address now leads to another cluster, for example because the
     /// server lost its data. Create a new producer or consumer for the current log.
+    #[error(
+        "the log `{name}` was replaced: it was deleted and recreated, or the server has lost its \
+         data; open it again"
+    )]
     LogReplaced {
         /// The name of the log.
         name: String,
     },
     /// The record was not acknowledged within the delivery timeout.
+    #[error(
+        "the record was not acknowledged within {after:?} (attempts: {attempts}){}; it {} in the \
+         log",
+        suffix("; last error: ", .refusal.as_ref()),
+        if *.maybe_appended { "may be" } else { "is not" }
+    )]
     DeliveryTimeout {
         /// The delivery timeout.
         after: Duration,
@@ -103,18 +137,28 @@ pub enum ClientError {
     },
     /// The record was sent but no response arrived. The server then lost the producer session, without which it cannot
     /// detect a retry. The record may be in the log, so sending it again could create a duplicate.
+    #[error(
+        "no response arrived (attempts: {attempts}), and the server then lost the producer \
+         session: the record may be in the log"
+    )]
     OutcomeUnknown {
         /// The number of times that the record's batch was sent.
         attempts: u32,
     },
     /// Some records sent since the last flush were not delivered.
+    #[error("records not delivered: {records}; first error: {first}")]
     Undelivered {
         /// The number of records that were not delivered.
         records: u64,
         /// The error of the first of these records.
+        #[source]
         first: Box<Self>,
     },
     /// The read position is outside the partition's range of offsets.
+    #[error(
+        "partition {partition} has offsets {low} to {high} (exclusive){}",
+        suffix(", not ", *.asked)
+    )]
     OutOfRange {
         /// The affected partition.
         partition: PartitionId,
@@ -127,6 +171,12 @@ pub enum ClientError {
     },
     /// The server reports that these records are corrupt on its disk. [`crate::Consumer::skip`] resumes reading after
     /// them.
+    #[error(
+        "records {} to {} (exclusive) of partition {partition} are corrupt on the server's disk: \
+         skip them, or restore a copy",
+        .offsets.start,
+        .offsets.end
+    )]
     Damaged {
         /// The affected partition.
         partition: PartitionId,
@@ -134,6 +184,11 @@ pub enum ClientError {
         offsets: Range<Offset>,
     },
     /// A batch arrived corrupt twice in a row. [`crate::Consumer::skip`] resumes reading after it.
+    #[error(
+        "records {} to {} (exclusive) of partition {partition} arrived corrupt: {source}",
+        .offsets.start,
+        .offsets.end
+    )]
     Corrupt {
         /// The affected partition.
         partition: PartitionId,
@@ -144,6 +199,11 @@ pub enum ClientError {
     },
     /// The records do not match the server's checkpoint, or the checkpoint cannot be trusted. A consumer that verifies
     /// every batch has not returned any of these records.
+    #[error(
+        "log `{log}` partition {partition}, offsets {} to {} (exclusive), not verified: {source}",
+        .offsets.start,
+        .offsets.end
+    )]
     Unverified {
         /// The name of the log.
         log: String,
@@ -155,6 +215,12 @@ pub enum ClientError {
         source: Arc<Unverified>,
     },
     /// The consumer is configured to verify a log that lacks the required proofs or signatures.
+    #[error("the log `{log}` {}", match .integrity {
+        Integrity::None => "cannot be verified because it has no proofs: enable them when you \
+                            create a log (`pyralog log create NAME --integrity hash`, or `signed`)",
+        _ => "is not signed, so it cannot be verified with a key: create it with `--integrity \
+              signed`, or verify it without keys",
+    })]
     NotVerifiable {
         /// The name of the log.
         log: String,
@@ -162,6 +228,7 @@ pub enum ClientError {
         integrity: Integrity,
     },
     /// The trust file, which stores the last trusted checkpoints, cannot be used.
+    #[error("{path}: {problem}")]
     TrustFile {
         /// The path of the file.
         path: String,
@@ -169,14 +236,22 @@ pub enum ClientError {
         problem: String,
     },
     /// The leased ids are used up, and no node issued new ones in time. The call can be retried.
+    #[error("no node issued ids within {after:?}{}", suffix("; last error: ", .last.as_ref()))]
     NoIds {
         /// The time that the call waited.
         after: Duration,
         /// The most recent error, if any.
+        #[source]
         last: Option<Box<Self>>,
     },
     /// Two nodes issue ids from the same id slot, so the ids are not unique. The id source permanently stops issuing
     /// ids.
+    #[error(
+        "id slot {slot} belongs to node {} ({}), but node {} ({}) also issues ids from it, so \
+         their ids may be duplicates. Give each node slots of its own, restart the nodes, then \
+         restart this program",
+        .nodes[0].0, .nodes[0].1, .nodes[1].0, .nodes[1].1
+    )]
     SlotConflict {
         /// The slot that both nodes use.
         slot: u16,
@@ -185,12 +260,22 @@ pub enum ClientError {
     },
     /// The addresses of an id source lead to two different clusters, so the ids are not unique. The id source
     /// permanently stops issuing ids.
+    #[error(
+        "{} belongs to cluster {}, but {} belongs to cluster {}: ids are unique only within one \
+         cluster. Use the addresses of one cluster; if a server lost its data, create a new id \
+         source",
+        .clusters[0].1, .clusters[0].0, .clusters[1].1, .clusters[1].0
+    )]
     MixedClusters {
         /// The ids of the two clusters, each with the address at which it was reached.
         clusters: [(u64, String); 2],
     },
     /// It is unknown whether the counter allocated the requested numbers. If it did, they are skipped and never issued.
     /// A retry returns new numbers and no duplicates.
+    #[error(
+        "up to {at_most} numbers of the counter `{counter}` may have been skipped (retry to get \
+         new numbers): {source}"
+    )]
     NumbersLost {
         /// The name of the counter.
         counter: String,
@@ -201,6 +286,13 @@ pub enum ClientError {
     },
     /// Another consumer has taken over the log for this consumer group, or the group was reset or deleted. This member
     /// can no longer commit offsets.
+    #[error("the group `{group}` was {}", match .by {
+        Some(by) => format!(
+            "taken over by another consumer of `{log}` ({by}): only one consumer can read the log \
+             for this group at a time, so give each consumer its own group"
+        ),
+        None => "deleted".to_owned(),
+    })]
     GroupTaken {
         /// The name of the consumer group.
         group: String,
@@ -210,21 +302,28 @@ pub enum ClientError {
         by: Option<String>,
     },
     /// The server does not support committed offsets for consumer groups.
+    #[error(
+        "the server (version {server}) does not store committed offsets for consumer groups: \
+         upgrade it (an upgrade keeps its data)"
+    )]
     GroupsUnsupported {
         /// The version of the server.
         server: String,
     },
     /// The server sent an unexpected response. This indicates a bug in the server or in this client.
+    #[error("unexpected response from the server: expected {expected}")]
     Unexpected {
         /// A description of the expected response.
         expected: &'static str,
     },
     /// A key-value space rejected a command.
+    #[error("{text}")]
     Command {
         /// An uppercase error code, such as `WRONGTYPE` or `OOM`, followed by a message.
         text: String,
     },
     /// The call is not allowed in the current state of the transaction.
+    #[error("{problem}")]
     Transaction {
         /// A description of the state, and what to do.
         problem: &'static str,
@@ -340,188 +439,7 @@ impl ClientError {
     }
 }
 
-impl fmt::Display for ClientError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Config { setting, problem } => write!(f, "setting `{setting}`: {problem}"),
-            Self::Name(error) => error.fmt(f),
-            Self::Partition { partition, partitions } => {
-                write!(
-                    f,
-                    "partition {partition} does not exist: the log has {partitions} partitions, \
-                     numbered from 0"
-                )
-            }
-            Self::Record(error) => error.fmt(f),
-            Self::BufferFull => f.write_str(
-                "the producer's buffer is full: wait for deliveries, or increase \
-                     `buffer_bytes`",
-            ),
-            Self::InsideRuntime => f.write_str(
-                "a blocking method was called inside an async runtime: use the async client, or \
-                 call the method in `spawn_blocking`",
-            ),
-            Self::Closed => f.write_str("the client is closed, or its runtime has shut down"),
-            Self::NothingToSkip => f.write_str("only corrupt records can be skipped"),
-            Self::Connect { address, source } => {
-                write!(f, "cannot connect to {address}: {source}")?;
-                f.write_str(match source.kind() {
-                    io::ErrorKind::ConnectionRefused => "; is the server running there?",
-                    io::ErrorKind::TimedOut => "; is a firewall dropping the packets?",
-                    _ => "",
-                })
-            }
-            Self::Disconnected { address, source } => {
-                write!(f, "the connection to {address} was lost: {source}")
-            }
-            Self::Connection { address, source } => write!(f, "{address}: {source}"),
-            Self::Timeout { operation, after } => {
-                write!(f, "{operation}: no response within {after:?}")
-            }
-            Self::UnknownLog { name } => write!(f, "there is no log `{name}`: create it first"),
-            Self::LogReplaced { name } => write!(
-                f,
-                "the log `{name}` was replaced: it was deleted and recreated, or the server has \
-                 lost its data; open it again"
-            ),
-            Self::Server(reply) => reply.fmt(f),
-            other => other.fmt_sequences(f),
-        }
-    }
-}
-
-impl ClientError {
-    /// Formats the errors about ids and counters for `Display`.
-    fn fmt_sequences(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::NoIds { after, last } => {
-                write!(f, "no node issued ids within {after:?}")?;
-                last.as_ref().map_or(Ok(()), |last| write!(f, "; last error: {last}"))
-            }
-            Self::SlotConflict { slot, nodes: [first, second] } => write!(
-                f,
-                "id slot {slot} belongs to node {} ({}), but node {} ({}) also issues ids from \
-                 it, so their ids may be duplicates. Give each node slots of its own, restart the \
-                 nodes, then restart this program",
-                first.0, first.1, second.0, second.1
-            ),
-            Self::MixedClusters { clusters: [first, second] } => write!(
-                f,
-                "{} belongs to cluster {}, but {} belongs to cluster {}: ids are unique only \
-                 within one cluster. Use the addresses of one cluster; if a server lost its data, \
-                 create a new id source",
-                first.1, first.0, second.1, second.0
-            ),
-            Self::NumbersLost { counter, at_most, source } => write!(
-                f,
-                "up to {at_most} numbers of the counter `{counter}` may have been skipped (retry \
-                 to get new numbers): {source}"
-            ),
-            other => other.fmt_data(f),
-        }
-    }
-}
-
-impl ClientError {
-    /// Formats the errors about records for `Display`.
-    fn fmt_data(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::DeliveryTimeout { after, attempts, maybe_appended, refusal } => {
-                write!(
-                    f,
-                    "the record was not acknowledged within {after:?} (attempts: {attempts})"
-                )?;
-                if let Some(refusal) = refusal {
-                    write!(f, "; last error: {refusal}")?;
-                }
-                f.write_str(if *maybe_appended {
-                    "; it may be in the log"
-                } else {
-                    "; it is not in the log"
-                })
-            }
-            Self::OutcomeUnknown { attempts } => write!(
-                f,
-                "no response arrived (attempts: {attempts}), and the server then lost the \
-                 producer session: the record may be in the log"
-            ),
-            Self::Undelivered { records, first } => {
-                write!(f, "records not delivered: {records}; first error: {first}")
-            }
-            Self::OutOfRange { partition, asked, low, high } => {
-                write!(f, "partition {partition} has offsets {low} to {high} (exclusive)")?;
-                asked.map_or(Ok(()), |asked| write!(f, ", not {asked}"))
-            }
-            Self::Damaged { partition, offsets } => write!(
-                f,
-                "records {} to {} (exclusive) of partition {partition} are corrupt on the \
-                 server's disk: skip them, or restore a copy",
-                offsets.start, offsets.end
-            ),
-            Self::Corrupt { partition, offsets, source } => write!(
-                f,
-                "records {} to {} (exclusive) of partition {partition} arrived corrupt: {source}",
-                offsets.start, offsets.end
-            ),
-            Self::Unexpected { expected } => {
-                write!(f, "unexpected response from the server: expected {expected}")
-            }
-            Self::Command { text } => f.write_str(text),
-            Self::Transaction { problem } => f.write_str(problem),
-            other => other.fmt_proofs(f),
-        }
-    }
-
-    /// Formats the errors about verification and consumer groups for `Display`.
-    fn fmt_proofs(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Unverified { log, partition, offsets, source } => write!(
-                f,
-                "log `{log}` partition {partition}, offsets {} to {} (exclusive), not verified: {source}",
-                offsets.start, offsets.end
-            ),
-            Self::NotVerifiable { log, integrity: Integrity::None } => write!(
-                f,
-                "the log `{log}` cannot be verified because it has no proofs: enable them when \
-                 you create a log (`pyralog log create NAME --integrity hash`, or `signed`)"
-            ),
-            Self::NotVerifiable { log, .. } => write!(
-                f,
-                "the log `{log}` is not signed, so it cannot be verified with a key: create it \
-                 with `--integrity signed`, or verify it without keys"
-            ),
-            Self::TrustFile { path, problem } => write!(f, "{path}: {problem}"),
-            Self::GroupTaken { group, log, by: Some(by) } => write!(
-                f,
-                "the group `{group}` was taken over by another consumer of `{log}` ({by}): only \
-                 one consumer can read the log for this group at a time, so give each consumer \
-                 its own group"
-            ),
-            Self::GroupTaken { group, .. } => write!(f, "the group `{group}` was deleted"),
-            Self::GroupsUnsupported { server } => write!(
-                f,
-                "the server (version {server}) does not store committed offsets for consumer \
-                 groups: upgrade it (an upgrade keeps its data)"
-            ),
-            _ => f.write_str("unspecified client error"),
-        }
-    }
-}
-
-impl std::error::Error for ClientError {
-    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        match self {
-            Self::Name(error) => Some(error),
-            Self::Record(error) => Some(error),
-            Self::Connect { source, .. } | Self::Disconnected { source, .. } => Some(source),
-            Self::Connection { source, .. } => Some(source),
-            Self::Server(reply) => Some(reply),
-            Self::Undelivered { first, .. } => Some(first),
-            Self::NumbersLost { source, .. } => Some(source),
-            Self::NoIds { last: Some(last), .. } => Some(last),
-            Self::Corrupt { source, .. } => Some(source),
-            Self::Unverified { source, .. } => Some(source),
-            _ => None,
-        }
-    }
+/// Returns `prefix` followed by `value`, or an empty string if there is no value.
+fn suffix(prefix: &str, value: Option<impl fmt::Display>) -> String {
+    value.map(|value| format!("{prefix}{value}")).unwrap_or_default()
 }

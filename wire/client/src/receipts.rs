@@ -1,6 +1,5 @@
 //! Notarizes documents, and verifies their receipts offline. `docs/internals/formats.md` defines the receipt format.
 
-use std::fmt;
 use std::io::{self, Read};
 use std::time::Duration;
 
@@ -58,7 +57,8 @@ pub struct VerifiedReceipt {
 }
 
 /// The reason why a receipt is malformed or proves nothing.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
 pub struct InvalidReceipt(String);
 
 impl Document {
@@ -70,14 +70,6 @@ impl Document {
         hash_of(content).map(|(hash, length)| Self { hash, length, ..Self::default() })
     }
 }
-
-impl fmt::Display for InvalidReceipt {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str(&self.0)
-    }
-}
-
-impl std::error::Error for InvalidReceipt {}
 
 impl Client {
     /// Appends a commitment to a document to a signed log, which it creates if necessary, and returns the text of the

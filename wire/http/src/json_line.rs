@@ -42,10 +42,10 @@ impl fmt::Display for KeyPath {
 }
 
 /// The reason why no key can be extracted from a line.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum KeyError {
     /// The line is not exactly one JSON document.
-    NotJson(serde_json::Error),
+    NotJson(#[source] serde_json::Error),
     /// The key field is an object or an array.
     NotScalar(KeyPath),
 }
@@ -72,15 +72,6 @@ impl fmt::Display for KeyError {
                     "the key field {path} is an object or a list; a key must be a single value"
                 )
             }
-        }
-    }
-}
-
-impl std::error::Error for KeyError {
-    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        match self {
-            Self::NotJson(error) => Some(error),
-            Self::NotScalar(_) => None,
         }
     }
 }

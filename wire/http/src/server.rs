@@ -1,7 +1,6 @@
 //! The HTTP thread and its Tokio runtime. The socket is bound before the thread starts, so that an address in use
 //! causes a startup error.
 
-use std::fmt;
 use std::future::IntoFuture;
 use std::io;
 use std::net::{SocketAddr, TcpListener};
@@ -23,10 +22,11 @@ use crate::routes::{AdminSource, router};
 use crate::tls;
 
 /// The HTTP listener could not start.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum HttpError {
     /// The address could not be bound.
+    #[error("cannot listen for HTTP on {address}: {source}")]
     Bind {
         /// The requested address.
         address: SocketAddr,
@@ -34,26 +34,8 @@ pub enum HttpError {
         source: io::Error,
     },
     /// The thread or its runtime could not be created.
-    Start(io::Error),
-}
-
-impl fmt::Display for HttpError {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Bind { address, source } => {
-                write!(formatter, "cannot listen for HTTP on {address}: {source}")
-            }
-            Self::Start(source) => write!(formatter, "cannot start the HTTP thread: {source}"),
-        }
-    }
-}
-
-impl std::error::Error for HttpError {
-    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        match self {
-            Self::Bind { source, .. } | Self::Start(source) => Some(source),
-        }
-    }
+    #[error("cannot start the HTTP thread: {0}")]
+    Start(#[source] io::Error),
 }
 
 /// A running HTTP listener. Dropping it has the same effect as [`HttpServer::stop`].

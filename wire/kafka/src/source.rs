@@ -42,11 +42,11 @@ const TOPIC: i8 = 2;
 const SOURCE_TOPIC: i8 = 1;
 
 /// An error from a request to the source cluster.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum SourceError {
     /// The connection was lost or could not be established.
-    Lost(io::Error),
+    Lost(#[from] io::Error),
     /// The response is not a valid Kafka message.
     Malformed(Malformed),
     /// A record batch cannot be decoded.
@@ -102,18 +102,6 @@ impl fmt::Display for SourceError {
                 write!(formatter, "the broker responded with Kafka error code {code}")
             }
         }
-    }
-}
-
-impl std::error::Error for SourceError {
-    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        if let Self::Lost(error) = self { Some(error) } else { None }
-    }
-}
-
-impl From<io::Error> for SourceError {
-    fn from(error: io::Error) -> Self {
-        Self::Lost(error)
     }
 }
 

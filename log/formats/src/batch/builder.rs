@@ -80,14 +80,16 @@ impl Default for BuilderConfig {
 }
 
 /// The reason a record was not added to a batch. The builder is unchanged.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum PushError {
     /// The record does not fit in the current batch, or its create time differs from that of another record in the
     /// batch by 2^32 us (71 minutes) or more. Finish the batch and push the record again. An empty builder is never
     /// full.
+    #[error("the batch is full")]
     Full,
     /// The record exceeds a per-record limit, so it cannot fit in any batch.
+    #[error("{what} of the record is {found}, at most {max} is allowed")]
     TooLarge {
         /// The part of the record that exceeds its limit.
         what: &'static str,
@@ -97,19 +99,6 @@ pub enum PushError {
         found: usize,
     },
 }
-
-impl std::fmt::Display for PushError {
-    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            Self::Full => formatter.write_str("the batch is full"),
-            Self::TooLarge { what, max, found } => {
-                write!(formatter, "{what} of the record is {found}, at most {max} is allowed")
-            }
-        }
-    }
-}
-
-impl std::error::Error for PushError {}
 
 /// Collects records into successive batches that have a rows body.
 ///

@@ -4,10 +4,11 @@ use std::fmt;
 
 /// The reason why bytes are not a valid batch, or not valid for the requested use. Such an error originates with the
 /// sender, in storage or in transit.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum BatchError {
     /// The input ends in the middle of an item.
+    #[error("the batch ends after {found} bytes, but needs at least {expected}")]
     Truncated {
         /// The length of the item in bytes, as far as it is known.
         expected: usize,
@@ -15,6 +16,7 @@ pub enum BatchError {
         found: usize,
     },
     /// The input has extra bytes after the batch, but exactly one batch was expected.
+    #[error("expected one batch of {expected} bytes, but found {found} bytes")]
     Trailing {
         /// The length of the batch in bytes.
         expected: usize,
@@ -22,11 +24,13 @@ pub enum BatchError {
         found: usize,
     },
     /// The first four bytes are not the magic of a batch or, in a stream, of a commit mark.
+    #[error("not a batch: the data starts with {found:#010x} instead of the batch magic")]
     Magic {
         /// The four bytes that were found, as a little-endian number.
         found: u32,
     },
     /// The format version is not supported by this program.
+    #[error("unsupported batch format version {found}: this program supports version {expected}")]
     Version {
         /// The supported version.
         expected: u8,
@@ -34,27 +38,32 @@ pub enum BatchError {
         found: u8,
     },
     /// The codec number is unknown.
+    #[error("unknown codec {found}")]
     Codec {
         /// The number that was found.
         found: u8,
     },
     /// The body kind is unknown, or is not the kind that the operation requires.
+    #[error("unexpected body kind {found}")]
     BodyKind {
         /// The number that was found.
         found: u8,
     },
     /// Unknown flag bits are set.
+    #[error("the batch flags {found:#010b} contain an unknown bit")]
     Flags {
         /// All flag bits.
         found: u8,
     },
     /// A byte that must be zero is not zero. This applies to reserved bytes and padding. In an unsealed batch, it also
     /// applies to the header fields that the partition's owner fills in later.
+    #[error("byte {position} of the batch must be zero")]
     NotZero {
         /// The position of the byte in the batch.
         position: usize,
     },
     /// A length or count exceeds its limit.
+    #[error("{what} is {found}, at most {max} is allowed")]
     TooLarge {
         /// The name of the quantity, for the error message.
         what: &'static str,
@@ -64,8 +73,10 @@ pub enum BatchError {
         found: usize,
     },
     /// The batch has no records, but at least one is required.
+    #[error("the batch has no records")]
     Empty,
     /// The gap before the batch is larger than its base offset, so the gap would start below offset 0.
+    #[error("the batch declares an impossible gap of {gap} offsets before offset {base}")]
     Gap {
         /// The base offset of the batch.
         base: u64,
@@ -74,6 +85,7 @@ pub enum BatchError {
     },
     /// Either the batch has no codec but its stored and uncompressed lengths differ, or the decompressed length does
     /// not match the header.
+    #[error("the uncompressed body has {found} bytes instead of {expected}")]
     Length {
         /// The length in the header, in bytes.
         expected: usize,
@@ -81,6 +93,7 @@ pub enum BatchError {
         found: usize,
     },
     /// The smallest create time is greater than the largest.
+    #[error("the smallest create time ({base} us) is greater than the largest ({max} us)")]
     CreateTimes {
         /// The smallest create time, in microseconds.
         base: i64,
@@ -88,6 +101,7 @@ pub enum BatchError {
         max: i64,
     },
     /// The offsets or sequence numbers of the batch would overflow.
+    #[error("{count} {what} starting at {first} would overflow")]
     Overflow {
         /// The name of the quantity, for the error message.
         what: &'static str,
@@ -97,8 +111,10 @@ pub enum BatchError {
         count: u32,
     },
     /// The batch has sequence numbers or a session epoch, but no session id.
+    #[error("the batch has a sequence number or session epoch, but no session id")]
     Sessionless,
     /// The header checksum does not match, so the header was corrupted after it was sealed.
+    #[error("header checksum mismatch: computed {found:#010x}, expected {expected:#010x}")]
     HeaderChecksum {
         /// The checksum stored in the header.
         expected: u32,
@@ -106,6 +122,7 @@ pub enum BatchError {
         found: u32,
     },
     /// The checksum over the producer's header line and the body does not match.
+    #[error("body checksum mismatch: computed {found:#010x}, expected {expected:#010x}")]
     BodyChecksum {
         /// The checksum stored in the header.
         expected: u32,
@@ -113,18 +130,25 @@ pub enum BatchError {
         found: u32,
     },
     /// The codec failed to compress the body (an environment problem) or to decompress it (corruption).
+    #[error("{codec} failed to process the batch body")]
     CodecFailed {
         /// Name of the codec.
         codec: &'static str,
     },
     /// The body is compressed with a codec that this program was built without.
+    #[error(
+        "the batch is compressed with {codec}: build this program with the feature `{codec}` of \
+         pyralog-client"
+    )]
     CodecMissing {
         /// The name of the codec, which is also the name of the Cargo feature that enables it.
         codec: &'static str,
     },
     /// The directory is not a valid archive.
+    #[error("the column directory of the batch body is invalid")]
     Directory,
     /// A column is missing, is invalid, or is present without the columns that it depends on.
+    #[error("column {column}: {fault}")]
     Column {
         /// The name of the column.
         column: &'static str,
@@ -132,11 +156,13 @@ pub enum BatchError {
         fault: ColumnFault,
     },
     /// The buffer is not 64-byte aligned, so Arrow cannot share it.
+    #[error("the buffer is misaligned: it starts {found} bytes after a multiple of 64")]
     Misaligned {
         /// The address of the buffer's first byte, modulo 64.
         found: usize,
     },
     /// Arrow rejected the columns. This is a bug, because this crate's checks are meant to be stricter than Arrow's.
+    #[error("internal error: Arrow rejected columns that passed validation")]
     Arrow,
 }
 
@@ -189,98 +215,6 @@ pub enum ColumnFault {
     },
 }
 
-impl fmt::Display for BatchError {
-    #[expect(clippy::too_many_lines, reason = "one message for each variant")]
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match *self {
-            Self::Truncated { expected, found } => {
-                write!(
-                    formatter,
-                    "the batch ends after {found} bytes, but needs at least {expected}"
-                )
-            }
-            Self::Trailing { expected, found } => {
-                write!(formatter, "expected one batch of {expected} bytes, but found {found} bytes")
-            }
-            Self::Magic { found } => write!(
-                formatter,
-                "not a batch: the data starts with {found:#010x} instead of the batch magic"
-            ),
-            Self::Version { expected, found } => {
-                write!(
-                    formatter,
-                    "unsupported batch format version {found}: this program supports version \
-                     {expected}"
-                )
-            }
-            Self::Codec { found } => write!(formatter, "unknown codec {found}"),
-            Self::BodyKind { found } => write!(formatter, "unexpected body kind {found}"),
-            Self::Flags { found } => {
-                write!(formatter, "the batch flags {found:#010b} contain an unknown bit")
-            }
-            Self::NotZero { position } => {
-                write!(formatter, "byte {position} of the batch must be zero")
-            }
-            Self::TooLarge { what, max, found } => {
-                write!(formatter, "{what} is {found}, at most {max} is allowed")
-            }
-            Self::Empty => formatter.write_str("the batch has no records"),
-            Self::Gap { base, gap } => {
-                write!(
-                    formatter,
-                    "the batch declares an impossible gap of {gap} offsets before offset {base}"
-                )
-            }
-            Self::Length { expected, found } => {
-                write!(formatter, "the uncompressed body has {found} bytes instead of {expected}")
-            }
-            Self::CreateTimes { base, max } => {
-                write!(
-                    formatter,
-                    "the smallest create time ({base} us) is greater than the largest ({max} us)"
-                )
-            }
-            Self::Overflow { what, first, count } => {
-                write!(formatter, "{count} {what} starting at {first} would overflow")
-            }
-            Self::Sessionless => formatter
-                .write_str("the batch has a sequence number or session epoch, but no session id"),
-            Self::HeaderChecksum { expected, found } => {
-                write!(
-                    formatter,
-                    "header checksum mismatch: computed {found:#010x}, expected {expected:#010x}"
-                )
-            }
-            Self::BodyChecksum { expected, found } => {
-                write!(
-                    formatter,
-                    "body checksum mismatch: computed {found:#010x}, expected {expected:#010x}"
-                )
-            }
-            Self::CodecFailed { codec } => {
-                write!(formatter, "{codec} failed to process the batch body")
-            }
-            Self::CodecMissing { codec } => write!(
-                formatter,
-                "the batch is compressed with {codec}: build this program with the feature `{codec}` of pyralog-client"
-            ),
-            Self::Directory => {
-                formatter.write_str("the column directory of the batch body is invalid")
-            }
-            Self::Column { column, fault } => write!(formatter, "column {column}: {fault}"),
-            Self::Misaligned { found } => {
-                write!(
-                    formatter,
-                    "the buffer is misaligned: it starts {found} bytes after a multiple of 64"
-                )
-            }
-            Self::Arrow => {
-                formatter.write_str("internal error: Arrow rejected columns that passed validation")
-            }
-        }
-    }
-}
-
 impl fmt::Display for ColumnFault {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match *self {
@@ -304,5 +238,3 @@ impl fmt::Display for ColumnFault {
         }
     }
 }
-
-impl std::error::Error for BatchError {}

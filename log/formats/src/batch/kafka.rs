@@ -13,7 +13,7 @@
 mod compression;
 mod stored;
 
-use std::{fmt, io};
+use std::io;
 
 use super::{Codec, Record};
 use crate::ids::Timestamp;
@@ -41,33 +41,24 @@ const TRANSACTIONAL: i16 = 16;
 const CONTROL: i16 = 32;
 
 /// The reason that Kafka records cannot be read or stored.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum BadRecords {
     /// The bytes were corrupted in transit, or are not a batch.
+    #[error("the batch is corrupt: {0}")]
     Corrupt(String),
     /// The batch is intact but violates a rule.
+    #[error("{0}")]
     Invalid(String),
     /// A record or a batch exceeds a size limit of the log.
+    #[error("{0}")]
     TooLarge(String),
     /// The codec is unknown.
+    #[error("the batch uses an unknown compression codec")]
     Compression,
     /// The batch uses a format from before Kafka 0.11.
+    #[error("the batch has a format from before Kafka 0.11: use a newer client")]
     OldFormat,
 }
-
-impl fmt::Display for BadRecords {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Corrupt(problem) => write!(formatter, "the batch is corrupt: {problem}"),
-            Self::Invalid(problem) | Self::TooLarge(problem) => formatter.write_str(problem),
-            Self::Compression => formatter.write_str("the batch uses an unknown compression codec"),
-            Self::OldFormat => formatter
-                .write_str("the batch has a format from before Kafka 0.11: use a newer client"),
-        }
-    }
-}
-
-impl std::error::Error for BadRecords {}
 
 /// The producer id, epoch and sequence number of a batch. The server uses them to detect a retry of that batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -14,8 +14,6 @@
 //! A serialization library (CBOR, rkyv) was rejected because its encoding would have to be proven canonical. A fixed
 //! layout of 224 bytes is canonical by construction.
 
-use std::fmt;
-
 use super::key::{KEY_BYTES, NodeKey, PublicKey, SIGNATURE_BYTES};
 use crate::ids::{Epoch, LogId, Offset, PartitionId, Timestamp};
 use crate::layout::{i64_at, put, u32_at, u64_at};
@@ -66,38 +64,25 @@ pub struct Checkpoint {
 }
 
 /// The reason that bytes are not a valid signed checkpoint.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum CheckpointError {
     /// The input is not [`CHECKPOINT_BYTES`] long.
+    #[error("a signed checkpoint has {CHECKPOINT_BYTES} bytes, not {found}")]
     Length {
         /// The actual length in bytes.
         found: usize,
     },
     /// The magic is wrong, a reserved byte is not zero, or the tree size and end offset are an impossible combination.
+    #[error("these bytes are not a signed checkpoint")]
     Format,
     /// The public key is invalid.
+    #[error("the key of the checkpoint is not an Ed25519 public key")]
     Key,
     /// The signature is not valid for the statement and the key.
+    #[error("the signature of the checkpoint is false")]
     Signature,
 }
-
-impl fmt::Display for CheckpointError {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Length { found } => {
-                write!(formatter, "a signed checkpoint has {CHECKPOINT_BYTES} bytes, not {found}")
-            }
-            Self::Format => formatter.write_str("these bytes are not a signed checkpoint"),
-            Self::Key => {
-                formatter.write_str("the key of the checkpoint is not an Ed25519 public key")
-            }
-            Self::Signature => formatter.write_str("the signature of the checkpoint is false"),
-        }
-    }
-}
-
-impl std::error::Error for CheckpointError {}
 
 impl Checkpoint {
     /// Encodes the statement. These are the bytes that are signed.

@@ -11,8 +11,6 @@
 //! | magic 8 | first checkpoint 224 | second checkpoint 224 | has a past u32 | 0 u32 | [past root 40 | proof] |
 //! ```
 
-use std::fmt;
-
 use super::checkpoint::{CHECKPOINT_BYTES, SignedCheckpoint};
 use super::trust::Subject;
 use crate::layout::u32_at;
@@ -31,16 +29,9 @@ pub enum Misbehavior {
 }
 
 /// The error for evidence that is malformed or does not prove a contradiction.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("the evidence does not show two checkpoints that contradict each other")]
 pub struct InvalidEvidence;
-
-impl fmt::Display for InvalidEvidence {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str("the evidence does not show two checkpoints that contradict each other")
-    }
-}
-
-impl std::error::Error for InvalidEvidence {}
 
 /// Two signed checkpoints that may contradict each other.
 #[derive(Clone, Debug, PartialEq, Eq)]

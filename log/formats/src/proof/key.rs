@@ -25,41 +25,21 @@ const VERSION: u32 = 1;
 const FINGERPRINT_CONTEXT: &str = "pyralog 2026 key fingerprint";
 
 /// The reason that a key cannot be decoded.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum KeyError {
     /// The text is not 64 hexadecimal digits.
+    #[error("a public key is 64 hexadecimal digits: see `pyralog key`")]
     Text,
     /// The 32 bytes are not a valid public key, or are a weak key for which anyone can forge signatures.
+    #[error("these 32 bytes are not an Ed25519 public key")]
     NotAKey,
     /// The key file is corrupt or has the wrong format.
-    File(FormatError),
+    #[error("{0}")]
+    File(#[source] FormatError),
     /// The secret key in the file does not match the public key in the file.
+    #[error("the secret key does not match the public key in the same file")]
     Halves,
-}
-
-impl fmt::Display for KeyError {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Text => {
-                formatter.write_str("a public key is 64 hexadecimal digits: see `pyralog key`")
-            }
-            Self::NotAKey => formatter.write_str("these 32 bytes are not an Ed25519 public key"),
-            Self::File(error) => error.fmt(formatter),
-            Self::Halves => {
-                formatter.write_str("the secret key does not match the public key in the same file")
-            }
-        }
-    }
-}
-
-impl std::error::Error for KeyError {
-    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        match self {
-            Self::File(error) => Some(error),
-            Self::Text | Self::NotAKey | Self::Halves => None,
-        }
-    }
 }
 
 /// An Ed25519 public key in compressed form. The decompressed curve point is six times as large, so it is not stored.

@@ -10,7 +10,6 @@
 //! A receipt does not prove that the signer's clock was correct, who created the file, or that the file did not exist
 //! earlier.
 
-use std::fmt;
 use std::io::{self, Read};
 
 use super::checkpoint::SignedCheckpoint;
@@ -85,47 +84,24 @@ pub struct Receipt {
 }
 
 /// The reason that a receipt failed verification.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ReceiptError {
     /// The record is not in the tree of the checkpoint.
-    Record(RecordProofError),
+    #[error("the record is not proven: {0}")]
+    Record(#[source] RecordProofError),
     /// The record holds a different commitment or none. The receipt was altered or refers to another record.
+    #[error("the record holds another commitment than the receipt describes")]
     Commitment,
     /// The earlier checkpoint has a different partition or key, already covers the record, or is not actually earlier.
+    #[error(
+        "the receipt's earlier checkpoint has a different key or partition, already covers the \
+         record, or is not earlier"
+    )]
     Before,
     /// The tree of the earlier checkpoint is not a prefix of the tree of the later checkpoint.
-    Consistency(ProofError),
-}
-
-impl fmt::Display for ReceiptError {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Record(error) => write!(formatter, "the record is not proven: {error}"),
-            Self::Commitment => formatter
-                .write_str("the record holds another commitment than the receipt describes"),
-            Self::Before => formatter.write_str(
-                "the receipt's earlier checkpoint has a different key or partition, already \
-                     covers the record, or is not earlier",
-            ),
-            Self::Consistency(error) => {
-                write!(
-                    formatter,
-                    "the checkpoint does not extend the receipt's earlier checkpoint: {error}"
-                )
-            }
-        }
-    }
-}
-
-impl std::error::Error for ReceiptError {
-    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        match self {
-            Self::Record(error) => Some(error),
-            Self::Consistency(error) => Some(error),
-            Self::Commitment | Self::Before => None,
-        }
-    }
+    #[error("the checkpoint does not extend the receipt's earlier checkpoint: {0}")]
+    Consistency(#[source] ProofError),
 }
 
 impl Receipt {

@@ -13,7 +13,6 @@
 //! root gives the total, and the hashes cover both numbers. The requested offset therefore determines the leaf. The
 //! batch header in the disclosed chunk must then match the offsets computed from the tree.
 
-use std::fmt;
 use std::ops::Range;
 
 use super::checkpoint::Checkpoint;
@@ -31,18 +30,29 @@ const MAGIC: [u8; 8] = *b"PYRPF001";
 const FIXED_BYTES: usize = 24;
 
 /// The reason that a record proof failed verification.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum RecordProofError {
     /// The bytes are not a valid record proof.
+    #[error("these bytes are not the proof of a record")]
     Format,
     /// The slice of the batch is invalid.
-    Slice(SliceError),
+    #[error("{0}")]
+    Slice(#[source] SliceError),
     /// The Merkle path does not lead from the batch to the root.
-    Tree(ProofError),
+    #[error("{0}")]
+    Tree(#[source] ProofError),
     /// The disclosed chunks are not part of a valid batch that contains this record.
-    Batch(BatchError),
+    #[error("{0}")]
+    Batch(#[from] BatchError),
     /// The offsets in the batch header differ from the offsets computed from the tree.
+    #[error(
+        "the batch header has offsets {} to {}, but the tree has {} to {} (exclusive)",
+        .header.0,
+        .header.1,
+        .tree.0,
+        .tree.1
+    )]
     Place {
         /// The first offset and the end offset (exclusive), as computed from the tree.
         tree: (Offset, Offset),
@@ -50,46 +60,11 @@ pub enum RecordProofError {
         header: (Offset, Offset),
     },
     /// A part of the record is not disclosed.
+    #[error("a part of the record is not disclosed")]
     Hidden,
     /// The batch holds an Arrow table instead of rows. It has no individual records, and can only be proven as a whole.
+    #[error("the batch is an Arrow table and has no individual records")]
     NotRows,
-}
-
-impl fmt::Display for RecordProofError {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Format => formatter.write_str("these bytes are not the proof of a record"),
-            Self::Slice(error) => error.fmt(formatter),
-            Self::Tree(error) => error.fmt(formatter),
-            Self::Batch(error) => error.fmt(formatter),
-            Self::Place { tree, header } => write!(
-                formatter,
-                "the batch header has offsets {} to {}, but the tree has {} to {} (exclusive)",
-                header.0, header.1, tree.0, tree.1
-            ),
-            Self::Hidden => formatter.write_str("a part of the record is not disclosed"),
-            Self::NotRows => {
-                formatter.write_str("the batch is an Arrow table and has no individual records")
-            }
-        }
-    }
-}
-
-impl std::error::Error for RecordProofError {
-    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        match self {
-            Self::Slice(error) => Some(error),
-            Self::Tree(error) => Some(error),
-            Self::Batch(error) => Some(error),
-            _ => None,
-        }
-    }
-}
-
-impl From<BatchError> for RecordProofError {
-    fn from(error: BatchError) -> Self {
-        Self::Batch(error)
-    }
 }
 
 impl From<SingleRecordError> for RecordProofError {

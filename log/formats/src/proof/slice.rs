@@ -19,7 +19,6 @@
 //! recursion are enough.
 
 use std::borrow::Cow;
-use std::fmt;
 use std::ops::Range;
 
 use blake3::hazmat::{
@@ -37,42 +36,23 @@ const FIXED_BYTES: usize = 8;
 const RUN_BYTES: usize = 8;
 
 /// The reason that bytes are not a valid slice.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum SliceError {
     /// The input ends within the slice, or has extra bytes after it.
+    #[error("the length of the slice does not match its content")]
     Length,
     /// The content is empty or exceeds the maximum batch size.
+    #[error("the slice claims {found} bytes of content, but it must have 1 to {BATCH_BYTES_MAX}")]
     Content {
         /// The claimed length of the content in bytes.
         found: usize,
     },
     /// The slice has no chunk runs or too many, or the runs are out of order, touch each other or extend beyond the
     /// content.
+    #[error("the slice's chunk runs are invalid, out of order, or outside the content")]
     Runs,
 }
-
-impl fmt::Display for SliceError {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Length => {
-                formatter.write_str("the length of the slice does not match its content")
-            }
-            Self::Content { found } => {
-                write!(
-                    formatter,
-                    "the slice claims {found} bytes of content, but it must have 1 to \
-                     {BATCH_BYTES_MAX}"
-                )
-            }
-            Self::Runs => formatter.write_str(
-                "the slice's chunk runs are invalid, out of order, or outside the content",
-            ),
-        }
-    }
-}
-
-impl std::error::Error for SliceError {}
 
 /// A range of consecutive chunk indexes, counted from 0.
 type Run = Range<usize>;

@@ -10,8 +10,6 @@
 //!
 //! The trust state of a partition is one checkpoint, which can be saved in a file between runs.
 
-use std::fmt;
-
 use super::checkpoint::{Checkpoint, Stated};
 use super::equivocation::Equivocation;
 use super::key::PublicKey;
@@ -38,10 +36,20 @@ impl Subject {
 }
 
 /// The reason that a checkpoint was rejected. Every variant is a reason to stop and investigate.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Distrust {
     /// The checkpoint refers to a different cluster, log or partition than was requested.
+    #[error(
+        "the checkpoint is for log {} partition {} of cluster {}, not for log {} partition {} of \
+         cluster {}",
+        .found.log,
+        .found.partition,
+        .found.cluster,
+        .expected.log,
+        .expected.partition,
+        .expected.cluster
+    )]
     Foreign {
         /// The requested subject.
         expected: Subject,
@@ -49,13 +57,26 @@ pub enum Distrust {
         found: Subject,
     },
     /// The checkpoint is signed by a key that is not pinned.
+    #[error(
+        "the checkpoint is signed by {found} (fingerprint {}), which is not a key that is trusted \
+         here",
+        .found.fingerprint()
+    )]
     Key {
         /// The key that signed the checkpoint.
         found: PublicKey,
     },
     /// The checkpoint is unsigned, but a key is pinned or an earlier checkpoint was signed.
+    #[error(
+        "the checkpoint is not signed, but a signature is required because a key is pinned or an \
+         earlier checkpoint was signed"
+    )]
     Unsigned,
     /// The checkpoint has fewer batches than an earlier checkpoint, so the log was rolled back.
+    #[error(
+        "the log was rolled back: an earlier checkpoint ended at offset {known}, but the newest \
+         ends at offset {found}"
+    )]
     Rollback {
         /// The end offset of the earlier checkpoint.
         known: Offset,
@@ -66,6 +87,7 @@ pub enum Distrust {
     },
     /// The checkpoint has the same number of batches as an earlier checkpoint but a different root, so there are two
     /// histories.
+    #[error("the history was forked: two checkpoints differ for the offsets below {end}")]
     Fork {
         /// The histories differ somewhere below this offset.
         end: Offset,
@@ -73,6 +95,10 @@ pub enum Distrust {
         evidence: Option<Box<Equivocation>>,
     },
     /// The tree of the checkpoint is not proven to extend the previously accepted tree.
+    #[error(
+        "the history was forked: the checkpoint that ends at offset {found} does not extend the \
+         one that ended at {known} ({source})"
+    )]
     Inconsistent {
         /// The end offset of the earlier checkpoint.
         known: Offset,
@@ -81,55 +107,6 @@ pub enum Distrust {
         /// The reason that the consistency proof failed.
         source: ProofError,
     },
-}
-
-impl fmt::Display for Distrust {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Foreign { expected, found } => write!(
-                formatter,
-                "the checkpoint is for log {} partition {} of cluster {}, not for log {} partition {} of cluster {}",
-                found.log,
-                found.partition,
-                found.cluster,
-                expected.log,
-                expected.partition,
-                expected.cluster
-            ),
-            Self::Key { found } => write!(
-                formatter,
-                "the checkpoint is signed by {found} (fingerprint {}), which is not a key that is trusted here",
-                found.fingerprint()
-            ),
-            Self::Unsigned => formatter.write_str(
-                "the checkpoint is not signed, but a signature is required because a key is \
-                 pinned or an earlier checkpoint was signed",
-            ),
-            Self::Rollback { known, found, .. } => write!(
-                formatter,
-                "the log was rolled back: an earlier checkpoint ended at offset {known}, but the \
-                 newest ends at offset {found}"
-            ),
-            Self::Fork { end, .. } => write!(
-                formatter,
-                "the history was forked: two checkpoints differ for the offsets below {end}"
-            ),
-            Self::Inconsistent { known, found, source } => write!(
-                formatter,
-                "the history was forked: the checkpoint that ends at offset {found} does not \
-                 extend the one that ended at {known} ({source})"
-            ),
-        }
-    }
-}
-
-impl std::error::Error for Distrust {
-    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        match self {
-            Self::Inconsistent { source, .. } => Some(source),
-            _ => None,
-        }
-    }
 }
 
 /// A consistency proof that is required before a checkpoint is accepted. It must show that the tree of `first` batches

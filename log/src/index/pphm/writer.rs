@@ -1,7 +1,5 @@
 //! Writes a PPHM file one hash partition at a time, so that only one partition is in memory.
 
-use std::fmt;
-
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::format::{Directory, HEADER_BYTES, Header, PartitionExtent};
@@ -92,15 +90,17 @@ impl Writer {
 }
 
 /// The reason that a map could not be built.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum BuildError {
     /// The entries exceed the builder's memory limit. The entry was not added.
+    #[error("the entries exceed the memory limit of {bytes_max} bytes")]
     Full {
         /// The memory limit in bytes.
         bytes_max: usize,
     },
     /// A key exceeds the maximum key length. The entry was not added.
+    #[error("a key of {found} bytes exceeds the limit of {max}")]
     KeyTooLong {
         /// The limit, in bytes.
         max: usize,
@@ -108,6 +108,7 @@ pub enum BuildError {
         found: usize,
     },
     /// A key has two values, but the reducer allows only one.
+    #[error("a duplicate key has the values {first} and {second}")]
     Duplicate {
         /// The first value.
         first: u64,
@@ -115,38 +116,18 @@ pub enum BuildError {
         second: u64,
     },
     /// The sum of a key's values overflows `u64`.
+    #[error("the sum of a key's values overflows 64 bits")]
     Overflow,
     /// A partition has more keys than can occur by chance: too many hashes have the same high bits.
+    #[error("too many keys in one hash partition: {found}")]
     SkewedHashes {
         /// The number of keys in the partition.
         found: usize,
     },
     /// A partition exceeds the maximum size that the format can represent.
+    #[error("a hash partition exceeds 4 GiB")]
     TooLarge,
     /// No seed produced distinct hashes and a perfect hash function.
+    #[error("no seed gives a perfect hash function")]
     NoFunction,
 }
-
-impl fmt::Display for BuildError {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Full { bytes_max } => {
-                write!(formatter, "the entries exceed the memory limit of {bytes_max} bytes")
-            }
-            Self::KeyTooLong { max, found } => {
-                write!(formatter, "a key of {found} bytes exceeds the limit of {max}")
-            }
-            Self::Duplicate { first, second } => {
-                write!(formatter, "a duplicate key has the values {first} and {second}")
-            }
-            Self::Overflow => formatter.write_str("the sum of a key's values overflows 64 bits"),
-            Self::SkewedHashes { found } => {
-                write!(formatter, "too many keys in one hash partition: {found}")
-            }
-            Self::TooLarge => formatter.write_str("a hash partition exceeds 4 GiB"),
-            Self::NoFunction => formatter.write_str("no seed gives a perfect hash function"),
-        }
-    }
-}
-
-impl std::error::Error for BuildError {}

@@ -1,24 +1,36 @@
 //! The errors of temporal functions and operators.
 
-use std::fmt;
-
 /// The reason why a temporal operation failed.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub(crate) enum TemporalError {
+    #[error("unknown function {name}()")]
     UnknownFunction { name: String },
+    #[error("wrong number of arguments for {function}(): {found}")]
     ArgumentCount { function: String, found: usize },
+    #[error("expected {expected}, found {found}")]
     WrongType { expected: &'static str, found: &'static str },
+    #[error("{type_name} has no field '{field}'")]
     UnknownField { type_name: &'static str, field: String },
+    #[error("the field '{field}' must be specified")]
     MissingField { field: &'static str },
+    #[error("the fields '{first}' and '{second}' cannot be combined")]
     ConflictingFields { first: &'static str, second: &'static str },
+    #[error("{field} must be between {min} and {max}, but is {value}")]
     FieldRange { field: &'static str, value: i64, min: i64, max: i64 },
+    #[error("'{text}' is not an ISO 8601 {type_name}")]
     InvalidText { type_name: &'static str, text: String },
+    #[error("{type_name} cannot be truncated to '{unit}'")]
     InvalidUnit { type_name: &'static str, unit: String },
+    #[error("unknown time zone '{name}'")]
     UnknownZone { name: String },
+    #[error("the offset and the time zone in '{text}' do not match")]
     OffsetMismatch { text: String },
+    #[error("a duration cannot be divided by zero")]
     DivisionByZero,
+    #[error("the temporal value is out of range")]
     Overflow,
+    #[error("the stored temporal value is corrupt")]
     InvalidEncoding,
 }
 
@@ -41,40 +53,3 @@ impl TemporalError {
         Self::UnknownField { type_name, field: field.into() }
     }
 }
-
-impl fmt::Display for TemporalError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::UnknownFunction { name } => write!(f, "unknown function {name}()"),
-            Self::ArgumentCount { function, found } => {
-                write!(f, "wrong number of arguments for {function}(): {found}")
-            }
-            Self::WrongType { expected, found } => write!(f, "expected {expected}, found {found}"),
-            Self::UnknownField { type_name, field } => {
-                write!(f, "{type_name} has no field '{field}'")
-            }
-            Self::MissingField { field } => write!(f, "the field '{field}' must be specified"),
-            Self::ConflictingFields { first, second } => {
-                write!(f, "the fields '{first}' and '{second}' cannot be combined")
-            }
-            Self::FieldRange { field, value, min, max } => {
-                write!(f, "{field} must be between {min} and {max}, but is {value}")
-            }
-            Self::InvalidText { type_name, text } => {
-                write!(f, "'{text}' is not an ISO 8601 {type_name}")
-            }
-            Self::InvalidUnit { type_name, unit } => {
-                write!(f, "{type_name} cannot be truncated to '{unit}'")
-            }
-            Self::UnknownZone { name } => write!(f, "unknown time zone '{name}'"),
-            Self::OffsetMismatch { text } => {
-                write!(f, "the offset and the time zone in '{text}' do not match")
-            }
-            Self::DivisionByZero => f.write_str("a duration cannot be divided by zero"),
-            Self::Overflow => f.write_str("the temporal value is out of range"),
-            Self::InvalidEncoding => f.write_str("the stored temporal value is corrupt"),
-        }
-    }
-}
-
-impl std::error::Error for TemporalError {}

@@ -28,7 +28,7 @@ use crate::limits::{PAGED_VALUE_BYTES_MAX, STEP_KEYS_MAX, VALUE_BYTES_MAX};
 const PLACEHOLDER: &[u8] = b"*0\r\n";
 
 /// The error for a log that contains data that this release would never write for a key-value space.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub struct UnrecognizedRecordError(Option<Offset>);
 
 impl fmt::Display for UnrecognizedRecordError {
@@ -42,8 +42,6 @@ impl fmt::Display for UnrecognizedRecordError {
         f.write_str(": run the release that wrote it")
     }
 }
-
-impl std::error::Error for UnrecognizedRecordError {}
 
 #[derive(Default)]
 pub(super) struct LoadState {

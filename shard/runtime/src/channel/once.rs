@@ -1,23 +1,15 @@
 //! A oneshot channel, which carries a single value.
 
 use std::cell::RefCell;
-use std::fmt;
 use std::future::Future;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 
 /// The error returned when the sender was dropped without sending a value.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
+#[error("the sender was dropped without a value")]
 pub struct Dropped;
-
-impl fmt::Display for Dropped {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("the sender was dropped without a value")
-    }
-}
-
-impl std::error::Error for Dropped {}
 
 #[derive(Debug)]
 enum State<T> {

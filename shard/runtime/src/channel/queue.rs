@@ -9,7 +9,8 @@ use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 
 /// The error returned when the receiver was dropped. It contains the unsent message.
-#[derive(Clone, Copy, Eq, PartialEq)]
+#[derive(Clone, Copy, Eq, PartialEq, thiserror::Error)]
+#[error("the receiver was dropped")]
 pub struct Closed<T>(pub T);
 
 impl<T> fmt::Debug for Closed<T> {
@@ -18,20 +19,14 @@ impl<T> fmt::Debug for Closed<T> {
     }
 }
 
-impl<T> fmt::Display for Closed<T> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("the receiver was dropped")
-    }
-}
-
-impl<T> std::error::Error for Closed<T> {}
-
 /// The reason why a message was not sent. It contains the message.
-#[derive(Clone, Copy, Eq, PartialEq)]
+#[derive(Clone, Copy, Eq, PartialEq, thiserror::Error)]
 pub enum TrySendError<T> {
     /// The queue is full.
+    #[error("the queue is full")]
     Full(T),
     /// The receiver was dropped.
+    #[error("the receiver was dropped")]
     Closed(T),
 }
 
@@ -43,17 +38,6 @@ impl<T> fmt::Debug for TrySendError<T> {
         })
     }
 }
-
-impl<T> fmt::Display for TrySendError<T> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Full(_) => "the queue is full",
-            Self::Closed(_) => "the receiver was dropped",
-        })
-    }
-}
-
-impl<T> std::error::Error for TrySendError<T> {}
 
 /// Invariant: `queue.len() <= capacity`.
 struct State<T> {

@@ -14,7 +14,6 @@ use crate::error::{IoError, IoErrorKind};
 use crate::file::host::{self, Access, HostFile};
 use crate::file::temporary;
 use crate::rng;
-use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -32,30 +31,15 @@ pub struct SparseFile {
 }
 
 /// A failure to extend a file, classified by the state of the file afterwards.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum ExtendError {
     /// The operating system rejected the request. Nothing has changed, and the caller may retry.
-    Refused(IoError),
+    #[error("{0}; nothing has changed")]
+    Refused(#[source] IoError),
     /// The file was extended, but it is permanently unknown whether the new length survives a power failure, even if a
     /// later sync succeeds.
-    Unsynced(IoError),
-}
-
-impl fmt::Display for ExtendError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Refused(error) => write!(f, "{error}; nothing has changed"),
-            Self::Unsynced(error) => write!(f, "{error}; the file's new length may not be durable"),
-        }
-    }
-}
-
-impl std::error::Error for ExtendError {
-    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        match self {
-            Self::Refused(error) | Self::Unsynced(error) => Some(error),
-        }
-    }
+    #[error("{0}; the file's new length may not be durable")]
+    Unsynced(#[source] IoError),
 }
 
 impl SparseFile {

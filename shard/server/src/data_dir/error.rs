@@ -6,7 +6,7 @@ use std::{fmt, io};
 use super::{FORMAT, MEMBER_FORMAT, NODE_FILE};
 
 /// The reason why a data directory cannot be used. Displays as a sentence with a remedy.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum DataDirError {
     /// The path exists but is not a directory.
@@ -221,14 +221,5 @@ impl fmt::Display for DataDirError {
             Self::Io { source, .. } => format!("{path}: {source}"),
         };
         formatter.write_str(&text)
-    }
-}
-
-impl std::error::Error for DataDirError {
-    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        match self {
-            Self::ReadOnly { source, .. } | Self::Io { source, .. } => Some(source),
-            _ => None,
-        }
     }
 }

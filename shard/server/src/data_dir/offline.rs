@@ -28,39 +28,15 @@ use crate::limits::OFFLINE_BUFFER_BYTES;
 use crate::partitions::{log_directory, partition_config, recycle_directory};
 
 /// The reason why an offline operation on a data directory failed.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum OfflineError {
     /// The directory cannot be used, for example because a server has locked it.
-    DataDir(DataDirError),
+    #[error("{0}")]
+    DataDir(#[from] DataDirError),
     /// The core could not be started, or it stopped early.
+    #[error("cannot run a core for the operation: {0}")]
     Core(String),
-}
-
-impl fmt::Display for OfflineError {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::DataDir(error) => error.fmt(formatter),
-            Self::Core(problem) => {
-                write!(formatter, "cannot run a core for the operation: {problem}")
-            }
-        }
-    }
-}
-
-impl std::error::Error for OfflineError {
-    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        match self {
-            Self::DataDir(error) => Some(error),
-            Self::Core(_) => None,
-        }
-    }
-}
-
-impl From<DataDirError> for OfflineError {
-    fn from(error: DataDirError) -> Self {
-        Self::DataDir(error)
-    }
 }
 
 /// Returns the directory of a partition within a data directory.

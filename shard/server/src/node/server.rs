@@ -37,14 +37,20 @@ pub struct Addresses {
 }
 
 /// The reason why a server did not start. Displays as a sentence with a remedy.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum StartError {
     /// A setting is invalid.
-    Config(ConfigError),
+    #[error("{0}")]
+    Config(#[source] ConfigError),
     /// The data directory cannot be used.
-    DataDir(DataDirError),
+    #[error("{0}")]
+    DataDir(#[source] DataDirError),
     /// The server cannot listen on an address.
+    #[error(
+        "cannot listen on {address}: {problem}; stop the program that listens there, or choose \
+         another address"
+    )]
     Listen {
         /// The address.
         address: SocketAddr,
@@ -52,59 +58,28 @@ pub enum StartError {
         problem: String,
     },
     /// The object store cannot be used.
-    Tier(pyralog_store::OpenError),
+    #[error("{0}")]
+    Tier(#[source] pyralog_store::OpenError),
     /// The HTTP listener did not start.
-    Http(HttpError),
+    #[error("{0}; choose another address, or disable the HTTP listener")]
+    Http(#[source] HttpError),
     /// The certificate cannot be used.
-    Tls(TlsError),
+    #[error("{0}")]
+    Tls(#[source] TlsError),
     /// The cores did not start.
-    Runtime(pyralog_runtime::StartError),
+    #[error("{0}")]
+    Runtime(#[source] pyralog_runtime::StartError),
     /// The catalog cannot be read.
+    #[error("{0}")]
     Catalog(String),
     /// A shard did not start.
+    #[error("shard {shard} did not start: {problem}")]
     Shard {
         /// The index of the shard.
         shard: usize,
         /// The underlying error message.
         problem: String,
     },
-}
-
-impl fmt::Display for StartError {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Config(error) => error.fmt(formatter),
-            Self::DataDir(error) => error.fmt(formatter),
-            Self::Tier(error) => error.fmt(formatter),
-            Self::Listen { address, problem } => write!(
-                formatter,
-                "cannot listen on {address}: {problem}; stop the program that listens there, or choose another address"
-            ),
-            Self::Http(error) => {
-                write!(formatter, "{error}; choose another address, or disable the HTTP listener")
-            }
-            Self::Tls(error) => error.fmt(formatter),
-            Self::Runtime(error) => error.fmt(formatter),
-            Self::Catalog(problem) => formatter.write_str(problem),
-            Self::Shard { shard, problem } => {
-                write!(formatter, "shard {shard} did not start: {problem}")
-            }
-        }
-    }
-}
-
-impl std::error::Error for StartError {
-    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        match self {
-            Self::Config(error) => Some(error),
-            Self::DataDir(error) => Some(error),
-            Self::Tier(error) => Some(error),
-            Self::Http(error) => Some(error),
-            Self::Tls(error) => Some(error),
-            Self::Runtime(error) => Some(error),
-            Self::Listen { .. } | Self::Catalog(_) | Self::Shard { .. } => None,
-        }
-    }
 }
 
 /// The reason why a server stopped without being asked to.

@@ -10,13 +10,13 @@ use pyralog_formats::proof::audit::Change;
 use pyralog_formats::proof::{CheckpointError, Distrust};
 
 /// The reason why records failed verification. In every case, stop reading and investigate.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Unverified {
     /// The checkpoint is malformed, or its signature is invalid.
-    Checkpoint(CheckpointError),
+    Checkpoint(#[source] CheckpointError),
     /// The checkpoint is not trusted, because it has the wrong key or the log was rolled back or forked.
-    Distrust(Distrust),
+    Distrust(#[source] Distrust),
     /// The server had a checkpoint earlier and now has none.
     Withdrawn {
         /// The server's explanation, if it gave one.
@@ -31,7 +31,7 @@ pub enum Unverified {
     /// The records do not match the checkpoint.
     Changed(Change),
     /// The server's proof is invalid.
-    Proof(ProofError),
+    Proof(#[source] ProofError),
     /// The server refuses to provide a proof for its checkpoint.
     Withheld {
         /// The server's error message.
@@ -82,17 +82,6 @@ impl fmt::Display for Unverified {
                 write!(formatter, "no checkpoint will cover these records, because the Merkle tree has stopped \
                      growing: {why}")
             }
-        }
-    }
-}
-
-impl std::error::Error for Unverified {
-    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        match self {
-            Self::Checkpoint(error) => Some(error),
-            Self::Distrust(distrust) => Some(distrust),
-            Self::Proof(error) => Some(error),
-            _ => None,
         }
     }
 }

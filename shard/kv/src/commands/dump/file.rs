@@ -7,7 +7,6 @@
 //! An item is an opcode with its operands, or a value's type followed by a key and the value. Items have no length
 //! prefix, so the reader decodes an item from its buffer, and tries again with a larger buffer if that fails.
 
-use std::fmt;
 use std::io::{self, Read, Seek, SeekFrom};
 
 use super::encoding::{Decoded, MALFORMED, RdbReader, extend_checksum};
@@ -31,49 +30,26 @@ const SELECT_DATABASE: u8 = 254;
 const END: u8 = 255;
 
 /// The reason why an RDB file cannot be read.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum RdbError {
     /// Reading the file failed.
-    Io(io::Error),
+    #[error("{0}")]
+    Io(#[from] io::Error),
     /// The file has no RDB header.
+    #[error("not an RDB file of Redis or Valkey")]
     NotRdb,
     /// The checksum of the file is wrong.
+    #[error("the checksum is wrong: the file is incomplete, corrupt or an append-only file")]
     Checksum,
     /// An item cannot be decoded.
+    #[error("at byte {position}: {}", .problem.0.trim_start_matches("ERR "))]
     Item {
         /// The position of the item in the file, in bytes.
         position: u64,
         /// The reason why the item cannot be decoded.
         problem: CommandError,
     },
-}
-
-impl fmt::Display for RdbError {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Io(error) => error.fmt(formatter),
-            Self::NotRdb => formatter.write_str("not an RDB file of Redis or Valkey"),
-            Self::Checksum => formatter.write_str(
-                "the checksum is wrong: the file is incomplete, corrupt or an append-only file",
-            ),
-            Self::Item { position, problem } => {
-                write!(formatter, "at byte {position}: {}", problem.0.trim_start_matches("ERR "))
-            }
-        }
-    }
-}
-
-impl std::error::Error for RdbError {
-    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        if let Self::Io(error) = self { Some(error) } else { None }
-    }
-}
-
-impl From<io::Error> for RdbError {
-    fn from(error: io::Error) -> Self {
-        Self::Io(error)
-    }
 }
 
 /// The content of an RDB file that matters to an import.

@@ -123,19 +123,12 @@ pub struct RestoreSummary {
 }
 
 /// The error of a failed restore: the affected object and a description of the problem.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error("{place}: {problem}")]
 pub struct RestoreFailed {
     place: String,
     problem: String,
 }
-
-impl fmt::Display for RestoreFailed {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(formatter, "{}: {}", self.place, self.problem)
-    }
-}
-
-impl std::error::Error for RestoreFailed {}
 
 fn failed(place: impl fmt::Display) -> impl FnOnce(String) -> RestoreFailed {
     move |problem| RestoreFailed { place: place.to_string(), problem }
