@@ -4,6 +4,10 @@
 //! instrumentation scope. [`schema`] lists the fields, [`message`] reads them from either encoding, and [`columns`]
 //! writes them. Both encodings of a request therefore yield the same records. No tree of the request is built, so
 //! memory use does not depend on the number of fields.
+//!
+//! Structures derived with `prost` would be such a tree. An empty log record takes 2 bytes in a request and about 180 as
+//! a structure, so a body of 64 MiB could need more than 5 GiB before any limit is checked. `prost` also rejects a whole
+//! request if one string is not UTF-8, and does not read the JSON encoding.
 
 mod columns;
 mod message;
