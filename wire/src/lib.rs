@@ -81,6 +81,7 @@ pub mod rights;
 pub mod scram;
 pub mod server;
 pub mod service;
+pub mod slab;
 
 pub use config::{Compaction, Integrity, LogChanges, LogConfig, LogOptions, LogStorage, Retention};
 pub use error::{ErrorCode, ErrorDetail, ErrorReply, Retry};

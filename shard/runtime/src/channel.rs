@@ -17,11 +17,12 @@ pub use queue::{Closed, Receiver, Sender, TrySendError, bounded};
 use std::collections::VecDeque;
 use std::task::Waker;
 
+use slab::Slab;
+
 /// The wakers of waiting futures. Each waker is stored under a key, which the future releases when it is dropped.
 #[derive(Debug, Default)]
 struct Waiters {
-    slots: Vec<Slot>,
-    vacant: Vec<usize>,
+    slots: Slab<Slot>,
     /// The key and turn number of each waiting future, in the order in which the futures started waiting. Stale entries
     /// are removed when they reach the front, or when they outnumber the waker slots.
     order: VecDeque<(usize, u64)>,
@@ -30,7 +31,6 @@ struct Waiters {
 
 #[derive(Debug)]
 enum Slot {
-    Vacant,
     /// The waker has been removed in order to wake it.
     Woken,
     Waiting {
@@ -43,12 +43,7 @@ impl Waiters {
     /// Stores `waker` under `key`. If `key` is `None`, allocates a key first. A future that is already waiting keeps
     /// its position in the queue.
     fn park(&mut self, key: &mut Option<usize>, waker: &Waker) {
-        let index = *key.get_or_insert_with(|| {
-            self.vacant.pop().unwrap_or_else(|| {
-                self.slots.push(Slot::Vacant);
-                self.slots.len() - 1
-            })
-        });
+        let index = *key.get_or_insert_with(|| self.slots.insert(Slot::Woken));
         if let Slot::Waiting { waker: old, .. } = &mut self.slots[index] {
             old.clone_from(waker);
             return;
@@ -61,11 +56,11 @@ impl Waiters {
     /// Releases `key`, and returns whether its future had been woken.
     fn leave(&mut self, key: Option<usize>) -> bool {
         let Some(index) = key else { return false };
-        self.vacant.push(index);
-        let slot = std::mem::replace(&mut self.slots[index], Slot::Vacant);
+        let slot = self.slots.remove(index);
         if self.order.len() > 2 * self.slots.len() {
             let slots = &self.slots;
-            self.order.retain(|(index, turn)| slots[*index].has_turn(*turn));
+            self.order
+                .retain(|(index, turn)| slots.get(*index).is_some_and(|it| it.has_turn(*turn)));
         }
         matches!(slot, Slot::Woken)
     }
@@ -73,7 +68,7 @@ impl Waiters {
     /// Removes and returns the waker that has waited longest.
     fn take_one(&mut self) -> Option<Waker> {
         while let Some((index, turn)) = self.order.pop_front() {
-            if self.slots[index].has_turn(turn)
+            if self.slots.get(index).is_some_and(|it| it.has_turn(turn))
                 && let Slot::Waiting { waker, .. } =
                     std::mem::replace(&mut self.slots[index], Slot::Woken)
             {
@@ -108,7 +103,7 @@ mod tests {
             waiters.park(&mut key, Waker::noop());
             assert!(!waiters.leave(key));
         }
-        assert_eq!(waiters.slots.len(), 1);
+        assert!(waiters.slots.is_empty());
         assert!(waiters.order.len() <= 3, "{} turns kept", waiters.order.len());
         assert!(waiters.take_one().is_none());
     }

@@ -6,7 +6,6 @@
 pub(crate) mod in_flight;
 pub(crate) mod inbox;
 pub(crate) mod message;
-pub(crate) mod slab;
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::VecDeque;
@@ -31,6 +30,7 @@ use pyralog_runtime::time::{self, Monotonic};
 use pyralog_wire::limits::CREDIT_REQUESTS_MAX;
 use pyralog_wire::message::{ConnectionLimits, Welcome};
 use pyralog_wire::server::ServerConfig as ProtocolConfig;
+use pyralog_wire::slab::GenerationalSlab;
 use pyralog_wire::{ErrorCode, ErrorReply, Request, Response};
 
 use crate::access::Access;
@@ -53,7 +53,6 @@ use crate::service::threads::ThreadCaller;
 use crate::service::{Caller, OtherCore, PendingRequest, busy};
 use crate::shard::in_flight::PendingOperation;
 use crate::shard::message::{AdvertisedAddresses, Forward, Message, ShardRequest, ShardResponse};
-use crate::shard::slab::Slab;
 use crate::spaces::Spaces;
 
 /// The lifecycle phase of a core. It only moves forward.
@@ -115,8 +114,8 @@ pub(crate) struct Shard {
     pub(crate) spaces: Spaces,
     /// Fires when a log is altered, so that housekeeping runs immediately.
     pub(crate) housekeeping_due: Event,
-    pub(crate) connections: RefCell<Slab<Rc<Connection>>>,
-    pub(crate) operations: RefCell<Slab<PendingOperation>>,
+    pub(crate) connections: RefCell<GenerationalSlab<Rc<Connection>>>,
+    pub(crate) operations: RefCell<GenerationalSlab<PendingOperation>>,
     /// The addresses on which the node's cores listen.
     pub(crate) listening: RefCell<AdvertisedAddresses>,
     /// The listeners that were bound at startup, held here until they start accepting.
@@ -142,7 +141,7 @@ pub(crate) struct Shard {
     pub(crate) cores: Vec<Rc<dyn Caller>>,
     pub(crate) threads: RefCell<HashMap<u64, Rc<ThreadCaller>>>,
     lanes: Lanes<Message>,
-    calls: RefCell<Slab<OnceSender<ShardResponse>>>,
+    calls: RefCell<GenerationalSlab<OnceSender<ShardResponse>>>,
     /// Messages that are queued because their lane was full. Bounded by the number of requests that other cores may
     /// forward.
     overflow: RefCell<VecDeque<Option<(usize, Message)>>>,

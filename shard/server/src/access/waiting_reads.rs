@@ -7,17 +7,17 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
 use pyralog_log::ids::LogId;
+use pyralog_wire::slab::GenerationalSlab;
 use pyralog_wire::{ErrorCode, Kind};
 
 use super::audit;
 use super::required_permissions::recheck_read_permission;
 use crate::service::Caller;
 use crate::shard::Shard;
-use crate::shard::slab::Slab;
 
 /// The admitted fetches of a core that may be waiting.
 #[derive(Debug, Default)]
-pub(crate) struct WaitingReads(RefCell<Slab<WaitingRead>>);
+pub(crate) struct WaitingReads(RefCell<GenerationalSlab<WaitingRead>>);
 
 #[derive(Debug)]
 struct WaitingRead {
