@@ -33,7 +33,7 @@ mod transactions;
 
 pub use pyralog_formats::layout::FormatError;
 pub use pyralog_formats::{
-    backoff, batch, durability, hex, ids, layout, mark, partitioner, proof, segment,
+    backoff, batch, durability, hex, ids, layout, mark, partitioner, proof, segment, text,
 };
 
 use std::pin::Pin;

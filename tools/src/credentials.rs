@@ -7,6 +7,7 @@ use std::io::{self, BufRead as _, IsTerminal as _, Read as _};
 use std::path::PathBuf;
 use std::{env, fmt, fs};
 
+use pyralog_formats::text::str_without_bom;
 use pyralog_runtime::file::blocking;
 use pyralog_runtime::rng;
 use pyralog_text::exit::Failure;
@@ -115,7 +116,7 @@ pub(crate) fn read_password() -> Result<String, Failure> {
     read.map_err(|error| Failure::failed(format!("cannot read the password: {error}")))?;
     let line = str::from_utf8(&line).ok().filter(|line| !line.contains('\0'));
     let line = line.ok_or(Failure::usage("the password is not UTF-8: save it in that encoding"))?;
-    let password = line.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']);
+    let password = str_without_bom(line).trim_end_matches(['\r', '\n']);
     if (1..=PASSWORD_BYTES_MAX).contains(&password.len()) {
         return Ok(password.to_owned());
     }

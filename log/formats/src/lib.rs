@@ -19,5 +19,6 @@ pub mod proof;
 pub mod quantity;
 pub mod scarab;
 pub mod segment;
+pub mod text;
 #[cfg(feature = "time")]
 pub mod time_spec;

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use datafusion::arrow::array::{ArrayBuilder as _, ArrayRef, BinaryBuilder, StringArray};
 use datafusion::sql::sqlparser::ast::{Ident, ObjectName};
+use pyralog_formats::text::without_bom;
 
 use crate::error::{Result, fail, too_large};
 use crate::limits::{BATCH_BYTES, BATCH_ROWS, COPY_LINE_BYTES_MAX};
@@ -167,8 +168,7 @@ impl CopyParser {
 
     fn line(&mut self, line: &[u8]) -> Result<()> {
         let line = line.strip_suffix(b"\r").unwrap_or(line);
-        let line =
-            line.strip_prefix("\u{feff}".as_bytes()).filter(|_| self.records == 0).unwrap_or(line);
+        let line = if self.records == 0 { without_bom(line) } else { line };
         if self.records == 0 {
             self.check_first(line)?;
         }
@@ -181,7 +181,9 @@ impl CopyParser {
         }
         self.bytes += line.len();
         self.numbers.push(self.records);
-        let (mut rest, width, record) = (Some(line), self.columns.len(), self.records);
+        let mut rest = Some(line);
+        let width = self.columns.len();
+        let record = self.records;
         let malformed = |problem: &str| {
             fail("22P04", format!("record {record} has {problem}"))
                 .hint("check FORMAT, DELIMITER and the column list")

@@ -14,6 +14,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, mpsc};
 
+use pyralog_formats::text::without_bom;
 use pyralog_formats::time_spec::rfc3339;
 use rustls::crypto::CryptoProvider;
 use rustls::crypto::ring::cipher_suite;
@@ -36,9 +37,6 @@ pub const AUTHORITY_FILE: &str = "ca.pem";
 pub const CERTIFICATE_FILE: &str = "server.pem";
 /// The file name of the server's private key in [`DIRECTORY`].
 pub const KEY_FILE: &str = "server.key";
-
-/// The UTF-8 byte order mark, which Windows editors put at the start of a file.
-const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 
 /// The number of seconds in a day.
 pub const DAY_SECONDS: u64 = 86_400;
@@ -337,10 +335,7 @@ impl File {
         if bytes.len() as u64 > CERTIFICATE_BYTES_MAX {
             return Err(tls_error(&path, "too large for a certificate or a key"));
         }
-        if bytes.starts_with(BYTE_ORDER_MARK) {
-            bytes.drain(..BYTE_ORDER_MARK.len());
-        }
-        Ok(Self { path, bytes, is_public: mode & 0o004 != 0 })
+        Ok(Self { path, bytes: without_bom(&bytes).to_vec(), is_public: mode & 0o004 != 0 })
     }
 
     /// Parses the certificates in the file and their subjects. Fails unless there is at least one.

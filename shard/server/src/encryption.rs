@@ -15,6 +15,7 @@ use std::sync::mpsc;
 use pyralog_log::batch::{BatchError, BodyKind, Items, SecretKey, has_body};
 use pyralog_log::ids::LogId;
 use pyralog_log::partition::ReadError;
+use pyralog_log::text::without_bom;
 use pyralog_runtime::buffer::BufferMut;
 use pyralog_runtime::channel::FairLock;
 use pyralog_runtime::file::blocking;
@@ -88,7 +89,7 @@ impl EncryptionConfig {
         };
         let bytes = bytes.map_err(|problem| failed(&problem))?;
         // Strip a byte order mark and surrounding whitespace, so that the key does not change if an editor adds them.
-        let key = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes).trim_ascii();
+        let key = without_bom(&bytes).trim_ascii();
         if key.len() < MASTER_KEY_BYTES_MIN || bytes.len() > MASTER_KEY_BYTES_MAX {
             let sizes = format!("{MASTER_KEY_BYTES_MIN} to {MASTER_KEY_BYTES_MAX}");
             return Err(failed(&format!(

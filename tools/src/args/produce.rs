@@ -86,8 +86,8 @@ pub(crate) struct ProduceArgs {
     /// Treat values as text: skip blank lines, and remove the carriage returns and byte order mark of a Windows file
     #[arg(long)]
     pub(crate) text: bool,
-    /// Character encoding of the input, for example windows-1252; the text is stored as UTF-8. UTF-16, gzip and
-    /// Zstandard input is detected automatically; 'none' leaves all bytes unchanged
+    /// Character encoding of the input, for example windows-1252; the text is stored as UTF-8. Byte order marks,
+    /// gzip and Zstandard are detected automatically; 'none' leaves all bytes unchanged
     #[arg(long, value_name = "NAME")]
     pub(crate) encoding: Option<Charset>,
     /// Add this header to every record (repeatable); without '=' the header has no value

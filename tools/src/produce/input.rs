@@ -1,9 +1,9 @@
 //! Reads an input of `produce`, and decompresses and decodes it so that it can be split into lines.
 //!
-//! The format is detected from the first bytes. Compressed data is decompressed. Text in UTF-16 or in the encoding
-//! given by `--encoding` is converted to UTF-8, and a byte order mark is removed. Unsupported input is rejected before
-//! any line is sent. The values of plain lines are never modified. If they contain bytes that `--text` would remove,
-//! the command only prints a note.
+//! The format is detected from the first bytes. Compressed data is decompressed. Text with a UTF-16 byte order mark,
+//! or in the encoding given by `--encoding`, is converted to UTF-8. Unsupported input is rejected before any line is
+//! sent. The values of plain lines are never modified. If they contain bytes that `--text` would remove, the command
+//! only prints a note.
 //!
 //! A dedicated thread reads the input, because a read from an idle pipe cannot be interrupted and the command must keep
 //! checking for failures and signals. The thread reads a few chunks ahead, so that reading and sending overlap.
@@ -16,9 +16,10 @@ use std::sync::mpsc::{self, SyncSender, sync_channel};
 use std::time::Duration;
 
 use encoding_rs::UTF_8;
+use pyralog_formats::text::BYTE_ORDER_MARK;
 use pyralog_text::{Stream, charset, decompress};
 
-use super::record::LineFormat;
+use super::record::{LineFormat, UTF16_HINT};
 use super::source::InputSource;
 use crate::limits::{HEAD_BYTES, READ_AHEAD_CHUNKS_MAX, READ_BYTES};
 use crate::stopwatch::pause;
@@ -147,15 +148,16 @@ fn open(
     let head = peek(&mut input, is_file)?;
     reject_unsupported_format(&head)?;
     let named = match layout.charset {
-        Some(Charset::Named(encoding)) => Some((encoding, 0)),
+        Some(Charset::Named(encoding)) => Some(encoding),
         _ => None,
     };
-    let (encoding, mark_bytes) = charset::detect(&head)?.or(named).unwrap_or((UTF_8, 0));
-    if encoding != UTF_8 {
-        nature.is_text = true;
-        input = Box::new(charset::Converted::new(input, encoding));
-    }
+    let (mut input, encoding) = charset::to_utf8(&head, input, named)?;
+    nature.is_text = encoding != UTF_8;
     let head = peek(&mut input, is_file)?;
+    let is_wide = named.is_none() && !nature.is_text && charset::has_wide_line_ending(&head);
+    if is_wide && layout.is_text() {
+        return Err(io::Error::other(format!("it {}; {UTF16_HINT}", charset::UTF16_PROBLEM)));
+    }
     let mut returns = memchr::memchr_iter(b'\r', &head);
     let has_lone_returns =
         !head.contains(&b'\n') && returns.next().is_some_and(|at| at + 1 < head.len());
@@ -164,10 +166,15 @@ fn open(
         check_lines(&head, if has_lone_returns { b'\r' } else { b'\n' }, layout)?;
     }
     if !layout.is_text() && !nature.is_text {
-        nature.warning = if mark_bytes > 0 && !layout.interprets() {
+        nature.warning = if head.starts_with(BYTE_ORDER_MARK) && !layout.interprets() {
             Some(
                 "starts with a byte order mark, which is kept in the first value; --text removes \
                  it",
+            )
+        } else if is_wide && !layout.interprets() {
+            Some(
+                "may be UTF-16, and its values are stored unchanged; --encoding utf-16le or \
+                 utf-16be converts it",
             )
         } else if has_lone_returns && !layout.interprets() {
             Some("uses only carriage returns as line endings; --text splits lines at them")
@@ -213,7 +220,7 @@ fn peek(input: &mut Stream, is_file: bool) -> io::Result<Vec<u8>> {
 
 /// Returns whether `head` is an incomplete prefix of a magic number or a byte order mark.
 fn may_become_mark(head: &[u8]) -> bool {
-    let marks = [decompress::GZIP, decompress::ZSTD, b"\xef\xbb\xbf", b"\xff\xfe", b"\xfe\xff"];
+    let marks = [decompress::GZIP, decompress::ZSTD, BYTE_ORDER_MARK, b"\xff\xfe", b"\xfe\xff"];
     marks.iter().any(|mark| head.len() < mark.len() && mark.starts_with(head))
 }
 

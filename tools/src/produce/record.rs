@@ -3,9 +3,11 @@
 use std::borrow::Cow;
 
 use memchr::memmem;
+use pyralog_formats::text::without_bom;
 use pyralog_http::json_line::{self, JsonRecord, KeyPath};
 use pyralog_http::json_record::{InRecord, read_record};
 use pyralog_log::limits::RECORD_BYTES_MAX;
+use pyralog_text::charset::UTF16_PROBLEM;
 
 use super::input::Charset;
 use crate::args::{InputFormat, ProduceArgs};
@@ -13,6 +15,10 @@ use crate::args::{InputFormat, ProduceArgs};
 /// The hint for text that is not UTF-8.
 const ENCODING_HINT: &str =
     "specify the input's encoding, for example --encoding windows-1252 for Latin-1";
+
+/// The hint for text that may be UTF-16 without a byte order mark.
+pub(super) const UTF16_HINT: &str =
+    "specify --encoding utf-16le or utf-16be, or --encoding none to keep the bytes";
 
 /// The flags that determine how lines are parsed.
 #[derive(Clone, Debug)]
@@ -85,14 +91,8 @@ impl LineFormat {
     pub(super) fn parse<'a>(&self, line: &'a [u8]) -> Result<ParsedLine<'a>, String> {
         self.check_encoding(line)?;
         if self.format == InputFormat::Ndjson {
-            let record = json_line::record(line, self.key_field.as_ref()).map_err(|error| {
-                if line.contains(&0) {
-                    "the line contains NUL bytes, which suggests UTF-16; try --encoding utf-16le"
-                        .to_owned()
-                } else {
-                    error.to_string()
-                }
-            })?;
+            let record = json_line::record(line, self.key_field.as_ref())
+                .map_err(|error| error.to_string())?;
             if self.is_log_keyed
                 && let Some(path) = &self.key_field
                 && record.as_ref().is_some_and(|it| it.key.is_none())
@@ -107,8 +107,7 @@ impl LineFormat {
         }
         // Any line may start with a byte order mark, because the input may be a concatenation of files that each start
         // with one.
-        let marked = line.strip_prefix("\u{feff}".as_bytes()).filter(|_| self.interprets());
-        let line = marked.unwrap_or(line);
+        let line = if self.interprets() { without_bom(line) } else { line };
         let clean = line.strip_suffix(b"\r").unwrap_or(line);
         let value = if self.is_text() { clean } else { line };
         if self.interprets() && line.trim_ascii().is_empty() {
@@ -124,10 +123,10 @@ impl LineFormat {
         };
         match memmem::find(value, separator.as_bytes()) {
             Some(at) => {
-                let (key, value) = (&value[..at], &value[at + separator.len()..]);
+                let key = Some(Cow::Borrowed(&value[..at]));
+                let value = &value[at + separator.len()..];
                 let deletes = self.tombstones && matches!(value, b"" | b"\r");
-                let (key, value) = (Some(Cow::Borrowed(key)), (!deletes).then_some(value));
-                Ok(ParsedLine::Record { key, value })
+                Ok(ParsedLine::Record { key, value: (!deletes).then_some(value) })
             }
             None => Err(format!("the line has no {separator:?} between key and value")),
         }
@@ -147,6 +146,9 @@ impl LineFormat {
             }
         } else if let Some(separator) = &self.key_separator {
             let key = memmem::find(line, separator.as_bytes()).map_or(line, |at| &line[..at]);
+            if key.contains(&0) && self.charset.is_none() {
+                return Err(format!("the key {UTF16_PROBLEM}; {UTF16_HINT}"));
+            }
             if std::str::from_utf8(key).is_err() {
                 return Err(format!(
                     "the key is not UTF-8; {ENCODING_HINT}, or --encoding none to keep its bytes"

@@ -78,8 +78,6 @@ fn variants(text: &str) -> Vec<Vec<u8>> {
         format!("\n{}  \n", text.replace('\n', "\n\r\n")).into(),
         utf16(&format!("\u{feff}{windows}"), u16::to_le_bytes),
         utf16(&format!("\u{feff}{text}"), u16::to_be_bytes),
-        utf16(&windows, u16::to_le_bytes),
-        utf16(text, u16::to_be_bytes),
         gzip(text),
         gzip(&windows),
         zstd(text),
@@ -164,6 +162,23 @@ fn values_of_lines_stay_as_they_are_until_text_is_asked_for() {
     // Binary values are not mistaken for text.
     let done = bench.produce(&[], b"\x00\xff\x01\n\n");
     assert!(!done.stderr.contains("note"), "{}", done.stderr);
+}
+
+#[test]
+fn utf16_without_a_byte_order_mark_needs_the_encoding() {
+    let bench = InputFixture::new();
+    let text = "\"a=1\"\n\"b=2\"\n";
+    for (name, input) in
+        [("utf-16le", utf16(text, u16::to_le_bytes)), ("utf-16be", utf16(text, u16::to_be_bytes))]
+    {
+        for flags in [&["--text"][..], &["-f", "ndjson"], &["--key-separator", "="]] {
+            bench.assert_rejects_input(flags, &input, &["NUL bytes", "--encoding utf-16le"]);
+        }
+        bench.assert_produces(&["--encoding", name], &input, ">\"a=1\";>\"b=2\";");
+        let done = bench.produce(&[], &input);
+        assert!(done.stderr.contains("may be UTF-16"), "{}", done.stderr);
+        assert_eq!(bench.0.run(&["consume", "x"]).stdout.trim_ascii_end(), input.trim_ascii_end());
+    }
 }
 
 #[test]

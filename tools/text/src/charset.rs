@@ -1,14 +1,20 @@
-//! Detects the character encoding of an input and converts it to UTF-8.
+//! Converts an input to UTF-8.
+//!
+//! A byte order mark determines the encoding. Without one, the input has the encoding that the user named, or else
+//! UTF-8. The encoding is never guessed, because a wrong guess would silently change letters.
 
 use std::io::{self, Read};
 use std::str::FromStr;
 
-use encoding_rs::{Decoder, DecoderResult, Encoding, UTF_16BE, UTF_16LE};
+use encoding_rs::{Decoder, DecoderResult, Encoding, UTF_8};
 
 use crate::Stream;
 
 /// The number of bytes that are converted at a time, small enough to stay in the L2 cache.
 const READ_BYTES: usize = 256 * 1024;
+
+/// The cause in an error message about text that may be UTF-16.
+pub const UTF16_PROBLEM: &str = "contains NUL bytes, as UTF-16 without a byte order mark does";
 
 /// The value of `--encoding`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,41 +37,43 @@ impl FromStr for Charset {
     }
 }
 
-/// Detects the encoding from the first bytes of a text. Returns the encoding and the length of its byte order mark.
+/// Converts `input`, which starts with `head`, to UTF-8. Returns the text and the encoding of the input.
+///
+/// UTF-8 input is returned unchanged, with its byte order mark. The caller validates it, and can then name the line of
+/// an error or keep the bytes.
 ///
 /// # Errors
 /// Fails if the encoding is UTF-32, which cannot be converted.
-pub fn detect(head: &[u8]) -> io::Result<Option<(&'static Encoding, usize)>> {
+pub fn to_utf8(
+    head: &[u8],
+    input: Stream,
+    named: Option<&'static Encoding>,
+) -> io::Result<(Stream, &'static Encoding)> {
     if head.starts_with(b"\xff\xfe\0\0") || head.starts_with(b"\0\0\xfe\xff") {
         let problem =
             "the input is encoded in UTF-32; convert it first with `iconv -f UTF-32 -t UTF-8 FILE`";
         return Err(io::Error::other(problem));
     }
-    Ok(Encoding::for_bom(head).or_else(|| Some((unmarked_utf16(head)?, 0))))
+    let encoding = Encoding::for_bom(head).map(|(marked, _)| marked).or(named).unwrap_or(UTF_8);
+    let text: Stream =
+        if encoding == UTF_8 { input } else { Box::new(Converted::new(input, encoding)) };
+    Ok((text, encoding))
 }
 
-/// Detects UTF-16 without a byte order mark, but only in unambiguous cases. The text must have two-byte line endings
-/// and no control characters, and at least a quarter of its characters must be Latin. Text in other encodings fails the
-/// test because it has no zero bytes. Binary data fails it because it has control characters.
-fn unmarked_utf16(head: &[u8]) -> Option<&'static Encoding> {
-    if !head.contains(&0) {
-        return None;
+/// Returns whether the first line feed of `text` is beside a NUL byte, or `text` has a NUL byte and no line feed.
+///
+/// UTF-16 is often also valid UTF-8, so a caller that parses text rejects it with this check. NUL bytes elsewhere are
+/// allowed, because log files contain them after a crash.
+#[must_use]
+pub fn has_wide_line_ending(text: &[u8]) -> bool {
+    match text.iter().position(|byte| *byte == b'\n') {
+        Some(at) => text[..at].ends_with(&[0]) || text[at + 1..].starts_with(&[0]),
+        None => text.contains(&0),
     }
-    let is_text = |unit: &u16| *unit >= 0x20 || matches!(unit, 0x09..=0x0d | 0x1b);
-    [(UTF_16LE, u16::from_le_bytes as fn([u8; 2]) -> u16), (UTF_16BE, u16::from_be_bytes)]
-        .into_iter()
-        .find(|(_, unit)| {
-            let units = || head.as_chunks::<2>().0.iter().map(|pair| unit(*pair));
-            let latin = units().filter(|unit| *unit < 0x100).count();
-            latin >= head.len() / 8
-                && units().any(|unit| unit == 0x0a)
-                && units().all(|unit| is_text(&unit))
-        })
-        .map(|(encoding, _)| encoding)
 }
 
 /// A reader that converts its input to UTF-8 and removes the byte order mark.
-pub struct Converted {
+struct Converted {
     input: Stream,
     decoder: Decoder,
     raw: Vec<u8>,
@@ -76,13 +84,9 @@ pub struct Converted {
 }
 
 impl Converted {
-    /// Creates a reader that converts `input` from `encoding`.
-    ///
-    /// # Panics
-    /// Never panics in practice, because each converted chunk is far smaller than the address space.
-    #[must_use]
-    pub fn new(input: Stream, encoding: &'static Encoding) -> Self {
-        let (decoder, raw) = (encoding.new_decoder_with_bom_removal(), vec![0; READ_BYTES]);
+    fn new(input: Stream, encoding: &'static Encoding) -> Self {
+        let decoder = encoding.new_decoder_with_bom_removal();
+        let raw = vec![0; READ_BYTES];
         Self { input, decoder, raw, text: String::new(), taken: 0, ended: false }
     }
 }
@@ -96,9 +100,9 @@ impl Read for Converted {
             self.text.clear();
             let room = self.decoder.max_utf8_buffer_length_without_replacement(count);
             self.text.reserve(room.expect("a chunk is far smaller than the address space"));
-            let (raw, last) = (&self.raw[..count], self.ended);
+            let raw = &self.raw[..count];
             let (result, _) =
-                self.decoder.decode_to_string_without_replacement(raw, &mut self.text, last);
+                self.decoder.decode_to_string_without_replacement(raw, &mut self.text, self.ended);
             if let DecoderResult::Malformed(..) = result {
                 let name = self.decoder.encoding().name();
                 return Err(io::Error::other(format!("it is not valid {name}")));
@@ -112,6 +116,8 @@ impl Read for Converted {
 
 #[cfg(test)]
 mod tests {
+    use encoding_rs::UTF_16LE;
+
     use super::*;
 
     fn utf16(text: &str, bytes: fn(u16) -> [u8; 2]) -> Vec<u8> {
@@ -119,15 +125,14 @@ mod tests {
     }
 
     #[test]
-    fn utf16_without_a_mark_is_told_from_everything_else() {
-        for text in ["a=1\n", "größe\r\n", "{\"имя\":\"Анна\"}\n"] {
-            let found = |bytes| unmarked_utf16(&utf16(text, bytes));
-            assert_eq!(found(u16::to_le_bytes), Some(UTF_16LE), "{text}");
-            assert_eq!(found(u16::to_be_bytes), Some(UTF_16BE), "{text}");
+    fn utf16_without_a_mark_has_wide_line_endings() {
+        for text in ["a", "a=1\n", "größe\r\n", "имя\nАнна\n"] {
+            for bytes in [u16::to_le_bytes, u16::to_be_bytes] {
+                assert!(has_wide_line_ending(&utf16(text, bytes)), "{text}");
+            }
         }
-        let numbers: Vec<u8> = (0..100_u16).flat_map(u16::to_le_bytes).collect();
-        for bytes in [&b""[..], b"\n", b"plain\n", b"a\0b\0c\0d\0", b"\0\0\0\n", &numbers] {
-            assert_eq!(unmarked_utf16(bytes), None, "{bytes:?}");
+        for bytes in [&b""[..], b"\n", b"plain\n", b"\0\0a\nb\n\0\0"] {
+            assert!(!has_wide_line_ending(bytes), "{bytes:?}");
         }
     }
 

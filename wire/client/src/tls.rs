@@ -9,6 +9,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
+use pyralog_formats::text::without_bom;
 use tokio::io::{AsyncRead, AsyncWrite, BufReader, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
@@ -195,7 +196,7 @@ fn certificates(
 fn read_pem(setting: &'static str, path: &Path) -> Result<Vec<u8>, ClientError> {
     let bytes = std::fs::read(path)
         .map_err(|error| ClientError::config(setting, format!("{}: {error}", path.display())))?;
-    Ok(bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(&bytes).to_vec())
+    Ok(without_bom(&bytes).to_vec())
 }
 
 /// Replaces a known TLS error with an `InvalidData` error that suggests a remedy. Other errors, including socket

@@ -8,11 +8,10 @@ use std::borrow::Cow;
 use std::fmt;
 use std::str::FromStr;
 
+use pyralog_formats::text::without_bom;
 use serde::de::{Deserializer, IgnoredAny};
 
 use crate::limits::KEY_PATH_DEPTH_MAX;
-
-pub(crate) const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 
 /// A path of field names such as `user.id`. Invariant: 1 to [`KEY_PATH_DEPTH_MAX`] names, none empty.
 ///
@@ -96,7 +95,7 @@ pub fn record<'l>(
 ) -> Result<Option<JsonRecord<'l>>, KeyError> {
     // Any line can start with a byte order mark, because the input may be several concatenated files that each have
     // one.
-    let line = line.strip_prefix(BYTE_ORDER_MARK).unwrap_or(line);
+    let line = without_bom(line);
     let value = line.strip_suffix(b"\r").unwrap_or(line);
     if value.trim_ascii().is_empty() {
         return Ok(None);

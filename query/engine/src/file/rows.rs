@@ -3,6 +3,8 @@
 use std::borrow::Cow;
 use std::collections::HashSet;
 
+use pyralog_formats::text::str_without_bom;
+
 use super::cells::{NO_DELIMITER, Row, is_code, is_plain_number, lenient_number, quote_error};
 use super::dialect::{Dialect, has_number};
 use super::notation::{ColumnFormat, Notation, is_number};
@@ -186,7 +188,7 @@ impl RowParser {
 
     /// Notes a row that has the names of the header, as that of an appended file has. Fails if their order differs.
     fn check_header(&mut self, row: &Row<'_>, at: usize) -> Result<(), SyntaxError> {
-        let cells = || row.cells.iter().map(|it| it.trim_start_matches('\u{feff}').trim());
+        let cells = || row.cells.iter().map(|it| str_without_bom(it).trim());
         let names = || self.dialect.header.iter().filter(|it| !it.is_empty());
         let starts_with_name = cells()
             .next()

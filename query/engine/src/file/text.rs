@@ -2,8 +2,8 @@
 
 use std::io::{self, Cursor, Read};
 
-use pyralog_text::charset::{Converted, detect};
-use pyralog_text::{Stream, decompress};
+use pyralog_formats::text::str_without_bom;
+use pyralog_text::{Stream, charset, decompress};
 
 use super::dialect::Dialect;
 use super::format_extension;
@@ -193,12 +193,23 @@ pub fn decompressed(mut input: Stream) -> io::Result<Stream> {
 impl TextBuffer {
     fn new(mut input: Stream) -> io::Result<Self> {
         input = decompressed(input)?;
-        if let Some((encoding, _)) = detect(&peek(&mut input)?)? {
-            input = Box::new(Converted::new(input, encoding));
+        let head = peek(&mut input)?;
+        let (input, _) = charset::to_utf8(&head, input, None)?;
+        let mut buffer = Self {
+            input,
+            text: String::new(),
+            partial: Vec::new(),
+            is_last: false,
+            lines_before: 0,
+        };
+        let filled = buffer.fill();
+        // This cause takes precedence, because UTF-16 may also be invalid UTF-8.
+        if charset::has_wide_line_ending(buffer.text.as_bytes()) {
+            let remedy = "convert it, for example with `iconv -f UTF-16LE -t UTF-8 FILE`";
+            return Err(buffer.error(0, &format!("the text {}; {remedy}", charset::UTF16_PROBLEM)));
         }
-        let (text, partial) = (String::new(), Vec::new());
-        let mut buffer = Self { input, text, partial, is_last: false, lines_before: 0 };
-        buffer.fill()?;
+        filled?;
+        buffer.consume(buffer.text.len() - str_without_bom(&buffer.text).len());
         Ok(buffer)
     }
 
@@ -217,8 +228,8 @@ impl TextBuffer {
             let limit = DOCUMENT_BYTES_MAX >> 20;
             return Err(self.error(0, &format!("the row or value is larger than {limit} MiB")));
         }
-        let (mut bytes, wanted) =
-            (std::mem::take(&mut self.partial), READ_BYTES.max(self.text.len()));
+        let mut bytes = std::mem::take(&mut self.partial);
+        let wanted = READ_BYTES.max(self.text.len());
         self.is_last = self.input.by_ref().take(wanted as u64).read_to_end(&mut bytes)? < wanted;
         if self.is_last {
             bytes.pop_if(|last| *last == 0x1a); // The end-of-file mark of DOS.

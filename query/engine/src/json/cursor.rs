@@ -2,6 +2,8 @@
 
 use std::borrow::Cow;
 
+use pyralog_formats::text::without_bom;
+
 /// The text at the cursor is not valid JSON. The values read before it remain valid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Malformed;
@@ -96,7 +98,7 @@ pub(crate) struct Cursor<'a> {
 impl<'a> Cursor<'a> {
     /// Creates a cursor at the first token of `text`.
     pub(crate) fn new(text: &'a [u8]) -> Self {
-        let mut cursor = Self { rest: text.strip_prefix(b"\xef\xbb\xbf").unwrap_or(text) };
+        let mut cursor = Self { rest: without_bom(text) };
         cursor.skip_space();
         cursor
     }

@@ -9,6 +9,7 @@
 use std::borrow::Cow;
 
 use chrono::{DateTime, Datelike as _, NaiveDateTime};
+use pyralog_formats::text::str_without_bom;
 
 use super::FieldType::{self, Integer, Map, Text, Time};
 use super::{Pairs, ParsedFields, is_digits, take_quoted, take_word, unless_dash};
@@ -57,7 +58,7 @@ fn parse_5424(mut rest: &str) -> Option<ParsedFields<'_>> {
     }
     fields.push(unless_dash(&start[..start.len() - rest.len()]));
     let message = if rest.is_empty() { None } else { Some(rest.strip_prefix(' ')?) };
-    fields.push(message.map(|it| it.trim_start_matches('\u{feff}').into()));
+    fields.push(message.map(|it| str_without_bom(it).into()));
     Some(fields)
 }
 

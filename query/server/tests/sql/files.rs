@@ -135,7 +135,8 @@ fn a_table_is_the_same_however_it_was_saved() {
     ] {
         assert_eq!(read("a.csv", text, Format::Json), expected, "{text:?}");
     }
-    let utf16: Vec<u8> = semicolons.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    let utf16: Vec<u8> =
+        format!("\u{feff}{semicolons}").encode_utf16().flat_map(u16::to_le_bytes).collect();
     assert_eq!(read("a.txt", utf16, Format::Json), expected);
 }
 
@@ -414,6 +415,8 @@ fn a_malformed_file_is_an_error_that_names_the_line() {
         ("a.csv", b"a,b\n1,\"x\n2,\"y\"\n", "line 2: a quoted cell is not closed"),
         ("a.csv", b"a,b\n1,2\n3,\"x \"y\", z\"\n", "line 3: a quoted cell is not closed"),
         ("a.csv", b"a,b\n1,2\nZo\xeb,3\n", "line 3: the text is not UTF-8"),
+        ("a.csv", b"a\0,\0b\0\n\x001\0", "line 1: the text contains NUL bytes, as UTF-16"),
+        ("a.csv", b"\0Z\0o\0\xeb\0\n", "line 1: the text contains NUL bytes, as UTF-16"),
         ("a.csv", b"```\na,b\n1,2\n```", "line 1: the data is in a Markdown code block"),
         ("a.json", b"[{\"a\":1},\n{\"a\":2}", "line 2: the file ends inside a JSON array"),
         ("a.json", b"[{\"a\":1},\n{\n'a':2}]", "line 3: invalid JSON"),

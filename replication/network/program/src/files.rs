@@ -5,6 +5,7 @@ use std::io::{self, Read as _, Write as _};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
+use pyralog_formats::text::str_without_bom;
 use serde::de::DeserializeOwned;
 use tempfile::NamedTempFile;
 
@@ -34,7 +35,7 @@ pub fn read(path: &Path, bytes_max: u64) -> Result<Vec<u8>, Failure> {
 pub fn read_text(path: &Path, bytes_max: u64) -> Result<String, Failure> {
     let text = String::from_utf8(read(path, bytes_max)?);
     let text = text.map_err(|_| failure(path, "the file is not UTF-8 text"))?;
-    Ok(text.strip_prefix('\u{feff}').map(str::to_owned).unwrap_or(text))
+    Ok(str_without_bom(&text).to_owned())
 }
 
 /// Parses a TOML file.

@@ -19,6 +19,7 @@ use prometheus_client::metrics::{counter::Counter, family::Family};
 use prometheus_client::registry::Registry;
 use pyralog_client::{Client, FetchedRecord, Record, Retention, StartFrom, Timestamp};
 use pyralog_formats::hex::to_hex;
+use pyralog_formats::text::without_bom;
 use pyralog_network_program::cluster::explain;
 use pyralog_network_program::metrics::MetricsArgs;
 use pyralog_network_program::{Failure, print, until_stopped};
@@ -147,8 +148,7 @@ async fn in_time<T>(request: impl Future<Output = Result<T, Failure>>) -> Result
 async fn receive(body: Body) -> Option<(Submission, Vec<u8>)> {
     let bytes =
         tokio::time::timeout(UPLOAD_MAX, to_bytes(body, BODY_BYTES_MAX)).await.ok()?.ok()?;
-    let submission: Submission =
-        serde_json::from_slice(bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(&bytes)).ok()?;
+    let submission: Submission = serde_json::from_slice(without_bom(&bytes)).ok()?;
     let value = BASE64_STANDARD.decode(&submission.value).ok()?;
     (value.len() <= VALUE_BYTES_MAX).then_some((submission, value))
 }

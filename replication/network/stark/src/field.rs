@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use pyralog_formats::text::str_without_bom;
 use serde::de::{Deserializer as _, MapAccess, Visitor};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
@@ -34,7 +35,7 @@ struct MemberFinder<'a>(&'a str);
 impl Field {
     pub(crate) fn read(&self, record: &[u8]) -> Result<i64, NoValue> {
         let text = str::from_utf8(record).map_err(|_| NoValue::NotAnObject)?;
-        let mut text = text.trim_start_matches('\u{feff}');
+        let mut text = str_without_bom(text);
         for name in self.path.split('.') {
             let mut parser = serde_json::Deserializer::from_str(text);
             let found = parser.deserialize_map(MemberFinder(name));

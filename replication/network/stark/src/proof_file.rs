@@ -5,6 +5,7 @@ use std::path::Path;
 
 use pyralog_client::PublicKey;
 use pyralog_formats::proof::{RecordProof, SignedCheckpoint};
+use pyralog_formats::text::without_bom;
 use pyralog_network_program::{Failure, files};
 use pyralog_network_stark_circuit::{Digest, RECORDS_MAX, Statement, Totals, verify};
 use serde::{Deserialize, Serialize};
@@ -84,7 +85,7 @@ impl Claim {
 impl ProofFile {
     pub(crate) fn read(path: &Path) -> Result<Self, Failure> {
         let bytes = files::read(path, FILE_BYTES_MAX)?;
-        let file = serde_json::from_slice(bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(&bytes));
+        let file = serde_json::from_slice(without_bom(&bytes));
         let file = file.ok().filter(|it: &Self| it.claim.format == FORMAT);
         file.ok_or_else(|| unverified(format!("{} is not a proof of totals", path.display())))
     }

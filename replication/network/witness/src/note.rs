@@ -14,6 +14,7 @@ use std::path::Path;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use pyralog_formats::proof::{NodeKey, PublicKey};
+use pyralog_formats::text::str_without_bom;
 use pyralog_network_program::{Failure, files};
 
 use crate::tree::{Hash, TreeHead};
@@ -74,7 +75,7 @@ pub(crate) enum Signature {
 
 impl Verifier {
     pub(crate) fn parse(text: &str, kind: KeyKind) -> Result<Self, String> {
-        let text = text.trim_start_matches('\u{feff}').trim();
+        let text = str_without_bom(text).trim();
         let parsed = split_key(text, kind).and_then(|(name, key)| {
             Some(Self { name: name.to_owned(), key: PublicKey::from_bytes(&key).ok()?, kind })
         });

@@ -3,10 +3,11 @@
 //! A body that is exactly one array yields one record per item. In any other body, each document is one record, even
 //! if it is an array. Records keep their original text, except that line breaks and indentation are removed.
 
+use pyralog_formats::text::{BYTE_ORDER_MARK, without_bom};
 use serde::de::IgnoredAny;
 
 use crate::api_error::ApiError;
-use crate::json_line::{BYTE_ORDER_MARK, next_value, validate_json};
+use crate::json_line::{next_value, validate_json};
 
 /// Finds the first line of a body that is still arriving, without scanning any byte repeatedly.
 #[derive(Default)]
@@ -23,7 +24,7 @@ impl LineModeDetector {
         if BYTE_ORDER_MARK.starts_with(prefix) {
             return None;
         }
-        let text = prefix.strip_prefix(BYTE_ORDER_MARK).unwrap_or(prefix);
+        let text = without_bom(prefix);
         let scanned = std::mem::replace(&mut self.scanned, text.len());
         let find = |from: usize, is_wanted: fn(u8) -> bool| {
             (from.max(scanned)..text.len()).find(|at| is_wanted(text[*at]))
@@ -68,11 +69,11 @@ pub(super) fn objects_to_lines(body: &[u8]) -> Option<Vec<u8>> {
 
 /// Returns `body` without a leading byte order mark and whitespace.
 fn content(body: &[u8]) -> &[u8] {
-    body.strip_prefix(BYTE_ORDER_MARK).unwrap_or(body).trim_ascii_start()
+    without_bom(body).trim_ascii_start()
 }
 
 fn split(body: &[u8]) -> Result<Vec<u8>, serde_json::Error> {
-    let body = body.strip_prefix(BYTE_ORDER_MARK).unwrap_or(body);
+    let body = without_bom(body);
     let mut documents = 0_usize;
     for document in serde_json::Deserializer::from_slice(body).into_iter::<IgnoredAny>() {
         document?;

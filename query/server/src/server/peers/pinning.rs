@@ -5,6 +5,7 @@ use std::io;
 use std::sync::Arc;
 
 use pyralog_auth::tls::Certificate;
+use pyralog_formats::text::without_bom;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
@@ -27,8 +28,7 @@ struct PinnedCertificate {
 /// Returns the fingerprint of a listener's certificate. If its file is unreadable, no certificate has the result.
 pub(in crate::server) fn fingerprint(certificate: &Certificate) -> String {
     let text = std::fs::read(&certificate.file).unwrap_or_default();
-    let text = text.strip_prefix(b"\xef\xbb\xbf").unwrap_or(&text);
-    CertificateDer::from_pem_slice(text).map(|it| hash(&it)).unwrap_or_default()
+    CertificateDer::from_pem_slice(without_bom(&text)).map(|it| hash(&it)).unwrap_or_default()
 }
 
 fn hash(certificate: &CertificateDer<'_>) -> String {
