@@ -72,7 +72,6 @@ macro_rules! refusal {
 }
 
 /// Authorizes a request. `frame` has no length prefix.
-#[expect(clippy::too_many_lines, reason = "one table")]
 pub(crate) fn authorize_request(
     broker: &Broker,
     rights: Rc<Rights>,

@@ -16,7 +16,6 @@ use crate::value::{Value, equal};
 
 /// Executes the code of a closure from `next` on, until a call, a return or a pause. Returns that instruction.
 #[expect(clippy::inline_always, reason = "`next` then stays in a register of the CPU")]
-#[expect(clippy::too_many_lines, reason = "it has one arm for each instruction")]
 #[inline(always)]
 pub(super) fn execute<'a>(
     closure: &Arc<Closure>,

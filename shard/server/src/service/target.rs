@@ -32,7 +32,6 @@ pub(crate) enum RequestTarget<'r> {
 }
 
 impl<'r> RequestTarget<'r> {
-    #[expect(clippy::too_many_lines, reason = "one table, with a row for each request")]
     pub(crate) fn of(request: &'r Request) -> Self {
         match request {
             Request::Append(Append { log, partition, .. })
