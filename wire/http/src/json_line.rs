@@ -8,11 +8,10 @@ use std::borrow::Cow;
 use std::fmt;
 use std::str::FromStr;
 
+use pyralog_formats::text::without_bom;
 use serde::de::{Deserializer, IgnoredAny};
 
 use crate::limits::KEY_PATH_DEPTH_MAX;
-
-pub(crate) const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 
 /// A path of field names such as `user.id`. Invariant: 1 to [`KEY_PATH_DEPTH_MAX`] names, none empty.
 ///
@@ -42,10 +41,10 @@ impl fmt::Display for KeyPath {
 }
 
 /// The reason why no key can be extracted from a line.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum KeyError {
     /// The line is not exactly one JSON document.
-    NotJson(serde_json::Error),
+    NotJson(#[source] serde_json::Error),
     /// The key field is an object or an array.
     NotScalar(KeyPath),
 }
@@ -76,15 +75,6 @@ impl fmt::Display for KeyError {
     }
 }
 
-impl std::error::Error for KeyError {
-    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        match self {
-            Self::NotJson(error) => Some(error),
-            Self::NotScalar(_) => None,
-        }
-    }
-}
-
 /// The key and value parsed from one line.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct JsonRecord<'l> {
@@ -105,7 +95,7 @@ pub fn record<'l>(
 ) -> Result<Option<JsonRecord<'l>>, KeyError> {
     // Any line can start with a byte order mark, because the input may be several concatenated files that each have
     // one.
-    let line = line.strip_prefix(BYTE_ORDER_MARK).unwrap_or(line);
+    let line = without_bom(line);
     let value = line.strip_suffix(b"\r").unwrap_or(line);
     if value.trim_ascii().is_empty() {
         return Ok(None);
