@@ -9,8 +9,8 @@
 //! previous sets stay in the list until the new replicas have every committed record. A write quorum of any set in the
 //! list can commit records. The next leader is therefore chosen only after replicas of every set have been queried.
 //!
-//! While a cluster has members of an earlier release, one Raft group per copyset holds this state for all of the
-//! copyset's partitions. [`Epochs`] is the state machine of such a group.
+//! Release 0.2 stored this state in one Raft group per copyset, for all of the copyset's partitions. [`Epochs`] is the
+//! state machine of such a group, from which a node imports the state.
 
 mod objects;
 
@@ -133,15 +133,6 @@ pub enum Command {
     Fence {},
 }
 
-/// The changes that applying a command made.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct EpochChanges {
-    /// The partitions whose [`Leadership`] changed.
-    pub leaders: Vec<PartitionKey>,
-    /// The partition whose list of objects changed, if any.
-    pub objects: Option<PartitionKey>,
-}
-
 /// The leadership of each partition. The encoding stores each distinct combination of leader and quorum sets once, and
 /// omits low watermarks that are zero.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -192,41 +183,35 @@ impl Command {
 }
 
 impl Epochs {
-    /// Applies a command.
+    /// Applies a command. Returns whether it has taken effect.
     ///
     /// # Errors
     /// Fails if the bytes are not a command that this release supports. The state is then unchanged, and this node must
     /// stop, because the other nodes have applied the command.
-    pub fn apply(&mut self, command: &[u8]) -> Result<EpochChanges, Malformed> {
-        let leaders = match decode(command)? {
-            _ if self.is_fenced => Vec::new(),
+    pub fn apply(&mut self, command: &[u8]) -> Result<bool, Malformed> {
+        Ok(match decode(command)? {
+            _ if self.is_fenced => false,
             Command::Fence {} => {
                 self.is_fenced = true;
-                Vec::new()
+                true
             }
             Command::Begin { leaders } => {
-                let begun = leaders.0.into_iter().filter(|(key, next)| self.begin(*key, next));
-                begun.map(|(key, _)| key).collect()
+                leaders.0.iter().filter(|(key, next)| self.begin(**key, next)).count() > 0
             }
             Command::Establish { epochs } => {
-                let established =
-                    epochs.into_iter().filter(|(key, epoch)| self.establish(*key, *epoch));
-                established.map(|(key, _)| key).collect()
+                epochs.iter().filter(|(key, epoch)| self.establish(**key, **epoch)).count() > 0
             }
             Command::RemoveLog { log } => {
                 let partitions = PartitionKey { log, partition: PartitionId::ZERO }
                     ..=PartitionKey { log, partition: PartitionId::MAX };
                 self.objects.forget(log);
-                self.leaders.0.extract_if(partitions, |_, _| true).map(|(key, _)| key).collect()
+                self.leaders.0.extract_if(partitions, |_, _| true).count() > 0
             }
             Command::SetObjects { partition, epoch, low, objects } => {
                 let counts = self.get(partition).is_some_and(|current| current.epoch == epoch);
-                let is_changed = counts && self.objects.change(partition, low, &objects);
-                let objects = is_changed.then_some(partition);
-                return Ok(EpochChanges { leaders: Vec::new(), objects });
+                counts && self.objects.change(partition, low, &objects)
             }
-        };
-        Ok(EpochChanges { leaders, objects: None })
+        })
     }
 
     /// Starts an epoch if it directly follows the current one. Returns whether it was started.
@@ -275,11 +260,6 @@ impl Epochs {
     #[must_use]
     pub fn objects(&self, partition: PartitionKey) -> Option<&AgreedObjects> {
         self.objects.get(partition)
-    }
-
-    /// Returns the partitions that have or had objects in the object store, in sorted order.
-    pub fn stored(&self) -> impl Iterator<Item = (PartitionKey, &AgreedObjects)> {
-        self.objects.iter()
     }
 
     /// Returns all partitions that have or had a leader, in sorted order.

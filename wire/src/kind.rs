@@ -159,8 +159,7 @@ kinds! {
     Replicate = 100,
     /// Between nodes: sends the commit point from a leader to a follower.
     CommitRecords = 101,
-    /// Between nodes: reports whether the sender has established or abandoned each epoch that it was assigned to lead.
-    ReportEpochs = 102,
+    // 102 is retired, and must not be reused.
     /// Between nodes: returns the cluster's signing key to a node that has just joined.
     HandOverKey = 103,
     /// Between nodes: sends a partition leader's Merkle tree checkpoint to a replica, which stores it.

@@ -37,12 +37,11 @@ pub use accounts::{
 pub use cluster::{
     Beat, ChangeMember, ClusterDescription, ClusterGroup, ClusterJoined, ClusterMember,
     ClusterNode, CommitRecords, Consensus, ConsensusAnswered, DescribeCluster, DescribePartition,
-    EpochBegan, EpochReport, EpochsReported, FollowLeader, ForwardRecords, JoinCluster,
-    ListReplicas, LogReplicas, MemberChange, MemberHealth, MemberState, MoveLeader, NodeAbilities,
-    PartitionDescription, PartitionEpoch, PartitionReplicas, PartitionsSealed, ProbeReplica,
-    RaftBatch, ReadReplica, RecordsCommitted, RenewToken, ReplicaDescription, ReplicaPart,
-    ReplicaPosition, ReplicaProbed, ReplicaRead, ReplicaStatus, Replicate, ReportEpochs,
-    SealPartitions, SealedReplica, SetReplicas, TokenRenewed,
+    EpochBegan, FollowLeader, ForwardRecords, JoinCluster, ListReplicas, LogReplicas, MemberChange,
+    MemberHealth, MemberState, MoveLeader, NodeAbilities, PartitionDescription, PartitionEpoch,
+    PartitionReplicas, PartitionsSealed, ProbeReplica, RaftBatch, ReadReplica, RecordsCommitted,
+    RenewToken, ReplicaDescription, ReplicaPart, ReplicaPosition, ReplicaProbed, ReplicaRead,
+    ReplicaStatus, Replicate, SealPartitions, SealedReplica, SetReplicas, TokenRenewed,
 };
 pub use counters::{
     CounterConfig, CounterInfo, CounterMode, CounterPage, CreateCounter, DescribeCounter,
@@ -255,7 +254,6 @@ messages! {
     FollowLeader => FollowLeader, ReplicaPosition;
     Replicate => Replicate, ReplicaPosition;
     CommitRecords => CommitRecords, RecordsCommitted;
-    ReportEpochs => ReportEpochs, EpochsReported;
     HandOverKey => HandOverKey, KeyHandedOver;
     KeepCheckpoint => KeepCheckpoint, CheckpointKept;
     CopyTree => CopyTree, TreeCopied;

@@ -25,10 +25,6 @@ impl Objects {
         self.0.get(&partition)
     }
 
-    pub(super) fn iter(&self) -> impl Iterator<Item = (PartitionKey, &AgreedObjects)> {
-        self.0.iter().map(|(key, agreed)| (*key, agreed))
-    }
-
     pub(super) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }

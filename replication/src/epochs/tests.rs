@@ -21,24 +21,24 @@ fn leadership(epoch: u64, leader: u64, quorums: &[Quorum]) -> Leadership {
     Leadership { epoch, leader, incarnation: leader.get() * 100, quorums, low }
 }
 
-fn begin(epochs: &mut Epochs, key: PartitionKey, next: Leadership) -> Vec<PartitionKey> {
+fn begin(epochs: &mut Epochs, key: PartitionKey, next: Leadership) -> bool {
     let leaders = Leaders([(key, next)].into());
-    epochs.apply(&Command::Begin { leaders }.encode()).unwrap().leaders
+    epochs.apply(&Command::Begin { leaders }.encode()).unwrap()
 }
 
-fn establish(epochs: &mut Epochs, key: PartitionKey, epoch: u64) -> Vec<PartitionKey> {
+fn establish(epochs: &mut Epochs, key: PartitionKey, epoch: u64) -> bool {
     let epochs_named = [(key, Epoch::new(epoch))].into();
-    epochs.apply(&Command::Establish { epochs: epochs_named }.encode()).unwrap().leaders
+    epochs.apply(&Command::Establish { epochs: epochs_named }.encode()).unwrap()
 }
 
 #[test]
 fn an_epoch_begins_only_behind_the_one_that_counts() {
     let (mut epochs, one) = (Epochs::default(), [quorum(&[1, 2, 3], 2)]);
-    assert_eq!(begin(&mut epochs, key(7, 0), leadership(2, 1, &one)), []);
-    assert_eq!(begin(&mut epochs, key(7, 0), leadership(1, 1, &one)), [key(7, 0)]);
-    assert_eq!(begin(&mut epochs, key(7, 0), leadership(1, 2, &one)), [], "it has a leader");
+    assert!(!begin(&mut epochs, key(7, 0), leadership(2, 1, &one)));
+    assert!(begin(&mut epochs, key(7, 0), leadership(1, 1, &one)));
+    assert!(!begin(&mut epochs, key(7, 0), leadership(1, 2, &one)), "it has a leader");
     assert_eq!(epochs.get(key(7, 0)), Some(&leadership(1, 1, &one)));
-    assert_eq!(begin(&mut epochs, key(7, 0), leadership(2, 2, &one)), [key(7, 0)]);
+    assert!(begin(&mut epochs, key(7, 0), leadership(2, 2, &one)));
 }
 
 #[test]
@@ -49,12 +49,12 @@ fn quorum_sets_stay_until_their_epoch_is_established() {
     begin(&mut epochs, at, leadership(1, 1, &[old.clone(), new.clone()]));
     begin(&mut epochs, at, leadership(2, 1, from_ref(&new)));
     assert_eq!(sets(&epochs), [old.clone(), new.clone()]);
-    assert_eq!(establish(&mut epochs, at, 1), [], "epoch 2 may not have what epoch 1 had");
+    assert!(!establish(&mut epochs, at, 1), "epoch 2 may not have what epoch 1 had");
     begin(&mut epochs, at, leadership(3, 1, from_ref(&old)));
     assert_eq!(sets(&epochs), [new, old.clone()], "back to the old one");
-    assert_eq!(establish(&mut epochs, at, 3), [at]);
+    assert!(establish(&mut epochs, at, 3));
     assert_eq!(sets(&epochs), [old]);
-    assert_eq!(establish(&mut epochs, at, 3), []);
+    assert!(!establish(&mut epochs, at, 3));
 }
 
 #[test]
@@ -64,7 +64,7 @@ fn a_deleted_log_leaves_nothing() {
         begin(&mut epochs, at, leadership(1, 1, &one));
     }
     let forget = Command::RemoveLog { log: LogId::new(7) }.encode();
-    assert_eq!(epochs.apply(&forget).unwrap().leaders, [key(7, 0), key(7, u32::MAX)]);
+    assert!(epochs.apply(&forget).unwrap());
     assert_eq!(epochs.iter().map(|(key, _)| key).collect::<Vec<_>>(), [key(6, 9), key(8, 0)]);
 }
 
@@ -92,12 +92,12 @@ fn store(epoch: u64, low: u64, objects: &[RemoteSegment]) -> Vec<u8> {
 fn only_the_leader_of_the_epoch_that_counts_changes_what_is_in_the_object_store() {
     let (mut epochs, one, at) = (Epochs::default(), [quorum(&[1, 2, 3], 2)], key(7, 0));
     begin(&mut epochs, at, leadership(1, 1, &one));
-    let changed = |epochs: &mut Epochs, command: Vec<u8>| epochs.apply(&command).unwrap().objects;
-    assert_eq!(changed(&mut epochs, store(1, 0, &[object(0, 50)])), Some(at));
+    let changed = |epochs: &mut Epochs, command: Vec<u8>| epochs.apply(&command).unwrap();
+    assert!(changed(&mut epochs, store(1, 0, &[object(0, 50)])));
     begin(&mut epochs, at, leadership(2, 2, &one));
-    assert_eq!(changed(&mut epochs, store(1, 50, &[object(50, 90)])), None);
+    assert!(!changed(&mut epochs, store(1, 50, &[object(50, 90)])));
     assert_eq!(epochs.objects(at).unwrap().objects, [object(0, 50)]);
-    assert_eq!(changed(&mut epochs, store(2, 50, &[object(40, 90)])), Some(at));
+    assert!(changed(&mut epochs, store(2, 50, &[object(40, 90)])));
     assert_eq!(epochs.objects(at).unwrap().objects, [object(40, 90)]);
     assert_eq!(Epochs::restore(&epochs.save()), Ok(epochs.clone()));
     epochs.apply(&Command::RemoveLog { log: LogId::new(7) }.encode()).unwrap();

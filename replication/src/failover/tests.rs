@@ -96,7 +96,7 @@ impl Group {
             for command in commands {
                 match command {
                     Command::Propose(command) => {
-                        drop(self.epochs.apply(&command.encode()).unwrap());
+                        self.epochs.apply(&command.encode()).unwrap();
                     }
                     Command::Seal { node, partitions } => {
                         let end = Offset::new(self.ends.get(&node).copied().unwrap_or_default());

@@ -3,7 +3,7 @@
 //!
 //! | phase | condition | Raft groups |
 //! |---|---|---|
-//! | before | A member has a feature level below [`LEVEL`]. | The groups of copysets choose the partition leaders. |
+//! | before | A member has a feature level below [`LEVEL`]. | The groups of copysets hold the stored leaders. No partition has a leader. |
 //! | switching | A member has not imported the final state of its copysets. | The groups of copysets are fenced. A member takes part in the groups of partitions once it has imported. |
 //! | after | All members have imported or were removed. | The groups of copysets are deleted. |
 
@@ -100,7 +100,7 @@ impl Members {
         Some(voters)
     }
 
-    /// Returns whether all members support one Raft group per partition, so that the groups of copysets must stop.
+    /// Returns whether all members support one Raft group per partition, so that the import can begin.
     #[must_use]
     pub const fn has_partition_groups(&self) -> bool {
         self.level >= LEVEL

@@ -79,7 +79,7 @@ encode_fields!(ObjectsVersion { id, low, len });
 encode_fields!(ObjectPiece { list, from, objects });
 
 impl DurableState {
-    /// Returns the first state of a partition that the Raft group of a copyset has coordinated so far. Every node
+    /// Returns the first state of a partition that the Raft group of a copyset has stored. Every node
     /// derives the same entry from that group's final state, so the entry is committed.
     #[must_use]
     pub fn imported(

@@ -9,8 +9,7 @@
 //!
 //! The Raft leader of a partition chooses the partition's leader ([`coordinator`]). The leader of the global Raft group
 //! chooses that group's voters and places logs ([`members`]). A node that is unfit to lead hands over its leadership
-//! ([`health`]). A cluster with members of an earlier release has Raft groups for [`copysets`] instead of partitions. A
-//! standalone node runs none of this.
+//! ([`health`]). [`copysets`] imports the stored leaders of a cluster of release 0.2. A standalone node runs none of this.
 
 mod checkpoints;
 mod coordinator;
@@ -90,7 +89,6 @@ pub(crate) struct Cluster {
     global: Group<state_machine::GlobalStateMachine>,
     machine: Rc<state_machine::GlobalStateMachine>,
     copysets: RefCell<BTreeMap<GroupId, Rc<Copyset>>>,
-    reports: leading::PendingEpochReports,
     disk: RefCell<disk::DiskHealth>,
     assessment: RefCell<health::HealthAssessment>,
     /// The liveness and the load of the members. It is advisory, and only reports may read it.
@@ -133,7 +131,7 @@ impl Transport for LinkTransport {
         let links = self.0.clone();
         let is_muted = self.1.upgrade().is_some_and(|shard| {
             let view = shard.directory().view();
-            !view.is_confirmed || view.must_not_lead.contains(&group)
+            !view.is_confirmed || view.must_not_lead
         });
         Box::pin(async move {
             if is_muted {
@@ -186,7 +184,6 @@ impl Cluster {
             global: global.map_err(|error| error.to_string())?,
             machine,
             copysets: RefCell::default(),
-            reports: leading::PendingEpochReports::default(),
             disk: RefCell::new(disk::DiskHealth::new(config.silence)),
             assessment: RefCell::default(),
             gossip: RefCell::new(gossip::new(shard)),
@@ -242,7 +239,6 @@ impl Cluster {
             Box::pin(Rc::clone(self).probe_disk()),
             Box::pin(Rc::clone(self).reconcile_voters()),
             Box::pin(Rc::clone(self).grow_logs()),
-            Box::pin(Rc::clone(self).report()),
             Box::pin(Rc::clone(self).switch_to_partition_groups()),
             Box::pin(Rc::clone(self).publish_global_leader()),
             Box::pin(Rc::clone(self).commit_id_marks()),
@@ -258,7 +254,7 @@ impl Cluster {
     }
 
     /// Reacts to changes of the members and their health. Updates the addresses of the links and opens copysets. If the
-    /// process of a Raft group's leader has exited, triggers an election in that group.
+    /// process of the global Raft group's leader has exited, triggers an election.
     async fn track_members(self: Rc<Self>) {
         let mut known = None;
         loop {
@@ -281,10 +277,6 @@ impl Cluster {
             for node in others {
                 if self.links.health(node) == Health::Gone && !self.shard.directory().is_standby() {
                     self.global.report_dead_node(node);
-                    self.copysets
-                        .borrow()
-                        .values()
-                        .for_each(|copyset| copyset.group.report_dead_node(node));
                 }
             }
             futures_util::future::select_all(wakes).await;

@@ -92,7 +92,7 @@ pub struct Server {
     lost: Option<u64>,
     /// The cluster's history. It receives the events that clients cannot see but that may affect their observations.
     cluster_history: Option<Rc<RefCell<History>>>,
-    /// Whether the next start announces the feature level of an earlier release. Any later start is an upgrade.
+    /// Whether the next start announces the feature level of the previous release. Any later start is an upgrade.
     is_old_release: bool,
 }
 
@@ -137,11 +137,7 @@ impl Server {
             member: 0,
             lost: None,
             cluster_history: None,
-            is_old_release: scenario.seed.is_multiple_of(3)
-                && scenario
-                    .logs
-                    .iter()
-                    .all(|log| log.mode == pyralog_wire::ReplicationMode::Direct),
+            is_old_release: scenario.seed.is_multiple_of(3),
             corrupt_manifests,
             sim: Rc::clone(sim),
             id,

@@ -178,7 +178,6 @@ impl Request {
                 check_page(&list.prefix, &list.after, list.limit, LIST_PAGE_COUNTERS_MAX)
             }
             Self::SealPartitions(seal) => check_partition_count(seal.partitions.len()),
-            Self::ReportEpochs(report) => check_partition_count(report.partitions.len()),
             Self::FollowLeader(follow) => follow.check(),
             Self::ListReplicas(list) => Ok(name::check_existing(&list.name)?),
             Self::DescribePartition(describe) => Ok(name::check_existing(&describe.name)?),

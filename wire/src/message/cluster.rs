@@ -167,38 +167,6 @@ pub struct CommitRecords {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct RecordsCommitted {}
 
-/// A report from a partition leader to the coordinator of a Raft group. It states whether the sender has established or
-/// abandoned each epoch that it was assigned to lead.
-#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
-pub struct ReportEpochs {
-    /// The number of the Raft group.
-    pub group: u32,
-    /// The id of the sending node.
-    pub node: u64,
-    /// The random id of the current run of the node's process.
-    pub life: u64,
-    /// The reports. The limit is [`crate::limits::PARTITIONS_PER_REQUEST_MAX`].
-    pub partitions: Vec<EpochReport>,
-}
-
-/// The outcome of an epoch.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
-pub struct EpochReport {
-    /// The log id.
-    pub log: LogId,
-    /// The partition within the log.
-    pub partition: PartitionId,
-    /// The epoch.
-    pub epoch: Epoch,
-    /// Whether the epoch is established, which means that enough replicas have all records before the start of the
-    /// epoch. If this is `false`, the leader has abandoned the epoch.
-    pub is_led: bool,
-}
-
-/// The response to a [`ReportEpochs`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
-pub struct EpochsReported {}
-
 /// Reads committed data from a replica, regardless of which node is the leader. The response carries the data as its
 /// payload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]

@@ -27,7 +27,6 @@ pub(super) const fn reply_bytes_max(kind: u16) -> u64 {
             | Kind::Replicate
             | Kind::ForwardRecords
             | Kind::CommitRecords
-            | Kind::ReportEpochs
             | Kind::HandOverKey
             | Kind::KeepCheckpoint
             | Kind::CopyTree

@@ -272,7 +272,6 @@ impl PermissionChecker<'_> {
             | Request::ForwardRecords(_)
             | Request::CommitRecords(_)
             | Request::RaftBatch(_)
-            | Request::ReportEpochs(_)
             | Request::HandOverKey(_)
             | Request::DescribeEndpoints(_)
             | Request::KeepCheckpoint(_)

@@ -126,11 +126,7 @@ impl Directory {
 
     pub(crate) fn set_leader(&self, key: PartitionKey, leadership: Option<Leadership>) {
         if let Some(leadership) = leadership {
-            // During an upgrade, the last update of a copyset's group may arrive after one of the partition's group.
-            let mut leaders = self.leaders.borrow_mut();
-            if leaders.get(&key).is_none_or(|known| known.epoch <= leadership.epoch) {
-                leaders.insert(key, leadership);
-            }
+            self.leaders.borrow_mut().insert(key, leadership);
         } else {
             self.leaders.borrow_mut().remove(&key);
             self.objects.borrow_mut().remove(&key);
@@ -180,14 +176,7 @@ impl Directory {
     /// Returns whether other nodes may have elected a leader for a partition without this node. If this node reaches the
     /// global quorum, it would have learned of such a leader.
     fn is_cut_off(&self, key: PartitionKey) -> bool {
-        let cut_off = &self.view().without_quorum;
-        if cut_off.is_empty() {
-            return false;
-        }
-        if self.members().has_partition_groups() {
-            return !self.view().has_quorum() && self.lacks_majority(key);
-        }
-        self.members().partition(key).is_some_and(|place| cut_off.contains(&place.group))
+        !self.view().has_quorum() && self.lacks_majority(key)
     }
 
     /// Returns whether this node cannot reach a majority of a partition's replicas.

@@ -13,7 +13,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use pyralog_replication::failover::Health;
-use pyralog_replication::ids::{GroupId, NodeId};
+use pyralog_replication::ids::NodeId;
 use pyralog_runtime::time::{self, Monotonic};
 use pyralog_wire::ErrorReply;
 use pyralog_wire::message::{ClusterHealth, MemberCondition};
@@ -32,6 +32,8 @@ const GRACE_TIMEOUTS: u32 = 3;
 const SLOWER_TIMES: u32 = 4;
 
 const UNCONFIRMED: &str = "the node is starting and has not reached the other members yet";
+
+const UPGRADING: &str = "the cluster is being upgraded from release 0.2, and elects no partition leaders until all members have started with this release: start or remove the other nodes";
 
 /// The state that is carried from one health assessment to the next.
 #[derive(Debug, Default)]
@@ -98,16 +100,9 @@ impl Cluster {
             }
             Some(_) => {}
         }
-        let copysets = self.copysets.borrow();
-        let copysets = copysets.values().map(|it| (it.id, it.group.status().voters));
-        for (group, voters) in copysets.chain([(GroupId::GLOBAL, voters)]) {
-            if is_majority(&voters, |node| view.unreachable.contains(&node)) {
-                view.without_quorum.insert(group);
-            }
-            if view.standby.contains(&me) && is_majority(&voters, |it| view.healthy.contains(&it)) {
-                view.must_not_lead.insert(group);
-            }
-        }
+        view.lacks_quorum = is_majority(&voters, |node| view.unreachable.contains(&node));
+        view.must_not_lead =
+            view.standby.contains(&me) && is_majority(&voters, |it| view.healthy.contains(&it));
         view
     }
 
@@ -285,7 +280,7 @@ impl Cluster {
         if self.is_obelisk() {
             // An obelisk node needs no quorum while its lease lasts.
             problems.extend(self.shard.id_lease_problem());
-        } else if !directory.view().without_quorum.is_empty() {
+        } else if !directory.view().has_quorum() {
             let names: Vec<_> =
                 directory.view().unreachable.iter().map(|it| self.name(*it)).collect();
             problems.push(format!(
@@ -318,6 +313,9 @@ impl Cluster {
             }
         }
         let directory = self.shard.directory();
+        if !directory.members().is_empty() && !directory.members().has_partition_groups() {
+            warnings.push(UPGRADING.to_owned());
+        }
         let knows_leaders = !directory.is_standby() && !self.is_obelisk();
         for entry in self.shard.catalog.borrow().iter().filter(|_| knows_leaders) {
             let is_leaderless =

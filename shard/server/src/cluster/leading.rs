@@ -1,11 +1,8 @@
 //! The epochs that this node leads, each on the core that owns the partition, and the leaders' reports to the
 //! coordinator.
 
-use std::cell::RefCell;
-use std::collections::BTreeMap;
 use std::pin::pin;
 use std::rc::Rc;
-use std::time::Duration;
 
 use futures_util::future::{Either, select};
 use pyralog_log::durability::Durability;
@@ -15,31 +12,22 @@ use pyralog_log::partition::History;
 use pyralog_log::partition_file::Partition;
 use pyralog_replication::epochs::Leadership;
 use pyralog_replication::failover::Health;
-use pyralog_replication::ids::{GroupId, PartitionKey};
+use pyralog_replication::ids::PartitionKey;
 use pyralog_replication::leader::{EpochState, LeaderHandle, Position};
 use pyralog_replication::multiraft::Proposal;
-use pyralog_runtime::channel::Event;
-use pyralog_runtime::{Class, Task, spawn, spawn_into, time};
+use pyralog_runtime::{Class, Task, spawn, spawn_into};
 use pyralog_wire::ReplicationMode;
-use pyralog_wire::message::{
-    EpochBegan, EpochReport, ReplicaDescription, ReplicaStatus, ReportEpochs,
-};
+use pyralog_wire::message::{EpochBegan, ReplicaDescription, ReplicaStatus};
 
-use super::Cluster;
 use super::checkpoints::{self, CheckpointReplicator};
 use super::directory::{LeadershipUpdates, ServingNode};
 use super::objects::key_of;
 use crate::metrics::ClusterSnapshot;
-use crate::ownership::CATALOG_SHARD;
 use crate::partitions::OwnedPartition;
 use crate::partitions::tiering;
 use crate::request::replicas;
 use crate::shard::Shard;
 use crate::shard::message::ShardRequest;
-
-/// The interval at which an epoch report is resent until the coordinator acts on it. Resending is needed because the
-/// coordinator may have changed in the meantime.
-const REPORT_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// An epoch that this core leads.
 #[derive(Debug)]
@@ -161,19 +149,6 @@ impl Shard {
             if is_led { Proposal::Established { epoch } } else { Proposal::GivenUp { epoch } };
         // The report is repeated until it has taken effect, even if the partition's group has not started yet.
         self.propose(key, report).ok();
-        if !self.has_partition_groups() {
-            let report = ShardRequest::Report { key, epoch, is_led };
-            drop(self.call_shard_reliably(CATALOG_SHARD, report));
-        }
-    }
-}
-
-impl Shard {
-    /// Queues a core's report that its epoch is established or has ended. Called on shard 0.
-    pub(crate) fn queue_epoch_report(&self, key: PartitionKey, epoch: Epoch, is_led: bool) {
-        if let Some(cluster) = self.cluster() {
-            cluster.reports.add(key, epoch, is_led);
-        }
     }
 
     /// Makes the partitions that this core leads retry their unresponsive replicas, because a node may have come back.
@@ -203,9 +178,7 @@ impl Shard {
         });
         progress.collect()
     }
-}
 
-impl Shard {
     /// Describes this node's replica of a partition, if this core owns it.
     pub(crate) fn describe_replica(&self, key: PartitionKey) -> Option<ReplicaDescription> {
         let owned = self.partitions.get(key.log, key.partition)?;
@@ -308,89 +281,5 @@ async fn watch(
             EpochState::Ended => return shard.report(key, epoch, false),
         }
         changed.await;
-    }
-}
-
-/// The epoch reports from this node's partition leaders that the Raft groups of copysets have not committed yet.
-#[derive(Debug, Default)]
-pub(super) struct PendingEpochReports {
-    waiting: RefCell<BTreeMap<PartitionKey, (Epoch, bool)>>,
-    added: Event,
-}
-
-impl PendingEpochReports {
-    /// Queues a leader's report that its epoch is established (`is_led`) or has ended.
-    pub(super) fn add(&self, key: PartitionKey, epoch: Epoch, is_led: bool) {
-        self.waiting.borrow_mut().insert(key, (epoch, is_led));
-        self.added.notify_all();
-    }
-}
-
-impl Cluster {
-    /// Sends the reports of this node's leaders to the coordinators, and repeats them until the Raft groups have acted
-    /// on them.
-    pub(super) async fn report(self: Rc<Self>) {
-        loop {
-            let added = self.reports.added.listen();
-            for (group, partitions) in self.open_reports() {
-                self.report_to(group, partitions).await;
-            }
-            let is_idle = self.reports.waiting.borrow().is_empty();
-            if is_idle {
-                added.await;
-            } else {
-                time::timeout(REPORT_RETRY_INTERVAL, added).await.ok(); // On timeout, send the reports again.
-            }
-        }
-    }
-
-    /// Returns the reports that the Raft groups have not acted on yet, and discards the others.
-    fn open_reports(&self) -> BTreeMap<GroupId, Vec<EpochReport>> {
-        let (mut open, directory) = (BTreeMap::<_, Vec<_>>::new(), self.shard.directory());
-        self.reports.waiting.borrow_mut().retain(|key, (epoch, is_led)| {
-            let group = directory.members().partition(*key).map(|place| place.group);
-            let current = directory.leadership(*key).filter(|current| current.epoch == *epoch);
-            let is_open = current.is_some_and(|it| !*is_led || it.quorums.len() > 1)
-                && !self.shard.has_partition_groups();
-            if let Some(group) = group.filter(|_| is_open) {
-                let PartitionKey { log, partition } = *key;
-                let report = EpochReport { log, partition, epoch: *epoch, is_led: *is_led };
-                open.entry(group).or_default().push(report);
-            }
-            is_open
-        });
-        open
-    }
-
-    async fn report_to(&self, group: GroupId, partitions: Vec<EpochReport>) {
-        let copyset = self.copysets.borrow().get(&group).cloned();
-        let Some(copyset) = copyset else { return };
-        match copyset.group.status().leader {
-            Some(leader) if leader == self.host.node => {
-                self.apply_epoch_reports(&copyset, &partitions);
-            }
-            Some(leader) => {
-                let (node, life) = (self.host.node.get(), self.shard.directory().incarnation);
-                let report = ReportEpochs { group: group.get(), node, life, partitions };
-                // A failed report is sent again later.
-                self.links.call(leader, report.into(), Vec::new()).await.ok();
-            }
-            None => {}
-        }
-    }
-
-    /// Records the leaders' reports about their epochs. Called on the coordinator.
-    pub(super) fn apply_epoch_reports(&self, copyset: &super::Copyset, partitions: &[EpochReport]) {
-        let mut failover = copyset.failover.borrow_mut();
-        for EpochReport { log, partition, epoch, is_led } in partitions {
-            let key = PartitionKey { log: *log, partition: *partition };
-            if *is_led {
-                failover.established(key, *epoch);
-            } else {
-                failover.given_up(key, *epoch);
-            }
-        }
-        drop(failover);
-        self.changed.notify_all();
     }
 }

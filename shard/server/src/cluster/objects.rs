@@ -4,16 +4,12 @@ use std::rc::Rc;
 
 use pyralog_log::partition_file::ObjectListProposal;
 use pyralog_log::tier::AgreedObjects;
-use pyralog_replication::epochs;
 use pyralog_replication::ids::PartitionKey;
 use pyralog_replication::multiraft::Proposal;
 use pyralog_wire::{ErrorCode, ErrorReply, Integrity, LogConfig};
 
-use super::Cluster;
-use crate::ownership::{self, CATALOG_SHARD};
 use crate::partitions::OwnedPartition;
 use crate::shard::Shard;
-use crate::shard::message::ShardRequest;
 
 /// Returns the key that identifies one of this core's partitions in its Raft group.
 pub(crate) fn key_of(owned: &OwnedPartition) -> PartitionKey {
@@ -32,48 +28,16 @@ pub(super) fn cannot_be_shared() -> ErrorReply {
     ErrorReply::new(ErrorCode::InvalidConfig, text)
 }
 
-impl Cluster {
-    /// Commits a change to a partition's object list in the Raft group of its copyset.
-    pub(crate) async fn commit_objects(&self, partition: PartitionKey, wanted: ObjectListProposal) {
-        let group = self.shard.directory().members().partition(partition).map(|place| place.group);
-        let copyset = group.and_then(|group| self.copysets.borrow().get(&group).cloned());
-        let Some(copyset) = copyset else { return };
-        let ObjectListProposal { epoch, low, objects } = wanted;
-        let command = epochs::Command::SetObjects { partition, epoch, low, objects };
-        if let Err(error) = copyset.group.submit(command.encode()).await {
-            tracing::warn!(%partition, %error, "cannot commit the list of a partition's objects in the object store; will retry");
-        }
-    }
-}
-
 impl Shard {
     /// Proposes a change to a partition's object list, after the partition's leader on this core has uploaded or dropped
     /// objects. The proposal may be lost, so the caller repeats it until the list has changed.
-    pub(crate) async fn propose_objects(&self, key: PartitionKey, wanted: ObjectListProposal) {
-        if self.has_partition_groups() {
-            let ObjectListProposal { epoch, low, objects } = wanted;
-            self.propose(key, Proposal::SetObjects { epoch, low, objects }).ok();
-        } else {
-            drop(self.call_shard(CATALOG_SHARD, ShardRequest::AgreeOnObjects(key, wanted)).await);
-        }
-    }
-
-    /// Sends a partition's committed objects to the core that owns the partition. Called on shard 0.
-    pub(super) fn send_objects_to_owner(
-        self: &Rc<Self>,
-        partition: PartitionKey,
-        agreed: &AgreedObjects,
-    ) {
-        let owner = ownership::owner(partition.log, partition.partition, self.shards);
-        if owner == self.index {
-            self.apply_committed_objects(partition, Rc::new(agreed.clone()));
-        } else {
-            drop(self.call_shard_reliably(owner, ShardRequest::Objects(partition, agreed.clone())));
-        }
+    pub(crate) fn propose_objects(&self, key: PartitionKey, wanted: ObjectListProposal) {
+        let ObjectListProposal { epoch, low, objects } = wanted;
+        self.propose(key, Proposal::SetObjects { epoch, low, objects }).ok();
     }
 
     /// Applies the committed list of objects for one of this core's partitions.
-    pub(crate) fn apply_committed_objects(&self, key: PartitionKey, agreed: Rc<AgreedObjects>) {
+    pub(super) fn apply_committed_objects(&self, key: PartitionKey, agreed: Rc<AgreedObjects>) {
         let has_objects = !agreed.objects.is_empty();
         let before = self.directory().set_objects(key, agreed);
         let Some(owned) = self.partitions.get(key.log, key.partition) else { return };

@@ -113,7 +113,8 @@ impl Shard {
         }
     }
 
-    /// Returns whether the Raft groups of the partitions choose their leaders, as opposed to those of the copysets.
+    /// Returns whether this node takes part in the Raft groups of partitions. It does not before it has received the state of
+    /// its cluster, and [imported](super::copysets) the state of its copysets.
     pub(crate) fn has_partition_groups(&self) -> bool {
         self.directory.as_ref().is_some_and(|it| it.members().is_in_partition_groups(it.local_node))
     }

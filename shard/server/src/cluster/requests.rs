@@ -13,9 +13,9 @@ use pyralog_replication::multiraft::Proposal;
 use pyralog_runtime::time;
 use pyralog_wire::message::{
     ChangeMember, ClusterDescription, ClusterGroup, ClusterJoined, ClusterMember, ClusterNode,
-    ConsensusAnswered, DescribePartition, EpochsReported, JoinCluster, ListReplicas, LogReplicas,
-    MemberChange, MemberHealth, MemberState as WireState, MoveLeader, PartitionDescription,
-    PartitionReplicas, ReplicaStatus, SetReplicas, ShardAddress, TokenRenewed,
+    ConsensusAnswered, DescribePartition, JoinCluster, ListReplicas, LogReplicas, MemberChange,
+    MemberHealth, MemberState as WireState, MoveLeader, PartitionDescription, PartitionReplicas,
+    ReplicaStatus, SetReplicas, ShardAddress, TokenRenewed,
 };
 use pyralog_wire::{ErrorCode, ErrorReply, LogStorage, Request, Response};
 
@@ -50,12 +50,6 @@ pub(crate) async fn answer(
             let receiving = Box::pin(cluster.receive(GroupId::new(consensus.group), payload));
             let received = time::timeout(CALL_WAIT, receiving).await;
             return received.unwrap_or_else(|_elapsed| Err(ErrorCode::DeadlineExceeded.into()));
-        }
-        Request::ReportEpochs(report) => {
-            let copyset = cluster.copysets.borrow().get(&GroupId::new(report.group)).cloned();
-            let copyset = copyset.ok_or(ErrorCode::NotOwner)?;
-            cluster.apply_epoch_reports(&copyset, &report.partitions);
-            Ok(Response::ReportEpochs(EpochsReported {}))
         }
         Request::DescribeCluster(_) => Ok(Response::DescribeCluster(cluster.describe())),
         Request::DescribeEndpoints(request) => {
@@ -134,19 +128,12 @@ impl Cluster {
             nodes: members.all_by_slot().iter().map(|(node, _)| node.get()).collect(),
             partitions: 0,
         };
-        let copysets = members.copysets().map(|(group, nodes)| {
-            // A copyset without a Raft group of its own is managed by the global group.
-            let leader = match self.copysets.borrow().get(&group) {
-                _ if members.has_partition_groups() => self.leader(),
-                copyset => copyset.and_then(|it| it.group.status().leader),
-            };
-            ClusterGroup {
-                group: group.get(),
-                leader: leader.map(NodeId::get),
-                nodes: nodes.iter().map(|node| node.get()).collect(),
-                partitions: u32::try_from(members.desired_replication(group).len())
-                    .unwrap_or(u32::MAX),
-            }
+        // A copyset has no Raft group of its own, and is managed by the global group.
+        let copysets = members.copysets().map(|(group, nodes)| ClusterGroup {
+            group: group.get(),
+            leader: self.leader().map(NodeId::get),
+            nodes: nodes.iter().map(|node| node.get()).collect(),
+            partitions: u32::try_from(members.desired_replication(group).len()).unwrap_or(u32::MAX),
         });
         ClusterDescription {
             cluster: self.shard.identity.cluster_id,
@@ -320,7 +307,7 @@ impl Cluster {
     ) -> Result<LogReplicas, ErrorReply> {
         let key = self.partition_key(&moving.name, moving.partition)?;
         let to = moving.to.map(NodeId::new);
-        let group = {
+        {
             let members = self.shard.directory().members();
             let place = members.partition(key).ok_or_else(|| {
                 let text =
@@ -334,22 +321,17 @@ impl Cluster {
             if !members.copyset(place.group).is_some_and(|it| it.contains(&self.host.node)) {
                 return Err(ErrorCode::NotOwner.into());
             }
-            place.group
-        };
+        }
         let current = self.shard.directory().leadership(key).map(|it| (it.leader, it.epoch));
         if to.is_some() && to == current.map(|(leader, _)| leader) {
             return self.replicas(&moving.name, is_from_node).await;
         }
         let before = current.map(|(_, epoch)| epoch);
-        if self.shard.has_partition_groups() {
-            let owner = ownership::owner(key.log, key.partition, self.shard.shards);
-            let proposal = ShardRequest::Propose(key, Proposal::MoveLeader { to });
-            match self.shard.call_shard(owner, proposal).await {
-                Some(ShardResponse::Proposed(proposed)) => proposed?,
-                _ => return Err(no_coordinator()),
-            }
-        } else {
-            self.move_leader_in_copyset(group, key, &moving, is_from_node).await?;
+        let owner = ownership::owner(key.log, key.partition, self.shard.shards);
+        let proposal = ShardRequest::Propose(key, Proposal::MoveLeader { to });
+        match self.shard.call_shard(owner, proposal).await {
+            Some(ShardResponse::Proposed(proposed)) => proposed?,
+            _ => return Err(no_coordinator()),
         }
         let directory = self.shard.directory();
         self.until(|| directory.leadership(key).map(|it| it.epoch) != before).await;

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use pyralog_replication::failover::Health;
-use pyralog_replication::ids::{GroupId, NodeId, PartitionKey};
+use pyralog_replication::ids::{NodeId, PartitionKey};
 use pyralog_replication::members::Members;
 
 /// The health of the members, as far as this node knows.
@@ -24,20 +24,20 @@ pub(crate) struct HealthView {
     pub(super) standby: BTreeSet<NodeId>,
     /// The relay for each member to which there is no direct link.
     pub(super) relays: BTreeMap<NodeId, NodeId>,
-    /// Raft groups in which this node cannot reach a majority of voters. These groups may have committed changes
+    /// Whether this node cannot reach a majority of the global Raft group's voters. The group may have committed changes
     /// without this node.
-    pub(super) without_quorum: BTreeSet<GroupId>,
-    /// Raft groups that this node must not lead, because this node is on standby and a majority of the group's voters
-    /// is healthy.
-    pub(super) must_not_lead: BTreeSet<GroupId>,
+    pub(super) lacks_quorum: bool,
+    /// Whether this node must not lead the global Raft group, because it is on standby and a majority of the voters is
+    /// healthy.
+    pub(super) must_not_lead: bool,
     /// The member that routes the requests of this node's clients while this node is on standby.
     pub(crate) proxy: Option<NodeId>,
 }
 
 impl HealthView {
     /// Returns whether this node can reach a majority of the global Raft group's voters.
-    pub(crate) fn has_quorum(&self) -> bool {
-        !self.without_quorum.contains(&GroupId::GLOBAL)
+    pub(crate) const fn has_quorum(&self) -> bool {
+        !self.lacks_quorum
     }
 
     /// Returns whether a node has handed over the leadership of a partition. That is the case if the node is on standby

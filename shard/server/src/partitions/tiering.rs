@@ -75,7 +75,7 @@ async fn propose_objects(shard: &Shard, owned: &OwnedPartition) -> bool {
     let Ok(partition) = owned.partition() else { return false };
     let Some(wanted) = partition.objects_to_agree() else { return false };
     let (deadline, key) = (time::now() + AGREEMENT_TIMEOUT, cluster::key_of(owned));
-    shard.propose_objects(key, wanted.clone()).await;
+    shard.propose_objects(key, wanted.clone());
     loop {
         let stepped = partition.stepped();
         if partition.objects_to_agree().as_ref() != Some(&wanted) {

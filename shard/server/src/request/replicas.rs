@@ -54,8 +54,8 @@ pub(crate) async fn seal(
     let sealing = stream::iter(partitions).map(|wanted| async move {
         shard.require_confirmed()?;
         // Only a replica that has sealed can be chosen, and this node would not learn that it is the leader.
-        if shard.directory().members().has_partition_groups() && !shard.has_partition_groups() {
-            return Err(busy("the node is switching to the Raft groups of partitions"));
+        if !shard.has_partition_groups() {
+            return Err(busy("the node has not started the Raft groups of its partitions yet"));
         }
         let owned = shard.partitions.get(wanted.log, wanted.partition);
         let owned = owned.ok_or_else(|| busy("the replica is being opened"))?;

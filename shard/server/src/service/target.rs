@@ -90,7 +90,6 @@ impl<'r> RequestTarget<'r> {
             | Request::ChangeAccount(_) => Self::Catalog,
             Request::RaftBatch(batch) => Self::Core(batch.core.into()),
             Request::Consensus(_)
-            | Request::ReportEpochs(_)
             | Request::DescribeCluster(_)
             | Request::DescribeHealth(_)
             | Request::DescribeEndpoints(_)

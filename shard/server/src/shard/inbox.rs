@@ -100,12 +100,6 @@ pub(crate) async fn handle_shard_request(
             return ShardResponse::Imported(shard.import_groups(states).await);
         }
         ShardRequest::RaftLogFailed => shard.cluster().iter().for_each(|it| it.note_log_failure()),
-        ShardRequest::Objects(key, agreed) => shard.apply_committed_objects(key, Rc::new(agreed)),
-        ShardRequest::AgreeOnObjects(key, wanted) => {
-            if let Some(cluster) = shard.cluster() {
-                cluster.commit_objects(key, wanted).await;
-            }
-        }
         ShardRequest::MembersChanged(nodes) => {
             shard.links.iter().for_each(|links| links.set_members(nodes.clone()));
             shard.call_replicas_again();
@@ -115,7 +109,6 @@ pub(crate) async fn handle_shard_request(
         ShardRequest::Seal(partitions) => {
             return ShardResponse::Sealed(request::replicas::seal(shard, partitions).await);
         }
-        ShardRequest::Report { key, epoch, is_led } => shard.queue_epoch_report(key, epoch, is_led),
         ShardRequest::Issuer(node) => shard.set_issuer(node).await,
         ShardRequest::GetLease { known } => {
             return ShardResponse::Lease(match shard.cluster() {

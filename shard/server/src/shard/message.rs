@@ -121,10 +121,6 @@ pub(crate) enum ShardRequest {
     ImportGroups(Vec<ImportedPartition>),
     /// Reports to shard 0 that the sender cannot write its Raft log.
     RaftLogFailed,
-    /// Announces the objects in the object store that a partition's replicas have agreed on.
-    Objects(PartitionKey, AgreedObjects),
-    /// Asks shard 0 to propose objects to the replicas of a partition that the sender leads.
-    AgreeOnObjects(PartitionKey, ObjectListProposal),
     /// Announces the current health of the cluster.
     Health(HealthView),
     /// Announces the cluster's members and their inter-node addresses.
@@ -133,15 +129,6 @@ pub(crate) enum ShardRequest {
     Endpoints(Endpoints),
     /// Tells the core's replicas to seal epochs.
     Seal(Vec<PartitionEpoch>),
-    /// Reports to shard 0 that an epoch led by the sender is established, or has ended.
-    Report {
-        /// The partition.
-        key: PartitionKey,
-        /// The epoch.
-        epoch: Epoch,
-        /// Whether the epoch is established.
-        is_led: bool,
-    },
     /// Announces which node, if any, now issues counter numbers.
     Issuer(Option<NodeId>),
     /// Asks shard 0 whether this node issues counter numbers.

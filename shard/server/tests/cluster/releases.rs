@@ -1,11 +1,11 @@
-//! Tests clusters whose nodes run adjacent releases. The other nodes must reject any request that one node cannot
-//! support.
+//! Tests clusters whose nodes run adjacent releases, and the import of an earlier release's state.
 
-use pyralog_client::{LogConfig, Quorums, ReplicationMode};
+use pyralog_client::{ClientError, LogConfig, Offset, ProducerConfig};
 use pyralog_log::batch::{BuilderConfig, Record, RowsBuilder};
 use pyralog_log::ids::PartitionId;
 use pyralog_replication::members::NodeLimits;
 use pyralog_shard::Server;
+use pyralog_shard::data_dir::offline::recover::{RecoveryMode, recover};
 use pyralog_wire::ErrorCode;
 use pyralog_wire::message::{Acks, Append};
 
@@ -56,23 +56,28 @@ fn nodes_heed_the_limits_of_an_older_one_until_it_is_upgraded() {
 }
 
 #[test]
-fn read_quorums_and_chains_wait_until_the_last_node_is_upgraded() {
+fn the_epochs_in_the_group_of_a_copyset_are_imported() {
     let folder = tempfile::tempdir().unwrap();
-    let mut servers = three_with(folder.path(), |node, config| {
-        if node == 0 {
-            config.cluster.feature_level = Quorums::FEATURE_LEVEL - 1;
-        }
-    });
-    let client = client(&servers[1]);
-    client.create_log("a", LogConfig::default()).unwrap();
-    let settings = [(Quorums::PROPERTY, "3/2/1"), (ReplicationMode::PROPERTY, "chain")];
-    for (name, value) in settings {
-        let refused = client.set_log_property("a", name, Some(value)).unwrap_err();
-        assert_eq!(refused.code(), Some(ErrorCode::InvalidConfig), "{refused}");
+    let data = folder.path().join("0");
+    let standalone = start(&data);
+    client(&standalone).create_log("a", LogConfig::default()).unwrap();
+    produce(&standalone).unwrap();
+    standalone.shutdown().unwrap();
+    let servers = three_with(folder.path(), |_, config| config.cluster.feature_level = 5);
+    client(&servers[0]).set_replicas("a", 3, 0).unwrap();
+    for server in servers {
+        server.shutdown().unwrap();
     }
-    servers.remove(0).shutdown().unwrap();
-    servers.push(start(&folder.path().join("0")));
-    for (name, value) in settings {
-        until(|| client.set_log_property("a", name, Some(value)).ok());
-    }
+    // At this feature level, a recovery stores a much later epoch in the group of the copyset.
+    recover(&data, RecoveryMode::Force).unwrap().unwrap();
+
+    let server = start(&data);
+    assert_eq!(until(|| produce(&server).ok()).get(), 1);
+    let epoch = client(&server).list_replicas("a").unwrap().partitions[0].epoch;
+    assert!(epoch.get() > 1 << 16, "{epoch}");
+}
+
+fn produce(server: &Server) -> Result<Offset, ClientError> {
+    let mut producer = client(server).producer("a", ProducerConfig::default())?;
+    Ok(producer.send(pyralog_client::Record::new(b"record"))?.wait()?.offset)
 }

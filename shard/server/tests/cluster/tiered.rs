@@ -90,27 +90,6 @@ fn replicas_share_the_objects_of_a_log_from_before_there_was_a_cluster() {
     assert_has_records(&client, 20_000);
 }
 
-#[test]
-fn the_groups_of_partitions_take_over_the_objects_of_an_earlier_release() {
-    let folder = tempfile::tempdir().unwrap();
-    std::fs::create_dir(folder.path().join("store")).unwrap();
-    let mut servers = three_with(folder.path(), |_, config| config.cluster.feature_level = 5);
-    let retention = Retention { local_bytes: 1, ..Retention::default() };
-    let config =
-        LogConfig { segment_bytes: 1 << 20, is_tiered: true, retention, ..LogConfig::default() };
-    client(&servers[0]).create_log("a", config).unwrap();
-    write(&client(&servers[0]), 0..5000);
-    let segments = uploaded(&client(&servers[0]), 0);
-    for node in 0..3 {
-        servers.remove(0).shutdown().unwrap();
-        servers.push(start(&folder.path().join(node.to_string())));
-    }
-    write(&client(&servers[2]), 5000..10_000);
-    uploaded(&client(&servers[2]), segments);
-    servers.remove(0).shutdown().unwrap();
-    assert_has_records(&client(&servers[1]), 10_000);
-}
-
 fn assert_has_records(client: &Client, count: u32) {
     let (from, stop) = (StartFrom::Earliest, Stop::AtEnd);
     let mut consumer =

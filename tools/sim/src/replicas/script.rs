@@ -95,7 +95,7 @@ impl Cluster {
 
     fn changes(&self, command: &Command) -> bool {
         let changed = self.epochs.borrow_mut().apply(&command.encode());
-        !changed.expect("a command that this release encoded is valid").leaders.is_empty()
+        changed.expect("a command that this release encoded is valid")
     }
 
     /// Returns a random quorum set, usually of three replicas with a write quorum of two.

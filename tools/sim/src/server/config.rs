@@ -17,8 +17,8 @@ use super::{DATA, PORT, Server};
 const LOOPBACK: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 /// The shared port for connections between the nodes of a cluster.
 const NODES_PORT: u16 = 7500;
-/// The last feature level with one Raft group per copyset.
-const COPYSET_GROUPS_LEVEL: u32 = 7;
+/// The feature level of the previous release, from which a rolling upgrade starts.
+const PREVIOUS_RELEASE_LEVEL: u32 = 9;
 /// The maximum bytes of records that a memory-only server may hold.
 const MAX_MEMORY: u64 = 256 << 20;
 
@@ -56,7 +56,7 @@ impl Server {
                 beat: self.failure_timeout / 10,
                 silence: self.failure_timeout,
                 feature_level: if self.is_old_release {
-                    COPYSET_GROUPS_LEVEL
+                    PREVIOUS_RELEASE_LEVEL
                 } else {
                     FEATURE_LEVEL
                 },

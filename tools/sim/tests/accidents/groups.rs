@@ -61,21 +61,24 @@ fn a_partition_fails_over_while_the_cluster_has_no_majority() {
 }
 
 #[test]
-fn an_upgrade_under_load_survives_a_power_failure_at_any_step_of_the_switch() {
+fn an_upgrade_from_copyset_groups_survives_a_power_failure_at_any_step_of_the_import() {
     for seed in seeds() {
         let mut rng = Rng::with_seed(seed);
-        let mut loaded = Loaded::on(Cluster::start_at_level(seed, 3, RELEASED_LEVEL), seed, 5);
+        let cluster = Cluster::start_at_level(seed, 3, RELEASED_LEVEL);
+        // The response waits for a partition leader, which is not elected before the upgrade.
+        cluster.spawn_client(0, async |client| drop(client.create_log("a", crate::log(1)).await));
+        cluster.wait(2);
+        let mut loaded = Loaded::on(cluster, seed, 5);
+        loaded.kill(0..5);
         loaded.cluster.level = FEATURE_LEVEL;
-        for at in 0..5 {
-            loaded.assert_progress();
-            loaded.cluster.crash(at, Crash::Process);
-            loaded.cluster.boot(at);
-        }
+        (0..4).for_each(|at| loaded.cluster.boot(at));
+        loaded.cluster.wait(5);
+        assert_eq!(loaded.cluster.partitions(0, "a")[0].leader, None);
+        loaded.cluster.boot(4);
         let victim = usize::try_from(rng.below(5)).unwrap();
         loaded.lose_power_soon(victim, 60, &mut rng);
-        loaded.assert_progress();
         loaded.cluster.boot(victim);
-        loaded.cluster.wait(3);
+        loaded.cluster.wait(5);
         loaded.assert_independent();
         loaded.check();
     }

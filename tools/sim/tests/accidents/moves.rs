@@ -31,12 +31,13 @@ pub(crate) struct Loaded {
 impl Loaded {
     /// Places the log on the first `replicas` nodes, and then adds nodes until there are `nodes`.
     pub(crate) fn start(seed: u64, replicas: usize, nodes: usize) -> Self {
-        Self::on(Cluster::start(seed, replicas), seed, nodes)
+        let cluster = Cluster::start(seed, replicas);
+        create_on_all_nodes(&cluster);
+        Self::on(cluster, seed, nodes)
     }
 
-    /// Places the log on a cluster, and then adds nodes until there are `nodes`.
+    /// Adds nodes to a cluster that has the log until there are `nodes`, and starts the producer.
     pub(crate) fn on(mut cluster: Cluster, seed: u64, nodes: usize) -> Self {
-        create_on_all_nodes(&cluster);
         cluster.grow_to(nodes);
         let loaded = Self { cluster, acknowledged: Rc::default(), stops: Rc::default() };
         let (acknowledged, stops) = (Rc::clone(&loaded.acknowledged), Rc::clone(&loaded.stops));

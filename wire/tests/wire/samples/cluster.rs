@@ -58,7 +58,6 @@ pub(super) fn requests() -> Vec<(&'static str, Request, u32)> {
     let (log, partition, epoch, name) = (LOG, PARTITION, EPOCH, orders);
     let committed = offset(1500);
     let partitions = vec![PartitionEpoch { log, partition, epoch }];
-    let report = EpochReport { log, partition, epoch, is_led: true };
     let (low, end, stored) = (offset(10), offset(2000), offset(900));
     let replicate = Replicate { log, partition, epoch, committed, level: Durability::Synced };
     let forward = ForwardRecords { replicate, to: NODE, from: committed, until: end };
@@ -81,11 +80,6 @@ pub(super) fn requests() -> Vec<(&'static str, Request, u32)> {
         ),
         ("replicate", replicate.into(), 192),
         ("commit-records", CommitRecords { log, partition, epoch, committed, low }.into(), 0),
-        (
-            "report-epochs",
-            ReportEpochs { group: 2, node: NODE, life: LIFE, partitions: vec![report] }.into(),
-            0,
-        ),
         ("raft-batch", RaftBatch { core: 3 }.into(), 64),
         ("hand-over-key", HandOverKey {}.into(), 0),
         (
@@ -157,7 +151,6 @@ pub(super) fn responses() -> Vec<(&'static str, Response, u32)> {
         ("replicated", Response::Replicate(position), 0),
         ("records-forwarded", Response::ForwardRecords(position), 0),
         ("records-committed", Response::CommitRecords(RecordsCommitted {}), 0),
-        ("epochs-reported", Response::ReportEpochs(EpochsReported {}), 0),
         ("raft-batch-received", Response::RaftBatch(ConsensusAnswered {}), 0),
         ("key-handed-over", Response::HandOverKey(KeyHandedOver { file: vec![5; 80] }), 0),
         (
