@@ -26,8 +26,6 @@ use crate::raft::{CoreRng, Malformed};
 
 use packet::{Identity, LoadReport, Packet, SwimCodec};
 
-/// The first feature level with gossip.
-pub const LEVEL: u32 = 8;
 /// The number of ticks between two probes. A member has one tick to respond before others are asked to probe it.
 pub const TICKS_PER_PERIOD: u32 = 2;
 /// The number of periods that a suspect has to refute the suspicion. News reaches 32 members in about that time.

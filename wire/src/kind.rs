@@ -149,8 +149,7 @@ kinds! {
     Scrub = 84,
     /// Between nodes: delivers a Raft message.
     Consensus = 96,
-    /// Between nodes: reports that the sender is alive.
-    Beat = 97,
+    // 97 is retired, and must not be reused.
     /// Between nodes: makes replicas reject further records from earlier leaders.
     SealPartitions = 98,
     /// Between nodes: makes a replica follow the sender as its leader.

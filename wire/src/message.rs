@@ -35,9 +35,9 @@ pub use accounts::{
     LoginStep, Mechanism, Quota, WhoAmI,
 };
 pub use cluster::{
-    Beat, ChangeMember, ClusterDescription, ClusterGroup, ClusterJoined, ClusterMember,
-    ClusterNode, CommitRecords, Consensus, ConsensusAnswered, DescribeCluster, DescribePartition,
-    EpochBegan, FollowLeader, ForwardRecords, JoinCluster, ListReplicas, LogReplicas, MemberChange,
+    ChangeMember, ClusterDescription, ClusterGroup, ClusterJoined, ClusterMember, ClusterNode,
+    CommitRecords, Consensus, ConsensusAnswered, DescribeCluster, DescribePartition, EpochBegan,
+    FollowLeader, ForwardRecords, JoinCluster, ListReplicas, LogReplicas, MemberChange,
     MemberHealth, MemberState, MoveLeader, NodeAbilities, PartitionDescription, PartitionEpoch,
     PartitionReplicas, PartitionsSealed, ProbeReplica, RaftBatch, ReadReplica, RecordsCommitted,
     RenewToken, ReplicaDescription, ReplicaPart, ReplicaPosition, ReplicaProbed, ReplicaRead,
@@ -249,7 +249,6 @@ messages! {
     ReadTree => ReadTree, TreeRead;
     Scrub => Scrub, Scrubbed;
     Consensus => Consensus, ConsensusAnswered;
-    Beat => Beat, Beat;
     SealPartitions => SealPartitions, PartitionsSealed;
     FollowLeader => FollowLeader, ReplicaPosition;
     Replicate => Replicate, ReplicaPosition;

@@ -23,9 +23,6 @@ impl Quorums {
     /// The name of the property that stores a read quorum. Its value has the form `N/W/R`.
     pub const PROPERTY: &str = "pyralog.quorums";
 
-    /// The first feature level of a node that supports read quorums, the read levels `quorum` and `bounded`, and replication modes.
-    pub const FEATURE_LEVEL: u32 = 8;
-
     /// Returns quorums with the default R, which is the smallest for which quorum reads are always current. Those R
     /// replicas intersect every write quorum, and every set of replicas that can seal an epoch.
     #[must_use]

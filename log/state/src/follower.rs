@@ -1,10 +1,9 @@
 //! Optimistic concurrency control for state that any node may change. A writer reads the log to its end, decides on a
 //! change, and appends the change unless the log has grown in the meantime.
 //!
-//! A conditional append is not always available: in-memory logs and leaders older than version 0.3 do not support it,
-//! and older nodes do not send it. As a fallback, all writers can share one producer session. Each writer uses the
-//! sequence number after the last one that it has read. The log accepts each number only once, so only one of several
-//! concurrent writers succeeds.
+//! A conditional append is not always available: only synced logs support it. As a fallback, all writers can share one
+//! producer session. Each writer uses the sequence number after the last one that it has read. The log accepts each
+//! number only once, so only one of several concurrent writers succeeds.
 
 use pyralog_formats::batch::Session;
 use pyralog_formats::ids::{LogId, Offset, SessionId};
@@ -101,9 +100,7 @@ impl WritePosition {
                 Err(error) => error,
             };
             match (error.code(), session) {
-                (Some(ErrorCode::UnknownKind | ErrorCode::DurabilityUnavailable), _)
-                    if expected_end.is_some() =>
-                {
+                (Some(ErrorCode::DurabilityUnavailable), _) if expected_end.is_some() => {
                     expected_end = None;
                 }
                 // The log has evicted the session, because thousands of other producers have written since.

@@ -16,21 +16,10 @@ use super::{Health, LinkError, Links, Peer};
 pub(super) async fn watch(links: Links, peer: Rc<Peer>) {
     let (beat, silence) = (links.0.heartbeat_interval, links.0.failure_timeout);
     let mut deadline = time::now() + silence;
-    // If the node is known to run a release without `DescribeHealth`, this holds the node's incarnation.
-    let mut older_life = None;
     peer.last_heartbeat.set(time::now());
     while peer.is_member.get() {
         let link_ended = peer.link_ended.listen();
-        let is_older = older_life.is_some_and(|life| peer.health.get() == Health::Alive { life });
-        let call = async {
-            if !is_older {
-                match links.call(peer.node, DescribeHealth {}.into(), Vec::new()).await {
-                    Err(LinkError::Refused(error)) if error.is(ErrorCode::UnknownKind) => {}
-                    outcome => return outcome,
-                }
-            }
-            links.call(peer.node, links.beat().into(), Vec::new()).await
-        };
+        let call = links.call(peer.node, DescribeHealth {}.into(), Vec::new());
         let outcome = time::timeout_at(deadline, Box::pin(call)).await;
         if let Ok(Err(LinkError::Refused(error))) = &outcome
             && error.is(ErrorCode::NodesOnly)
@@ -39,18 +28,10 @@ pub(super) async fn watch(links: Links, peer: Rc<Peer>) {
         }
         match outcome {
             Ok(Ok(reply)) => {
-                match reply.response {
-                    Response::DescribeHealth(report) => {
-                        let life = report.life;
-                        peer.report.replace(Some(Rc::new(report)));
-                        links.set_health(&peer, Health::Alive { life });
-                    }
-                    Response::Beat(theirs) => {
-                        older_life = older_life.filter(|_| is_older).or(Some(theirs.life));
-                        peer.report.take();
-                        links.set_health(&peer, Health::Alive { life: theirs.life });
-                    }
-                    _ => {}
+                if let Response::DescribeHealth(report) = reply.response {
+                    let life = report.life;
+                    peer.report.replace(Some(Rc::new(report)));
+                    links.set_health(&peer, Health::Alive { life });
                 }
                 peer.last_heartbeat.set(time::now());
                 deadline = time::now() + silence;

@@ -39,7 +39,7 @@ use pyralog_runtime::channel::{Event, FairLock, Listener};
 use pyralog_runtime::net::{NodeIdentity, PeerKey};
 use pyralog_runtime::spawn;
 use pyralog_runtime::time::{self, Monotonic};
-use pyralog_wire::message::{Beat, ClusterHealth, Ping};
+use pyralog_wire::message::{ClusterHealth, Ping};
 use pyralog_wire::{ErrorReply, Kind, Request, Response};
 
 use self::dial::DialError;
@@ -185,7 +185,7 @@ struct Peer {
     link_ended: Event,
     health: Cell<Health>,
     /// The time of the node's last heartbeat response. Set only on shard 0. `report` holds the health report from that
-    /// response. A node on an older release sends no report.
+    /// response.
     last_heartbeat: Cell<Monotonic>,
     report: RefCell<Option<Rc<ClusterHealth>>>,
     /// The member that relays the links to this node, if the direct path is broken.
@@ -220,12 +220,6 @@ impl Links {
             not_recognized,
             unknown_peer,
         }))
-    }
-
-    /// Returns this node's heartbeat.
-    #[must_use]
-    pub fn beat(&self) -> Beat {
-        Beat { node: self.0.local.node.get(), life: self.0.local.member.incarnation }
     }
 
     /// Returns the inter-node port to use if the configured port is 0. A result of 0 means any free port.

@@ -8,9 +8,6 @@
 use super::{Member, MemberState, Members, NodeInfo};
 use crate::ids::NodeId;
 
-/// The first feature level with obelisk nodes.
-const LEVEL: u32 = 8;
-
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Obelisk {
     pub(super) member: Member,
@@ -19,12 +16,6 @@ pub(super) struct Obelisk {
 }
 
 impl Members {
-    /// Returns whether all members run a release that supports obelisk nodes.
-    #[must_use]
-    pub const fn supports_obelisks(&self) -> bool {
-        self.level >= LEVEL
-    }
-
     /// Returns whether a node is an obelisk node of the cluster.
     #[must_use]
     pub fn is_obelisk(&self, node: NodeId) -> bool {

@@ -31,7 +31,6 @@ mod spaces;
 mod stored;
 
 pub use pyralog_auth::Accounts;
-pub use stored::is_new_name;
 pub use stored::{MalformedCommand, decode, encode};
 
 /// A change to the catalog.

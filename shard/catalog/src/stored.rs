@@ -200,8 +200,7 @@ pub fn encode(command: &Command) -> Result<Vec<u8>, MalformedCommand> {
 }
 
 /// Returns whether releases that predate format version 5 reject a log with this name.
-#[must_use]
-pub fn is_new_name(name: &str) -> bool {
+fn is_new_name(name: &str) -> bool {
     name.starts_with('_') && !matches!(name, POSITIONS_LOG | VIEWS_LOG)
 }
 

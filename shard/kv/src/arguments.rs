@@ -5,7 +5,7 @@ use std::ops::{Deref, Range};
 
 use pyralog_wire::{ErrorCode, ErrorReply, Retry, resp};
 
-use crate::limits::{KEY_BYTES_MAX, PAGED_VALUE_BYTES_MAX, PATTERN_BYTES_MAX, VALUE_BYTES_MAX};
+use crate::limits::{KEY_BYTES_MAX, PAGED_VALUE_BYTES_MAX, PATTERN_BYTES_MAX};
 use crate::table::WrongType;
 
 /// The words of a command: its name, followed by its arguments.
@@ -251,9 +251,13 @@ pub fn check_names<'s, 'w: 's>(
 /// Rejects a value of `len` bytes if it is too long.
 ///
 /// # Errors
-/// Fails if `len` exceeds [`PAGED_VALUE_BYTES_MAX`], or [`VALUE_BYTES_MAX`] while a node still runs release 0.2.
-pub fn check_value(len: usize, is_upgraded: bool) -> Result<(), CommandError> {
-    let most = if is_upgraded { PAGED_VALUE_BYTES_MAX } else { VALUE_BYTES_MAX };
+/// Fails if `len` exceeds [`PAGED_VALUE_BYTES_MAX`].
+pub fn check_value(len: usize) -> Result<(), CommandError> {
+    check_length(len, PAGED_VALUE_BYTES_MAX)
+}
+
+/// Rejects a value of `len` bytes if it is longer than `most`.
+pub(crate) fn check_length(len: usize, most: usize) -> Result<(), CommandError> {
     if len > most {
         return exceed(format_args!(
             "string exceeds maximum allowed size ({most} bytes): store it in parts"
@@ -261,10 +265,6 @@ pub fn check_value(len: usize, is_upgraded: bool) -> Result<(), CommandError> {
     }
     Ok(())
 }
-
-/// The error for a feature that a node of release 0.2 does not support.
-pub const NOT_UPGRADED: CommandError =
-    CommandError::limit("ERR this command is available once all nodes have been upgraded");
 
 /// Returns whether `text` matches a glob pattern with `*`, `?`, `[a-z]`, `[^a]` and `\`. Matching backtracks only to
 /// the most recent `*`.

@@ -17,10 +17,13 @@ use pyralog_formats::ids::LogId;
 use pyralog_wire::resp::write_command;
 
 use crate::arguments::{
-    Args, CommandError, SYNTAX, check_names, check_value, integer, lower, matches, pattern,
+    Args, CommandError, SYNTAX, check_length, check_names, check_value, integer, lower, matches,
+    pattern,
 };
 use crate::commands::{Command, CommandResult, CommandRouting, Keys, reads, writes};
-use crate::limits::{COMMAND_BYTES_MAX, TRANSACTION_BYTES_MAX};
+use crate::limits::{
+    COMMAND_BYTES_MAX, PAGED_VALUE_BYTES_MAX, TRANSACTION_BYTES_MAX, VALUE_BYTES_MAX,
+};
 use crate::owner::{CommandContext, Ticket};
 use mailboxes::Mailboxes;
 use tracking::Tracking;
@@ -215,8 +218,8 @@ pub fn check(kind: usize, names: Args<'_>) -> CommandResult {
 fn publish(call: &mut CommandContext<'_>, words: Args<'_>, is_spread: bool) -> CommandResult {
     check_names([&words[1]])?;
     // Another partition forwards the message in one request, so it accepts no large message.
-    let allows_large = call.table.journal.is_upgraded && call.channels.is_first;
-    check_value(words[1].len() + words[2].len(), allows_large)?;
+    let most = if call.channels.is_first { PAGED_VALUE_BYTES_MAX } else { VALUE_BYTES_MAX };
+    check_length(words[1].len() + words[2].len(), most)?;
     call.out.integer(call.channels.publish(words[1], words[2], is_spread));
     Ok(())
 }
@@ -226,7 +229,7 @@ fn publish(call: &mut CommandContext<'_>, words: Args<'_>, is_spread: bool) -> C
 fn relay(call: &mut CommandContext<'_>, words: Args<'_>) -> CommandResult {
     let source = Some(words[1]).filter(|it| !it.is_empty()).map(integer).transpose()?;
     check_names([&words[3]])?;
-    call.check_value(words[3].len() + words[4].len())?;
+    check_value(words[3].len() + words[4].len())?;
     let is_spread = words[2].eq_ignore_ascii_case(b"spublish");
     call.out.integer(call.channels.deliver(source, words[3], words[4], is_spread));
     Ok(())

@@ -12,8 +12,7 @@ declare_limits! {
     /// name and a consumer name. Each of these is stored in a record key.
     pub const KEY_BYTES_MAX: usize = 60 << 10, "bytes";
 
-    /// Maximum size of a string, an element or a stream entry that is stored as one record value. Until all nodes have
-    /// been upgraded from 0.2, no value may be larger.
+    /// Maximum size of a string, an element or a stream entry that is stored as one record value.
     pub const VALUE_BYTES_MAX: usize = pyralog_formats::limits::VALUE_BYTES_MAX, "bytes";
 
     /// Maximum size of a string, an element or a stream entry that is stored in several records. Writing such a value
@@ -93,7 +92,7 @@ declare_limits! {
     pub const DATABASES_MADE_MAX: u16 = 16, "databases";
 
     /// Maximum size of the messages queued for a subscriber, in addition to the newest message. Above it, the subscriber
-    /// is disconnected. Until all nodes have been upgraded from 0.2, the newest message also counts.
+    /// is disconnected.
     pub const MAILBOX_BYTES_MAX: usize = 8 << 20, "bytes";
 
     /// Maximum total size of the messages queued for all subscribers of a partition. Above it, the subscribers with the

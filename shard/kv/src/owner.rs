@@ -120,14 +120,6 @@ impl SpacePartition {
         self.config = config;
     }
 
-    /// Sets whether all nodes have been upgraded from release 0.2, which is assumed by default. If not, the partition
-    /// writes no paged value, no field expiry and no log transaction. A crash may then preserve only part of a write that
-    /// exceeds one batch.
-    pub fn set_upgraded(&mut self, is_upgraded: bool) {
-        (self.table.journal.is_upgraded, self.channels.mailboxes.allows_large) =
-            (is_upgraded, is_upgraded);
-    }
-
     /// Sets the log of this key-value space, if the subscribers of other spaces must receive its messages.
     pub fn share_channels(&mut self, own: Option<LogId>) {
         self.channels.shared_as = own;

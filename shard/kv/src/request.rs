@@ -22,8 +22,8 @@ pub enum CommandParseError {
     TooLarge,
 }
 
-/// The context of a Redis connection, which precedes the commands in a request payload. Only a cluster whose nodes have
-/// all been upgraded from 0.2 uses it. A header also shows that the sender can [download](crate::transfers) a reply.
+/// The context of a Redis connection, which precedes the commands in a request payload. A header
+/// also shows that the sender can [download](crate::transfers) a reply.
 ///
 /// ```text
 /// 0 '#' | 1 flags u8: 1 = tracks_reads, 2 = is_noloop | 2 tracker u64

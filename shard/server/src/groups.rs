@@ -41,16 +41,11 @@ use self::leases::LeaseCoordinator;
 use self::term::{CoordinatorTerm, deposed};
 use crate::catalog::Catalog;
 use crate::connection::run_until_interrupted;
-use crate::data_dir::membership::FEATURE_LEVEL;
 use crate::partitions::OwnedPartition;
 use crate::protocols::kafka::server_broker;
 use crate::service::local_requests::submit_request;
 use crate::service::{CoreReply, Outcome, Payload, PendingRequest, RequestTarget};
 use crate::shard::{Phase, Shard};
-
-/// The first [`FEATURE_LEVEL`] that supports bound producer ids, stored group membership, native transactions and
-/// leases.
-const STORED_GROUPS_FEATURE_LEVEL: u32 = 6;
 
 /// The state of the coordinator of one home on this core.
 #[derive(Debug, Default)]
@@ -129,10 +124,7 @@ impl Coordinator {
         if self.term.get() != Some(term) {
             return Err(deposed());
         }
-        let mut batches = self.groups.borrow_mut().take_changes(shard.wall());
-        if !is_upgraded(shard) {
-            batches.clear(); // Store nothing, because a coordinator of an earlier release would not keep the stored groups up to date.
-        }
+        let batches = self.groups.borrow_mut().take_changes(shard.wall());
         if !batches.is_empty() {
             // The next owner of a partition must see the commits that were accepted before the rebalance.
             self.commits.drain().await;
@@ -333,16 +325,6 @@ fn late_commit() -> ErrorReply {
 
 fn malformed(error: Malformed) -> ErrorReply {
     ErrorReply::new(ErrorCode::InvalidRequest, error.to_string())
-}
-
-/// Returns the feature level that all nodes support.
-fn feature_level(shard: &Shard) -> u32 {
-    shard.directory.as_ref().map_or(FEATURE_LEVEL, |it| it.members().level())
-}
-
-/// Returns whether all nodes support the feature level [`STORED_GROUPS_FEATURE_LEVEL`].
-fn is_upgraded(shard: &Shard) -> bool {
-    feature_level(shard) >= STORED_GROUPS_FEATURE_LEVEL
 }
 
 fn session_timeout(shard: &Shard) -> Duration {

@@ -98,7 +98,6 @@ pub(crate) fn try_execute_immediately(
     match request {
         Request::Hello(_) => Some(Err(ErrorCode::HandshakeRepeated.into())),
         Request::Ping(ping) => Some(Ok(shard.pong(ping.token))),
-        Request::Beat(_) => shard.links.as_ref().map(|links| Ok(Response::Beat(links.beat()))),
         Request::RaftBatch(_) => Some(shard.receive_raft_batch(payload)),
         Request::HandOverKey(_) => Some(Ok(proofs::hand_over_key(shard))),
         Request::Metadata(metadata) => Some(Ok(logs::metadata(shard, metadata))),

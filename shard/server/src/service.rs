@@ -435,15 +435,14 @@ impl Shard {
         let permitted = if is_for_leader { Ok(()) } else { permit(kind, self.config.role) };
         let permitted =
             permitted.and_then(|()| permit_in_cluster(kind, is_member, pending.is_from_node()));
-        // Check this before routing, so that an older node never receives these requests.
         let permitted = permitted.and_then(|()| match kind {
-            Kind::MovePartition | Kind::ListMoves => self.directory().require_moves(),
+            Kind::MovePartition | Kind::ListMoves => self.directory().require_members(),
             Kind::TruncateLog if pending.visitor().is_some() => {
                 stripes::rules::protect(self, &subject)
             }
             Kind::CreateReplicatedSpace => crate::partitions::require_memory_replicas(self),
             _ if matches!(request.level(), ReadLevel::Quorum | ReadLevel::Bounded { .. }) => {
-                request::replica_reads::require_support(self)
+                self.directory.as_ref().map_or(Ok(()), |it| it.require_members())
             }
             _ => Ok(()),
         });

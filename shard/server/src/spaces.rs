@@ -29,10 +29,6 @@ use crate::service::{CoreReply, Payload, PendingRequest, busy};
 use crate::shard::message::ShardResponse;
 use crate::shard::{Phase, Shard};
 
-/// The first feature level at which nodes support the transactional batches, paged values and field expiry of a key-value
-/// space, and the request headers, transfers and relayed messages of Redis connections.
-const EXTENDED_FEATURE_LEVEL: u32 = 6;
-
 /// The key-value tables of a core.
 #[derive(Debug, Default)]
 pub(crate) struct Spaces {
@@ -89,11 +85,6 @@ impl Spaces {
             |table: &Rc<Table>| (table.owned.name().to_owned(), table.owner.borrow().stats());
         self.all.borrow().values().map(stats).collect()
     }
-}
-
-/// Returns whether all nodes support [`EXTENDED_FEATURE_LEVEL`].
-pub(crate) fn is_upgraded(shard: &Shard) -> bool {
-    shard.directory.as_ref().is_none_or(|it| it.members().level() >= EXTENDED_FEATURE_LEVEL)
 }
 
 /// Returns the key-value spaces that have a database number.
@@ -287,9 +278,7 @@ impl Table {
         let config = shard.catalog.borrow().space(self.owned.log()).copied().unwrap_or_default();
         let is_frozen = self.has_files() && shard.partitions.space.problem().is_some();
         owner.prepare(config, shard.wall(), is_frozen);
-        let is_upgraded = is_upgraded(shard);
-        owner.set_upgraded(is_upgraded);
-        let is_shared = is_upgraded && config.database.is_some() && databases(shard).len() > 1;
+        let is_shared = config.database.is_some() && databases(shard).len() > 1;
         owner.share_channels(is_shared.then(|| self.owned.log()));
         let deadline = owner.next_deadline();
         let result = work(&mut owner);

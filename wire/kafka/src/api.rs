@@ -18,7 +18,7 @@ pub(crate) struct Api {
     pub(crate) versions: RangeInclusive<i16>,
     /// The first flexible version, which uses varints and tagged fields.
     flexible: i16,
-    /// The version of requests to the coordinator. A coordinator of release 0.2 must be able to read it.
+    /// The version of requests to the coordinator. A coordinator of the previous release must be able to read it.
     pub(crate) internal: i16,
 }
 

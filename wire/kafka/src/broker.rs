@@ -62,11 +62,6 @@ pub trait Core {
         None
     }
 
-    /// Returns whether all nodes support the properties of logs.
-    fn stores_properties(&self) -> bool {
-        false
-    }
-
     /// Checks whether a change of the catalog would succeed, without executing or authorizing it.
     fn check_change(&self, _change: Request) -> LocalBoxFuture<'_, Result<(), ErrorReply>> {
         Box::pin(std::future::ready(Ok(())))

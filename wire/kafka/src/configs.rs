@@ -9,11 +9,11 @@ use pyralog_formats::ids::LogId;
 use pyralog_formats::limits::VALUE_BYTES_MAX;
 use pyralog_groups::shares::{DEFAULTS, is_name};
 use pyralog_wire::message::{
-    AlterLog, ConfigureLog, CreateLogWith, DescribeProperties, ListReplicas, LogDescription,
-    LogProperty, LogRoute, SetReplicas,
+    ConfigureLog, DescribeProperties, ListReplicas, LogDescription, LogProperty, LogRoute,
+    SetReplicas,
 };
 use pyralog_wire::rights::{Permission, Scope};
-use pyralog_wire::{LogChanges, LogOptions, Request, Response};
+use pyralog_wire::{LogOptions, Request, Response};
 
 use crate::broker::{Broker, ask};
 use crate::error::{self, KafkaError};
@@ -148,42 +148,10 @@ impl Broker {
         &self,
         topic: &str,
     ) -> Result<(TopicConfigs, Vec<LogProperty>), KafkaError> {
-        let (log, properties) = if self.core.stores_properties() {
-            let describe = DescribeProperties { name: topic.to_owned() };
-            let (found, _) =
-                ask!(self, DescribeProperties, describe).map_err(error::with_message)?;
-            (found.config, found.properties)
-        } else {
-            (self.existing_log(topic).await?.config, Vec::new())
-        };
-        Ok((TopicConfigs::of(log, &properties, self.settings.log_defaults), properties))
-    }
-
-    /// Returns the request that creates a topic, or that alters a topic whose properties are `previous`. While a node
-    /// runs a release without properties, only the configs that map to settings of the log are accepted.
-    pub(crate) fn configure_request(
-        &self,
-        topic: &str,
-        options: LogOptions,
-        configs: &TopicConfigs,
-        previous: Option<Vec<LogProperty>>,
-    ) -> Result<Request, KafkaError> {
-        let (name, properties) = (topic.to_owned(), configs.properties());
-        if self.core.stores_properties() && (previous.is_some() || !properties.is_empty()) {
-            return Ok(ConfigureLog { name, options, properties, previous, master: None }.into());
-        }
-        if let Some(LogProperty { name, value }) =
-            properties.iter().find(|it| configs.needs_property(&it.name))
-        {
-            let text = format!(
-                "an older node of the cluster cannot store {name}={value:.256}: upgrade it first"
-            );
-            return Err((error::INVALID_CONFIG, text));
-        }
-        Ok(match previous {
-            Some(_) => AlterLog { name, changes: options.changeable }.into(),
-            None => CreateLogWith { name, options }.into(),
-        })
+        let describe = DescribeProperties { name: topic.to_owned() };
+        let (log, _) = ask!(self, DescribeProperties, describe).map_err(error::with_message)?;
+        let configs = TopicConfigs::of(log.config, &log.properties, self.settings.log_defaults);
+        Ok((configs, log.properties))
     }
 
     /// Executes a request that creates or changes a topic, and returns the log. With `validate_only`, only checks the
@@ -206,7 +174,6 @@ impl Broker {
         match self.ask(request, Vec::new()).await.await.map_err(error::with_message)?.0 {
             Response::ConfigureLog(log)
             | Response::CreateLogWith(log)
-            | Response::AlterLog(log)
             | Response::AddPartitions(log) => Ok(Some(log)),
             other => {
                 unreachable!("unexpected response kind {} for a change of a log", other.kind())
@@ -251,12 +218,13 @@ impl Broker {
         let mut configs = before.clone();
         configs.apply(wanted).map_err(|text| (error::INVALID_CONFIG, text))?;
         let options = LogOptions { changeable: configs.changes(), ..LogOptions::default() };
-        match self.configure_request(topic, options, &configs, Some(previous))? {
-            Request::AlterLog(alter) if alter.changes == LogChanges::default() => Ok(()),
-            request => match self.change_topic(topic, request, validate_only).await? {
-                Some(_) => self.set_write_quorum(topic, Some(&before), &configs).await,
-                None => Ok(()),
-            },
+        let name = topic.to_owned();
+        let properties = configs.properties();
+        let request =
+            ConfigureLog { name, options, properties, previous: Some(previous), master: None };
+        match self.change_topic(topic, request.into(), validate_only).await? {
+            Some(_) => self.set_write_quorum(topic, Some(&before), &configs).await,
+            None => Ok(()),
         }
     }
 

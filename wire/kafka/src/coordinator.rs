@@ -42,13 +42,6 @@ impl Destination {
     }
 }
 
-/// Returns whether a request is an `OffsetFetch`. Consumer groups send this request even if they do not use
-/// transactions.
-#[must_use]
-pub fn is_offset_fetch(frame: &[u8]) -> bool {
-    matches!(frame, [0, 9, ..])
-}
-
 /// If the request is an `OffsetCommit`, returns the Unix time in milliseconds at which its connection was opened.
 #[must_use]
 pub fn commit_connection_opened_ms(frame: &Bytes) -> Option<i64> {

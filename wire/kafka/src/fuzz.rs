@@ -12,15 +12,14 @@ use pyralog_groups::membership::{Context, Groups, SESSION_TIMEOUT, Topics};
 use pyralog_groups::{Host, ResponseFuture};
 use pyralog_wire::message::{
     Account, AccountChanged, AccountKind, AccountPage, Appended, CoordinatorAnswered, Deleted,
-    Fetched, LogDescription, LogPage, LogRoute, OffsetFound, Routes, Truncated,
+    Fetched, LogDescription, LogPage, LogProperties, LogRoute, OffsetFound, Routes, Truncated,
 };
 use pyralog_wire::rights::Rights;
-use pyralog_wire::{ErrorCode, ErrorReply, Kind, LogConfig, LogOptions, Request, Response};
+use pyralog_wire::{ErrorCode, ErrorReply, Kind, LogConfig, Request, Response};
 use quickcheck::{Arbitrary, Gen, QuickCheck};
 
 use crate::api::{self, Api};
 use crate::codec::{Field, Nullable, Pieces, Writer};
-use crate::configs::{Operation, TopicConfigs};
 use crate::coordinator::{Destination, GroupDecision, GroupRequest};
 use crate::limits::{ANSWER_BYTES_MAX, PARTITIONS_AT_ONCE};
 use crate::messages::access::*;
@@ -276,7 +275,12 @@ fn mock_response(request: Request, payload: &[u8]) -> Result<Response, ErrorRepl
         Request::CreateLogWith(create) => Response::CreateLogWith(description(create.name)),
         Request::CreateLog(create) => Response::CreateLog(description(create.name)),
         Request::DescribeLog(describe) => Response::DescribeLog(description(describe.name)),
-        Request::AlterLog(alter) => Response::AlterLog(description(alter.name)),
+        Request::ConfigureLog(configure) => Response::ConfigureLog(description(configure.name)),
+        Request::DescribeProperties(_) => Response::DescribeProperties(LogProperties {
+            log: LOG,
+            config: LogConfig::default(),
+            properties: Vec::new(),
+        }),
         Request::AddPartitions(add) => Response::AddPartitions(description(add.name)),
         Request::DeleteLog(_) => Response::DeleteLog(Deleted { id: LOG }),
         Request::TruncateLog(_) => Response::TruncateLog(Truncated { low: offset }),
@@ -318,7 +322,7 @@ impl Server {
     /// Returns the coordinator's response, or `None` if the request waits for other members.
     fn coordinate(&self, frame: Vec<u8>) -> Option<Result<Vec<u8>, ErrorReply>> {
         if let Ok((head, _)) = api::RequestHead::read(frame.clone().into()) {
-            assert!(head.version <= head.api.internal, "release 0.2 cannot read {head:?}");
+            assert!(head.version <= head.api.internal, "a coordinator cannot read {head:?}");
         }
         if Destination::of(&frame) == Destination::Transactions {
             return Some(Err(ErrorCode::Busy.into()));
@@ -436,18 +440,6 @@ fn a_refusal_of_the_longest_name_fits_its_answer() {
     let Some(Reply::Frame(frame)) = answer else { panic!("{answer:?}") };
     let answer: AlterConfigsResponse = head.decode_response(frame.concat()).unwrap();
     assert_eq!(answer.responses[0].error_code, crate::error::GROUP_AUTHORIZATION_FAILED);
-}
-
-#[test]
-fn a_cluster_without_properties_gets_released_requests_and_drops_no_config() {
-    let request = |name| {
-        let mut configs = TopicConfigs::of(LogConfig::default(), &[], LogConfig::default());
-        configs.apply(&[(name, Operation::Set("5"))]).unwrap();
-        let request = broker().configure_request("a", LogOptions::default(), &configs, None);
-        request.map(|it| it.kind()).map_err(|(code, _)| code)
-    };
-    assert_eq!(request("retention.ms"), Ok(Kind::CreateLogWith));
-    assert_eq!(request("max.message.bytes"), Err(crate::error::INVALID_CONFIG));
 }
 
 #[test]

@@ -144,7 +144,7 @@ impl Broker {
         match self.coordinate(frame).await {
             Reply::Frame(answer) => match answer.concat()[..] {
                 [is_pending, high, low] => (is_pending != 0, i16::from_be_bytes([high, low])),
-                ref answer => (answer != [0], error::NONE), // An older node sends only the `is_pending` byte.
+                _ => (true, error::NONE),
             },
             _ => (true, error::NONE),
         }

@@ -398,8 +398,7 @@ fn reused_in_transaction() -> ProduceError {
 }
 
 /// If a batch was rejected because of its sequence number, returns the sequence number that the partition expects next
-/// from the producer session. Otherwise returns `None`. An unknown session resumes at the batch's sequence number, unless
-/// the leader runs release 0.2.
+/// from the producer session. Otherwise returns `None`. An unknown session resumes at the batch's sequence number.
 async fn expected_sequence(
     broker: &Broker,
     append: Append,

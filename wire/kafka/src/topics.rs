@@ -6,8 +6,8 @@ use futures_util::{StreamExt, stream};
 use pyralog_formats::ids::{LogId, Offset, PartitionId};
 use pyralog_wire::limits::LIST_PAGE_LOGS_MAX;
 use pyralog_wire::message::{
-    AddPartitions, CreateLogWith, DeleteLog, FetchFrom, FindOffset, ListLogs, ListReplicas,
-    ReadLevel, SetReplicas, TruncateLog,
+    AddPartitions, ConfigureLog, CreateLogWith, DeleteLog, FetchFrom, FindOffset, ListLogs,
+    ListReplicas, ReadLevel, SetReplicas, TruncateLog,
 };
 use pyralog_wire::{ErrorReply, LogOptions, LogStorage, name};
 
@@ -254,7 +254,13 @@ impl Broker {
             changeable: configs.creation_settings(),
             ..LogOptions::default()
         };
-        let request = self.configure_request(&name, options, &configs, None)?;
+        let properties = configs.properties();
+        let request = if properties.is_empty() {
+            CreateLogWith { name: name.clone(), options }.into()
+        } else {
+            ConfigureLog { name: name.clone(), options, properties, previous: None, master: None }
+                .into()
+        };
         let (config, topic_id) = match self.change_topic(&name, request, validate_only).await? {
             None => (options.over(defaults), 0),
             Some(log) => {

@@ -1,4 +1,4 @@
-//! Serves the request versions that a coordinator of release 0.2 cannot read.
+//! Serves the request versions that a coordinator does not read.
 //!
 //! Requests travel to the coordinator unchanged, and the coordinator may run the previous release during a rolling
 //! upgrade. The broker therefore translates a newer request into requests of the API's

@@ -72,9 +72,6 @@ pub trait Core {
     /// Submits a request like [`Self::ask`], but with the server's own rights.
     fn ask_as_server(&self, request: Request, payload: Rc<Vec<u8>>) -> ResponseFuture;
 
-    /// Returns whether all nodes have been upgraded from release 0.2.
-    fn is_upgraded(&self) -> bool;
-
     /// Returns a random number.
     fn random(&self) -> u64;
 

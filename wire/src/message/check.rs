@@ -87,7 +87,6 @@ impl Request {
             | Self::Scrub(_)
             | Self::Consensus(_)
             | Self::RaftBatch(_)
-            | Self::Beat(_)
             | Self::Replicate(_)
             | Self::ForwardRecords(_)
             | Self::CommitRecords(_)

@@ -31,15 +31,6 @@ pub struct RaftBatch {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct ConsensusAnswered {}
 
-/// A heartbeat, which reports that a node is alive. The receiving node responds with its own heartbeat.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
-pub struct Beat {
-    /// The id of the sending node.
-    pub node: u64,
-    /// The random id of the current run of the node's process.
-    pub life: u64,
-}
-
 /// An epoch of a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct PartitionEpoch {

@@ -52,7 +52,7 @@ pub struct RingMember {
 /// The liveness of a member according to gossip.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum GossipState {
-    /// Gossip is off, because a member runs an earlier release.
+    /// Gossip is off. This release never reports it, but the variant keeps the numbers of the others.
     Off,
     /// The member responds to probes.
     Alive,

@@ -22,7 +22,6 @@ pub(super) const fn reply_bytes_max(kind: u16) -> u64 {
             | Kind::TruncateLog
             | Kind::Consensus
             | Kind::RaftBatch
-            | Kind::Beat
             | Kind::FollowLeader
             | Kind::Replicate
             | Kind::ForwardRecords

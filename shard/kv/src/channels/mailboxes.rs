@@ -36,8 +36,6 @@ pub(crate) struct Mailboxes {
     ended: Vec<PartitionResponse>,
     /// The total size of the queued messages.
     bytes: usize,
-    /// Whether every connection can download a response in parts.
-    pub(crate) allows_large: bool,
 }
 
 impl Mailboxes {
@@ -86,7 +84,7 @@ impl Mailboxes {
         write(mail);
         self.bytes += mail.bytes.len() - before;
         self.due.insert(client);
-        if MAILBOX_BYTES_MAX < if self.allows_large { before } else { mail.bytes.len() } {
+        if before > MAILBOX_BYTES_MAX {
             self.overflow(client);
         }
         while self.bytes > MAILBOXES_BYTES_MAX {

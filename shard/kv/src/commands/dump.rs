@@ -14,8 +14,7 @@ mod stream;
 use super::keys::{Unit, deadline};
 use super::{Command, CommandResult, FIRST, reads, writes};
 use crate::arguments::{
-    Args, CommandError, NOT_UPGRADED, Options, SYNTAX, check_names, check_value, exceed, float,
-    integer, refuse,
+    Args, CommandError, Options, SYNTAX, check_names, check_value, exceed, float, integer, refuse,
 };
 use crate::limits::{DUMP_BYTES_MAX, RESTORE_BYTES_MAX};
 use crate::owner::CommandContext;
@@ -181,7 +180,7 @@ fn restore(call: &mut CommandContext<'_>, words: Args<'_>) -> CommandResult {
     let mut reader = RdbReader::new(body);
     let [kind] = reader.array()?;
     let value = RestoredValue::read(&mut reader, kind)?;
-    value.check(call.table.journal.is_upgraded)?;
+    value.check()?;
     if let RestoredValue::Stream(stream) = &value {
         reader.charge(stream.records().saturating_mul(key.len()))?; // Each record repeats the key.
     }
@@ -257,8 +256,7 @@ impl RestoredValue {
     }
 
     /// Checks that a collection is not empty, and that all parts are within the limits.
-    fn check(&self, is_upgraded: bool) -> CommandResult {
-        let check_value = |len| check_value(len, is_upgraded);
+    fn check(&self) -> CommandResult {
         let name = |name: &Vec<u8>| check_names([&&name[..]]);
         match self {
             Self::Text(text) => check_value(text.len()),
@@ -266,7 +264,6 @@ impl RestoredValue {
                 all.iter().try_for_each(|it| check_value(it.len()))
             }
             Self::Set(all) if !all.is_empty() => all.iter().try_for_each(name),
-            Self::Hash(all) if !is_upgraded && all.iter().any(|it| it.2 > 0) => Err(NOT_UPGRADED),
             Self::Hash(all) if !all.is_empty() && all.iter().all(|it| it.2 <= FIELD_EXPIRY_MAX) => {
                 all.iter()
                     .try_for_each(|(field, value, _)| name(field).and(check_value(value.len())))
@@ -274,7 +271,7 @@ impl RestoredValue {
             Self::SortedSet(all) if !all.is_empty() && !all.iter().any(|it| it.1.is_nan()) => {
                 all.iter().try_for_each(|(member, _)| name(member))
             }
-            Self::Stream(stream) => stream.check(is_upgraded),
+            Self::Stream(stream) => stream.check(),
             _ => Err(MALFORMED),
         }
     }

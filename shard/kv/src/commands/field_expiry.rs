@@ -3,7 +3,7 @@
 use super::keys::{Unit, deadline, invalid_time};
 use super::{Command, CommandResult, FIRST, grows, reads, writes};
 use crate::arguments::{
-    Args, CommandError, NOT_UPGRADED, Options, SYNTAX, at_least, check_names, integer, refuse,
+    Args, CommandError, Options, SYNTAX, at_least, check_names, integer, refuse,
 };
 use crate::owner::CommandContext;
 use crate::table::{ElementJournal, FIELD_EXPIRY_MAX, Fields, Hashes};
@@ -53,7 +53,7 @@ fn field_deadline(
     if time > FIELD_EXPIRY_MAX {
         return Err(invalid_time(command));
     }
-    if call.table.journal.is_upgraded { Ok(time) } else { Err(NOT_UPGRADED) }
+    Ok(time)
 }
 
 fn set_expiry(hash: &mut Fields, log: &mut ElementJournal<'_>, name: &[u8], expiry: u64) {

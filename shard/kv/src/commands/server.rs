@@ -57,7 +57,7 @@ fn stats(call: &mut CommandContext<'_>, _: Args<'_>) -> CommandResult {
 }
 
 /// Sums the numbers that follow the [`SpaceStats`] in replies to `STATS`: the peak memory use, the number of channels
-/// and the number of patterns. A node of an older release sends none of them.
+/// and the number of patterns.
 #[must_use]
 pub fn extra_stats(replies: &[Reply]) -> [u64; 3] {
     [0, 1, 2].map(|at| {

@@ -8,7 +8,9 @@ use std::ops::RangeInclusive;
 use pyralog_wire::resp::write_command;
 
 use super::{Command, CommandResult, CommandRouting, FIRST, Keys, grows, reads, writes};
-use crate::arguments::{Args, CommandError, NO_KEY, Options, SYNTAX, integer, magnitude, refuse};
+use crate::arguments::{
+    Args, CommandError, NO_KEY, Options, SYNTAX, check_value, integer, magnitude, refuse,
+};
 use crate::owner::CommandContext;
 use crate::reply::ReplyWriter;
 use crate::table::stream::{Counts, Id, Stream};
@@ -230,7 +232,7 @@ fn add(call: &mut CommandContext<'_>, words: Args<'_>) -> CommandResult {
     }
     let mut packed = Vec::new();
     write_command(&mut packed, fields);
-    call.check_value(packed.len())?;
+    check_value(packed.len())?;
     let run = call.settings.stream_run;
     let trimmed = call.table.change::<Streams, _>(key, |stream, log| {
         stream.add(log, id, fields, packed);

@@ -7,8 +7,8 @@ use super::{
     ALL, Command, CommandResult, CommandRouting, FIRST, Keys, Merge, TWO, grows, reads, writes,
 };
 use crate::arguments::{
-    Args, CommandError, NOT_A_FLOAT, Options, SYNTAX, decimal_sum, exceed, float, integer,
-    magnitude, refuse, span,
+    Args, CommandError, NOT_A_FLOAT, Options, SYNTAX, check_value, decimal_sum, exceed, float,
+    integer, magnitude, refuse, span,
 };
 use crate::owner::CommandContext;
 use crate::table::Expiry;
@@ -205,7 +205,7 @@ pub(super) fn edit(
     edit: impl FnOnce(&mut [u8]) -> Vec<Range<usize>>,
 ) -> CommandResult {
     let growth = len.saturating_sub(call.table.text(key)?.unwrap_or_default().len());
-    call.check_value(len)?;
+    check_value(len)?;
     call.make_room(growth)?;
     if call.table.edit_text(key, len, edit) {
         call.notify_key_event(b'$', event, key);
@@ -221,7 +221,7 @@ pub(super) fn change(call: &mut CommandContext<'_>, event: &str, key: &[u8], val
 fn append(call: &mut CommandContext<'_>, words: Args<'_>) -> CommandResult {
     let start = call.table.text(words[1])?.unwrap_or_default().len();
     let range = start..start + words[2].len();
-    call.check_value(range.end)?;
+    check_value(range.end)?;
     // Memory was freed before the command started. A later eviction could remove the string that `start` refers to.
     call.table.edit_text(words[1], range.end, |text| {
         text[start..].copy_from_slice(words[2]);

@@ -115,14 +115,10 @@ impl CommandContext<'_> {
             }
         }
         if command.effect == Effect::Grows {
-            words.iter().try_for_each(|word| self.check_value(word.len()))?;
+            words.iter().try_for_each(|word| check_value(word.len()))?;
             self.make_room(words.iter().map(|word| word.len() + 16).sum())?;
         }
         Ok(run)
-    }
-
-    pub(crate) fn check_value(&self, len: usize) -> CommandResult {
-        check_value(len, self.table.journal.is_upgraded)
     }
 
     pub(crate) fn make_room(&mut self, bytes: usize) -> CommandResult {

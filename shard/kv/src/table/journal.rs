@@ -93,8 +93,6 @@ pub(crate) struct Journal {
     pub(super) queued_bytes: u64,
     /// The uncommitted records of the current transaction or script, if one is running.
     pub(super) staged: Option<Staged>,
-    /// Whether every node that may load the log supports transactional batches, paged values and field expiry.
-    pub(crate) is_upgraded: bool,
     /// The paged values in the log, by record key.
     pub(super) paged: BTreeMap<Box<[u8]>, PagedValue>,
     pub(super) random: fastrand::Rng,
@@ -138,7 +136,6 @@ impl Journal {
             queued_bytes: 0,
             full,
             staged: None,
-            is_upgraded: true,
             paged: BTreeMap::new(),
             random: fastrand::Rng::with_seed(session),
             has_large_values: false,
@@ -274,7 +271,7 @@ impl Journal {
     /// not take effect without the rest of the command. Earlier commands in the same batch therefore also take effect
     /// only with the commit marker.
     fn close_batch_within_command(&mut self) {
-        if !self.is_upgraded || self.mode != JournalMode::Everything {
+        if self.mode != JournalMode::Everything {
             return self.close_batch();
         }
         let records = self.builder.len() as u64;

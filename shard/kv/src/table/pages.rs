@@ -65,8 +65,8 @@ impl Journal {
         let old = self.paged.get(key).copied();
         let most = match difference {
             Difference::Bytes(_) if old.is_some() => 0,
-            Difference::Bytes([]) if self.is_upgraded => REWRITTEN_BYTES_MAX,
-            Difference::Bytes(_) if self.is_upgraded => EDITED_BYTES_MAX,
+            Difference::Bytes([]) => REWRITTEN_BYTES_MAX,
+            Difference::Bytes(_) => EDITED_BYTES_MAX,
             _ => VALUE_BYTES_MAX,
         };
         let large = value.filter(|it| it.len() > most && self.mode == JournalMode::Everything);

@@ -75,25 +75,6 @@ fn a_value_that_exceeds_the_reply_is_not_removed() {
 }
 
 #[test]
-fn a_cluster_with_an_old_node_gets_only_records_that_the_node_understands() {
-    let mut partition = empty();
-    partition.owner.set_upgraded(false);
-    partition.line("hset b f v");
-    for line in [
-        "setbit a 40000000 1",
-        "hexpire b 9 fields 1 f",
-        "hsetex b ex 9 fields 1 f v",
-        "hgetex b ex 9 fields 1 f",
-    ] {
-        assert!(matches!(partition.line(line), Reply::Error(_)), "{line}");
-    }
-    partition.line("setbit a 8000000 1");
-    partition.line("expire a 9");
-    assert_eq!(live_records(&partition), 3);
-    records(&partition.log, |_, record| assert!(record.headers.first("paged").is_none()));
-}
-
-#[test]
 fn a_long_list_with_changes_in_its_middle_survives_a_restart() {
     let (mut partition, mut rng) = (empty(), Rng::with_seed(1));
     for element in 0..6000 {

@@ -206,36 +206,3 @@ fn a_string_is_served_while_the_log_is_read_and_older_records_do_not_undo_that()
         (Reply::Integer(4), Reply::Integer(1))
     );
 }
-
-#[test]
-fn without_markers_a_crash_within_a_command_loses_nothing_that_was_there() {
-    let (mut partition, large) = (empty(), "v".repeat(1 << 20));
-    partition.owner.set_upgraded(false);
-    for element in 0..12 {
-        partition.line(&format!("sadd set {element}"));
-        partition.line(&format!("rpush list {element}"));
-    }
-    for element in 0..12 {
-        partition.line(&format!("linsert list after 0 {large}{element}"));
-    }
-    for element in 0..200 {
-        partition.line(&format!("sadd more {}{element}", &large[..50_000]));
-    }
-    let mut cuts = 0;
-    for line in ["linsert list after 0 x"; 6].into_iter().chain(["sunionstore set set more"]) {
-        let sizes = |partition: &mut Partition| {
-            [partition.line("lrange list 0 -1"), partition.line("scard set")]
-        };
-        let (before, batches) = (sizes(&mut partition), partition.log.len());
-        partition.line(line);
-        let whole = partition.log.clone();
-        for kept in batches + 1..whole.len() {
-            partition.log = whole[..kept].to_vec();
-            assert!(sizes(&mut loaded(&partition, true)) == before, "{line}");
-            cuts += 1;
-        }
-        partition.log = whole;
-        assert!(sizes(&mut loaded(&partition, true)) == sizes(&mut partition), "{line}");
-    }
-    assert_eq!(cuts, 2);
-}

@@ -264,7 +264,6 @@ impl PermissionChecker<'_> {
             Request::AskCoordinator(_) | Request::RenewToken(_) => on_server(Admin),
 
             Request::Consensus(_)
-            | Request::Beat(_)
             | Request::Relay(_)
             | Request::SealPartitions(_)
             | Request::FollowLeader(_)

@@ -13,7 +13,7 @@ use pyralog_replication::epochs::Leadership;
 use pyralog_replication::ids::{NodeId, PartitionKey};
 use pyralog_replication::members::{Member, Members};
 use pyralog_wire::message::{LogRoute, ShardAddress};
-use pyralog_wire::{Request, Response};
+use pyralog_wire::{ErrorReply, Request, Response};
 
 use super::endpoints::Endpoints;
 use super::{HealthView, LeaderEpoch};
@@ -21,6 +21,7 @@ use crate::catalog::LogEntry;
 use crate::limits::SHARDS_MAX;
 use crate::ownership;
 use crate::partitions::OwnedPartition;
+use crate::service::busy;
 use crate::shard::{Shard, shard_number};
 
 /// Partitions with their current leadership, which is `None` if the log was deleted.
@@ -71,6 +72,14 @@ impl Directory {
 
     pub(crate) fn members(&self) -> Ref<'_, Members> {
         self.members.borrow()
+    }
+
+    /// Fails with `Busy` until this node has received the state of its cluster.
+    pub(crate) fn require_members(&self) -> Result<(), ErrorReply> {
+        if self.members().is_empty() {
+            return Err(busy("the node has not received the state of its cluster yet"));
+        }
+        Ok(())
     }
 
     pub(crate) fn replace_members(&self, members: Members) {

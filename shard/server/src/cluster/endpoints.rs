@@ -1,9 +1,8 @@
 //! Each core's copy of the Kafka and Redis client addresses of all nodes, and of their liveness.
 //!
 //! Core 0 requests the addresses of each peer once per incarnation of that peer. Raft does not replicate the addresses,
-//! because they matter only while the process runs. A node can therefore publish them without a quorum. A node of an
-//! earlier release rejects the request, so its addresses are unknown, and clients reach its partitions through another
-//! node. Racks are stored in [`Members`](pyralog_replication::members::Members).
+//! because they matter only while the process runs. A node can therefore publish them without a quorum.
+//! Racks are stored in [`Members`](pyralog_replication::members::Members).
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -178,9 +177,6 @@ impl Cluster {
         let call = self.links.call(node, DescribeEndpoints { from, disk_clock }.into(), Vec::new());
         match time::timeout(TIMEOUT, call).await.ok()?.map(|reply| reply.response) {
             Ok(Response::DescribeEndpoints(addresses)) => Some(addresses),
-            Err(LinkError::Refused(error)) if error.is(ErrorCode::UnknownKind) => {
-                Some(NodeEndpoints::default())
-            }
             _ => None,
         }
     }

@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 
-use pyralog_replication::gossip::{Gossip, LEVEL, NodeLoad, TICKS_PER_PERIOD};
+use pyralog_replication::gossip::{Gossip, NodeLoad, TICKS_PER_PERIOD};
 use pyralog_replication::ids::NodeId;
 use pyralog_runtime::{file, rng, spawn, time};
 use pyralog_wire::message::{self, GossipReceived, ShardStats};
@@ -22,19 +22,12 @@ pub(super) fn new(shard: &Shard) -> Gossip {
 }
 
 impl Cluster {
-    /// Returns whether all members run a release with gossip.
-    pub(super) fn has_gossip(&self) -> bool {
-        self.shard.directory().members().level() >= LEVEL
-    }
-
     /// Probes one member per `cluster.silence`.
     pub(super) async fn drive_gossip(self: Rc<Self>) {
         let tick = self.shard.config.cluster.silence / TICKS_PER_PERIOD;
         loop {
-            if self.has_gossip() {
-                let packets = self.gossip.borrow_mut().tick(self.peers());
-                self.send_gossip(packets);
-            }
+            let packets = self.gossip.borrow_mut().tick(self.peers());
+            self.send_gossip(packets);
             time::sleep(tick).await;
         }
     }

@@ -25,9 +25,6 @@ use crate::limits::{LEADER_LOOK, LEADER_WAIT};
 use crate::service::busy;
 use crate::shard::message::{ShardRequest, ShardResponse};
 
-/// The first feature level at which leaders keep an old replica until all new replicas have caught up.
-const MOVES_FEATURE_LEVEL: u32 = 7;
-
 pub(super) fn refused(text: impl Into<String>) -> ErrorReply {
     ErrorReply::new(ErrorCode::InvalidConfig, text.into())
 }
@@ -37,17 +34,6 @@ const fn key_of(it: &PartitionMove) -> PartitionKey {
 }
 
 impl Directory {
-    /// Fails unless all members support moves.
-    pub(crate) fn require_moves(&self) -> Result<(), ErrorReply> {
-        match self.members().level() {
-            MOVES_FEATURE_LEVEL.. => Ok(()),
-            0 => Err(busy("the node has not received the state of its cluster yet")),
-            _ => Err(refused(
-                "an older node of the cluster does not support moving replicas: upgrade it first",
-            )),
-        }
-    }
-
     /// Returns the nodes that a partition is moving from, with the leader first, or `None` if the partition is not
     /// moving. Only the members of the partition's copyset know this.
     pub(super) fn moving_from(&self, key: PartitionKey) -> Option<Vec<NodeId>> {

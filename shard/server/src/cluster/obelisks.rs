@@ -41,10 +41,6 @@ impl Cluster {
             if !request.knows(members.token()) {
                 return Err(refused(INVALID_TOKEN));
             }
-            if !members.supports_obelisks() {
-                let text = "a member runs a release without obelisk nodes: upgrade all nodes first";
-                return Err(refused(text));
-            }
             if members.get(node).is_some() && !members.is_obelisk(node) {
                 return Err(refused(format!("node {node} is a storage node")));
             }

@@ -360,9 +360,7 @@ impl Cluster {
     /// Checks that this node has the state of its cluster, and that `node` was not removed.
     pub(super) async fn require_joinable(&self, node: NodeId) -> Result<(), ErrorReply> {
         self.until(|| !self.machine.is_new()).await;
-        if self.machine.is_new() {
-            return Err(busy("the node has not received the state of its cluster yet"));
-        }
+        self.shard.directory().require_members()?;
         if self.shard.directory().members().removed().contains(&node) {
             let text = "the node was removed from the cluster: join with an empty data directory";
             return Err(ErrorReply::new(ErrorCode::UnknownNode, text));

@@ -75,7 +75,6 @@ impl Cluster {
 
     /// Checks that a running node can be removed now. The caller must hold the placement lock.
     pub(super) async fn require_retired(&self, node: NodeId) -> Result<(), ErrorReply> {
-        self.shard.directory().require_moves()?;
         if !self.plan_retirement(node).await?.is_empty() {
             let text =
                 "the node is running and has replicas: `pyralog cluster remove` moves them first";
@@ -121,9 +120,6 @@ impl Cluster {
         &self,
         node: NodeId,
     ) -> Result<Option<PartitionMove>, ErrorReply> {
-        if self.shard.directory().require_moves().is_err() {
-            return Ok(None);
-        }
         let (removed, mut after) = (self.shard.directory().members().removed().clone(), None);
         loop {
             let list = ListMoves { selection: MoveSelection::InProgress, after };

@@ -24,7 +24,6 @@ impl Cluster {
             replicas: replicas.get(&node).copied().unwrap_or_default(),
             id_lease_unix_ms: members.id_lease(node),
             gossip: match gossip.liveness(node) {
-                _ if !self.has_gossip() => GossipState::Off,
                 Liveness::Alive => GossipState::Alive,
                 Liveness::Suspect => GossipState::Suspect,
                 Liveness::Down => GossipState::Down,

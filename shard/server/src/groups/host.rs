@@ -11,7 +11,6 @@ use pyralog_wire::Request;
 use pyralog_wire::fields::Pieces;
 use pyralog_wire::name::COORDINATORS_LOG;
 
-use super::is_upgraded;
 use super::placement::spread_if_due;
 use super::term::CoordinatorTerm;
 use crate::access::Principal;
@@ -88,7 +87,7 @@ impl Host for LocalHost {
     }
 
     fn binds_producer_ids(&self) -> bool {
-        is_upgraded(&self.shard) && !self.shard.catalog.borrow().accounts().has_no_users()
+        !self.shard.catalog.borrow().accounts().has_no_users()
     }
 
     fn coordinators_log(&self) -> LocalBoxFuture<'_, Option<(LogId, u32)>> {

@@ -70,7 +70,6 @@ impl ActiveCoordinator {
     /// Returns the lease coordinator, and loads it on first use.
     async fn lease_coordinator(&self) -> Result<Rc<LeaseCoordinator>, ErrorReply> {
         let shard = &self.shard;
-        self.check_upgraded()?;
         if matches!(shard.config.data, DataConfig::MemoryOnly { .. }) {
             let text = "a memory-only server would forget the holders of leases when it restarts: \
                         start the server with a data directory";

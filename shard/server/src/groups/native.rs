@@ -14,7 +14,7 @@ use pyralog_wire::message::{
 };
 use pyralog_wire::{ErrorCode, ErrorReply};
 
-use super::{ActiveCoordinator, is_upgraded};
+use super::ActiveCoordinator;
 use crate::request::append_in_transaction::check_log;
 use crate::request::errors::{unknown_id, unknown_partition};
 use crate::service::busy;
@@ -22,7 +22,6 @@ use crate::service::busy;
 impl ActiveCoordinator {
     /// Executes one step of a transaction.
     pub(super) async fn transact(&self, request: Transact) -> Result<TransactionEpoch, ErrorReply> {
-        self.check_upgraded()?;
         self.check_additions(&request).await?;
         let Transact { id, step, group, .. } = &request;
         let producer = ProducerEpoch { id: request.producer, epoch: request.epoch };
@@ -65,7 +64,6 @@ impl ActiveCoordinator {
 
     /// Returns end offsets for the logs, chosen so that they do not split any transaction.
     pub(super) async fn snapshot(&self, names: Vec<String>) -> Result<OffsetSnapshot, ErrorReply> {
-        self.check_upgraded()?;
         // A partition may be created and added to a transaction during the snapshot. The second lookup below detects
         // such new partitions.
         let routes = self.host().logs(names.clone()).await?;
@@ -100,15 +98,6 @@ impl ActiveCoordinator {
             offset,
         });
         Ok(OffsetSnapshot { logs, ends: ends.collect() })
-    }
-
-    pub(super) fn check_upgraded(&self) -> Result<(), ErrorReply> {
-        let text = "a node of the cluster runs an older release: upgrade all nodes first";
-        if is_upgraded(&self.shard) {
-            Ok(())
-        } else {
-            Err(ErrorReply::new(ErrorCode::UnknownKind, text))
-        }
     }
 
     /// Checks the partitions and offsets that a request adds to a transaction.

@@ -12,15 +12,16 @@ use pyralog_wire::message::{AskCoordinator, CreateLog};
 use pyralog_wire::name::{COORDINATORS_LOG, POSITIONS_LOG};
 use pyralog_wire::{ErrorCode, ErrorReply, LogConfig, Request, Response};
 
+use super::Coordinator;
 use super::host::LocalHost;
-use super::{Coordinator, feature_level};
 use crate::partitions::OwnedPartition;
 use crate::service::busy;
 use crate::service::local_requests::submit_request;
 use crate::shard::Shard;
 
-/// The first feature level that supports the coordinators log.
-pub(crate) const SPREAD_FEATURE_LEVEL: u32 = 9;
+/// The first feature level with the coordinators log. The handover to that log cannot be undone, so a cluster with older
+/// stored state starts it only when all members have been upgraded.
+const SPREAD_FEATURE_LEVEL: u32 = 9;
 
 /// The time between a core's attempts to create the coordinators log. An attempt can delay its request for seconds, for
 /// example while the global Raft group has no leader.
@@ -87,8 +88,7 @@ pub(super) async fn spread_if_due(shard: &Rc<Shard>) {
     let is_missing = shard.catalog.borrow().by_name(COORDINATORS_LOG).is_none();
     let next = &shard.coordinators.next_creation;
     let is_due = is_missing
-        && shard.links.is_some()
-        && feature_level(shard) >= SPREAD_FEATURE_LEVEL
+        && shard.directory.as_ref().is_some_and(|it| it.members().level() >= SPREAD_FEATURE_LEVEL)
         && next.get().is_none_or(|next| next <= time::now());
     if is_due {
         next.set(Some(time::now() + CREATION_BACKOFF));

@@ -6,7 +6,6 @@ use std::time::Duration;
 use pyralog_groups::membership::MemberRef;
 use pyralog_groups::transactions::Transactions;
 use pyralog_groups::{CoordinatorError, PartitionKey};
-use pyralog_kafka::coordinator::is_offset_fetch;
 use pyralog_log::batch::{Outcome, marker};
 use pyralog_log::ids::Timestamp;
 use pyralog_log::partition_file::Partition;
@@ -15,7 +14,7 @@ use pyralog_wire::message::{Acks, Append};
 use pyralog_wire::{ErrorCode, ErrorReply};
 
 use super::term::deposed;
-use super::{ActiveCoordinator, Coordinator, feature_level, malformed, now};
+use super::{ActiveCoordinator, Coordinator, malformed, now};
 use crate::connection::run_until_interrupted;
 use crate::limits::LEADER_WAIT;
 use crate::partitions::OwnedPartition;
@@ -28,9 +27,6 @@ const OPEN_TRANSACTION_REPORT_AGE: Duration = Duration::from_secs(10);
 
 /// The maximum delay before a transaction that has timed out is aborted.
 const TRANSACTION_EXPIRY_INTERVAL: Duration = Duration::from_secs(5);
-
-/// The first feature level at which nodes hide uncommitted transactions from readers.
-const TRANSACTIONS_FEATURE_LEVEL: u32 = 2;
 
 impl ActiveCoordinator {
     /// Runs `work` on the transaction coordinator. First creates the coordinator if there is none, or if the existing
@@ -72,11 +68,6 @@ impl ActiveCoordinator {
         &self,
         frame: Vec<u8>,
     ) -> Result<Vec<u8>, ErrorReply> {
-        if feature_level(&self.shard) < TRANSACTIONS_FEATURE_LEVEL && !is_offset_fetch(&frame) {
-            let text = "an older node of the cluster would expose uncommitted records: upgrade it";
-            tracing::warn!("a Kafka client requested transactions, but {text}");
-            return Err(ErrorReply::new(ErrorCode::InvalidRequest, text));
-        }
         let (broker, may_commit) = (server_broker(&self.shard), self.may_commit());
         let answer = self.with_transactions(async |it| {
             broker.handle_transaction_request(it, frame.into(), &may_commit).await

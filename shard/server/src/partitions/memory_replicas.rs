@@ -9,21 +9,16 @@ use pyralog_wire::{ErrorCode, ErrorReply, LogStorage};
 
 use super::{OwnedPartition, log_directory};
 use crate::catalog::LogEntry;
-use crate::catalog::changes::propose::require_level;
 use crate::shard::Shard;
 
-/// The first feature level at which in-memory logs can have replicas.
-const MEMORY_REPLICAS_FEATURE_LEVEL: u32 = 8;
-
-/// Checks that this node is in a cluster whose members all support replicas in memory.
+/// Checks that this node is in a cluster, because only a cluster can have replicas in memory.
 pub(crate) fn require_memory_replicas(shard: &Shard) -> Result<(), ErrorReply> {
     if shard.directory.is_none() {
         let text =
             "a standalone server has no replicas: create a cluster with `pyralog cluster init`";
         return Err(ErrorReply::new(ErrorCode::InvalidConfig, text));
     }
-    let what = "replicas of in-memory logs, or a replica count for new spaces";
-    require_level(shard, MEMORY_REPLICAS_FEATURE_LEVEL, what, ErrorCode::InvalidConfig)
+    Ok(())
 }
 
 /// Checks that an existing log may get replicas, if it is in memory and has none yet.

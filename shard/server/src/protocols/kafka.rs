@@ -37,7 +37,7 @@ use self::brokers::BrokerView;
 use self::error_log_limiter::ClientErrorLogLimiter;
 use crate::access::quota::{self, Cost};
 use crate::access::{self, Principal};
-use crate::catalog::changes::propose::{self, PROPERTIES_FEATURE_LEVEL};
+use crate::catalog::changes::propose;
 use crate::config::DataConfig;
 use crate::connection::{ListenerKind, run_until_interrupted};
 use crate::groups::host::LocalHost;
@@ -112,13 +112,6 @@ impl Core for KafkaCore {
 
     fn property(&self, log: LogId, name: &str) -> Option<String> {
         self.shard.catalog.borrow().property(log, name).map(str::to_owned)
-    }
-
-    fn stores_properties(&self) -> bool {
-        self.shard
-            .directory
-            .as_ref()
-            .is_none_or(|it| it.members().level() >= PROPERTIES_FEATURE_LEVEL)
     }
 
     fn check_change(&self, change: Request) -> LocalBoxFuture<'_, Result<(), ErrorReply>> {

@@ -94,10 +94,6 @@ impl Core for RedisCore {
         ask(&self.shard, None, request, payload)
     }
 
-    fn is_upgraded(&self) -> bool {
-        spaces::is_upgraded(&self.shard)
-    }
-
     fn random(&self) -> u64 {
         rng::entropy_u64()
     }

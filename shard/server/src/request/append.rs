@@ -75,9 +75,8 @@ pub(crate) fn submit_batches(
     let shard = Rc::clone(pending.shard());
     let key = owned.partition().ok().and_then(|partition| partition.config().key.clone());
     let is_made = pending.has_made_batches();
-    let replaced = conversion::convert_for_append(&shard, &owned.config(), payload)
-        .transpose()
-        .and_then(|columns| {
+    let replaced =
+        conversion::convert_for_append(&owned.config(), payload).transpose().and_then(|columns| {
             let encrypted = encryption::encrypt_for_append(
                 key.as_ref(),
                 columns.as_deref().unwrap_or(payload),

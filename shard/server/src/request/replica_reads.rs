@@ -24,7 +24,6 @@ use pyralog_wire::message::{FetchFrom, FindOffset, ProbeReplica, ReadLevel, Repl
 use pyralog_wire::{ErrorCode, ErrorReply, Quorums, Response};
 
 use super::read_level::CATCH_UP_WAIT;
-use crate::catalog::changes::propose::require_level;
 use crate::partitions::OwnedPartition;
 use crate::service::local_requests::submit_request;
 use crate::service::{PendingRequest, busy};
@@ -44,14 +43,6 @@ pub(crate) struct ConfirmedWatermark {
     /// The time at which this node sent the query. The leader's response covers everything acknowledged before then.
     requested_at: Monotonic,
     high: Offset,
-}
-
-/// Fails unless all members support the read levels of this module.
-pub(crate) fn require_support(shard: &Shard) -> Result<(), ErrorReply> {
-    if shard.directory.as_ref().is_some_and(|it| it.members().level() == 0) {
-        return Err(busy("the node has not received the state of its cluster yet"));
-    }
-    require_level(shard, Quorums::FEATURE_LEVEL, "this read level", ErrorCode::InvalidConfig)
 }
 
 /// Resolves when this replica may serve a read at the level `quorum` or `bounded` that starts at `position`.

@@ -124,7 +124,6 @@ impl<'r> RequestTarget<'r> {
             | Request::DealIds(_)
             | Request::FindObelisks(_)
             | Request::ListCounters(_)
-            | Request::Beat(_)
             | Request::Relay(_)
             | Request::HandOverKey(_)
             | Request::SealPartitions(_) => Self::Node,

@@ -17,15 +17,14 @@ const SESSION: SessionId = SessionId::new(7);
 struct TestLog {
     peer: RefCell<Peer>,
     log: LogId,
-    is_old: bool,
 }
 
 impl TestLog {
-    fn new(server: &Server, log: LogId, is_old: bool) -> Self {
+    fn new(server: &Server, log: LogId) -> Self {
         let mut peer = Peer::dial(server.addresses().listen);
         // Read levels require version 2.
         peer.ask(Hello { protocol_max: 2, ..hello() }, &[]).unwrap();
-        Self { peer: peer.into(), log, is_old }
+        Self { peer: peer.into(), log }
     }
 }
 
@@ -45,9 +44,6 @@ impl Transport for TestLog {
         request: Request,
         payload: Vec<u8>,
     ) -> Result<(Response, Vec<u8>), ErrorReply> {
-        if self.is_old && matches!(request, Request::AppendIf(_)) {
-            return Err(ErrorCode::UnknownKind.into());
-        }
         let mut peer = self.peer.borrow_mut();
         peer.send(request, &payload);
         let received = peer.receive().unwrap();
@@ -81,16 +77,11 @@ fn one_of_two_changes_wins_with_and_without_conditional_append() {
     let data = tempfile::tempdir().unwrap();
     let server = start(durable_config(1, data.path()));
     let mut followers = [Follower::<Keys>::default(), Follower::default()];
-    let cases = [
-        (log_config(1), [false, false]),
-        (log_config(1), [false, true]),
-        (log_config(1), [true, false]),
-        (LogConfig::memory(), [false, false]),
-    ];
+    let cases = [log_config(1), LogConfig::memory()];
     // All cases use the same followers, so each case also tests that a follower can switch to a different log.
-    for (number, (config, are_old)) in cases.into_iter().enumerate() {
+    for (number, config) in cases.into_iter().enumerate() {
         let log = Peer::connect(&server).create(&format!("a{number}"), config).id;
-        let logs = are_old.map(|is_old| TestLog::new(&server, log, is_old));
+        let logs = [(); 2].map(|()| TestLog::new(&server, log));
         let mut catch_up = |at: usize| run(followers[at].catch_up(&logs[at])).unwrap();
         let (first, second) = (catch_up(0), catch_up(1));
         assert_eq!(run(first.append(&logs[0], &records("ab"))), Ok(true));
@@ -108,7 +99,7 @@ fn a_change_loses_against_a_writer_outside_the_shared_session() {
     let data = tempfile::tempdir().unwrap();
     let server = start(durable_config(1, data.path()));
     let mut peer = Peer::connect(&server);
-    let log = TestLog::new(&server, peer.create("a", log_config(1)).id, false);
+    let log = TestLog::new(&server, peer.create("a", log_config(1)).id);
     let mut follower = Follower::<Keys>::default();
     let stale = run(follower.catch_up(&log)).unwrap();
     peer.append(log.log, 0, &batch(&[b"imported"])).unwrap();
@@ -120,8 +111,8 @@ fn a_change_loses_against_a_writer_outside_the_shared_session() {
 fn a_journal_loads_the_records_of_its_predecessor_and_fences_it() {
     let server = start(memory_config(1));
     let log = Peer::connect(&server).create("a", LogConfig::memory()).id;
-    let [old, new] = [(); 2]
-        .map(|()| Journal::new(TestLog::new(&server, log, false), SESSION, b"epoch".to_vec()));
+    let [old, new] =
+        [(); 2].map(|()| Journal::new(TestLog::new(&server, log), SESSION, b"epoch".to_vec()));
     run(old.ensure_loaded(|_| unreachable!("the log is empty"))).unwrap();
     run(old.append(&records("a"))).unwrap();
     let loaded = RefCell::new(Vec::<u8>::new());

@@ -265,21 +265,19 @@ fn a_record_expires_on_time_under_a_leader_that_copied_it_later() {
 }
 
 #[test]
-fn replicas_in_memory_are_optional_and_need_the_newest_release_on_all_nodes() {
-    for (level, is_supported) in [(7, false), (8, true)] {
-        let cluster = Cluster::start_at_level(1, 3, level);
-        let results = cluster.run_client(0, async |client| {
-            client.create_log("a", memory_log(0)).await?;
-            client.create_space(CreateSpace { name: "plain".into(), ..cache() }).await?;
-            append(&client, 2, 0).await?;
-            assert_eq!(client.list_replicas("a").await?.partitions[0].replicas.len(), 1);
-            assert!(client.set_replicas("plain", 3, 0).await.is_err());
-            let log = client.set_replicas("a", 3, 0).await;
-            let space = client.create_replicated_space(cache(), 3).await;
-            Ok((log.is_ok(), space.is_ok(), read(&client, StartFrom::Earliest).await?))
-        });
-        assert_eq!(results.unwrap(), (is_supported, is_supported, vec![0, 1]));
-    }
+fn replicas_in_memory_are_optional() {
+    let cluster = Cluster::start(1, 3);
+    let records = cluster.run_client(0, async |client| {
+        client.create_log("a", memory_log(0)).await?;
+        client.create_space(CreateSpace { name: "plain".into(), ..cache() }).await?;
+        append(&client, 2, 0).await?;
+        assert_eq!(client.list_replicas("a").await?.partitions[0].replicas.len(), 1);
+        assert!(client.set_replicas("plain", 3, 0).await.is_err());
+        client.set_replicas("a", 3, 0).await?;
+        client.create_replicated_space(cache(), 3).await?;
+        read(&client, StartFrom::Earliest).await
+    });
+    assert_eq!(records.unwrap(), [0, 1]);
 }
 
 /// The progress of [`write_until_stopped`].

@@ -6,9 +6,6 @@ use pyralog_shard::data_dir::membership::FEATURE_LEVEL;
 
 use crate::cluster::Cluster;
 
-/// The last feature level without gossip and obelisk nodes.
-const LEVEL_WITHOUT_RING: u32 = 7;
-
 const OBELISK: usize = 3;
 
 fn two_tiers(seed: u64) -> Cluster {
@@ -58,18 +55,20 @@ fn a_removed_obelisk_node_that_is_cut_off_stops_at_the_end_of_its_lease() {
 }
 
 #[test]
-fn an_obelisk_node_needs_the_token_and_members_that_support_it() {
-    let cluster = Cluster::start_at_level(3, 1, LEVEL_WITHOUT_RING);
-    for (token, expected) in [("wrong", "token is not valid"), (&cluster.token, "upgrade all")] {
-        let (name, rack, address) = Default::default();
-        let (shards, level) = (Vec::new(), FEATURE_LEVEL);
-        let node = ClusterNode { node: 9, name, rack, address, shards, key: [0; 32], level };
-        let token = token.to_owned();
-        let joined =
-            cluster.run_client(0, async move |client| client.join_obelisk(&token, node).await);
-        let refusal = joined.unwrap_err().to_string();
-        assert!(refusal.contains(expected), "{refusal}");
-    }
+fn an_obelisk_node_needs_the_token() {
+    let node = ClusterNode {
+        node: 9,
+        name: String::new(),
+        rack: String::new(),
+        address: String::new(),
+        shards: Vec::new(),
+        key: [0; 32],
+        level: FEATURE_LEVEL,
+    };
+    let cluster = Cluster::start(3, 1);
+    let joined = cluster.run_client(0, async |client| client.join_obelisk("wrong", node).await);
+    let refusal = joined.unwrap_err().to_string();
+    assert!(refusal.contains("token is not valid"), "{refusal}");
 }
 
 /// Returns the members as a node describes them.
@@ -93,10 +92,4 @@ fn gossip_spreads_liveness_and_load() {
     cluster.boot(1);
     cluster.wait(5);
     (0..4).for_each(|at| assert_eq!(states(ring(&cluster, at)), [Alive; 4]));
-}
-
-#[test]
-fn gossip_is_off_below_its_feature_level() {
-    let cluster = Cluster::start_at_level(5, 1, LEVEL_WITHOUT_RING);
-    assert_eq!(ring(&cluster, 0)[0].gossip, GossipState::Off);
 }

@@ -96,8 +96,7 @@ impl Broker {
     }
 
     /// Returns whether every coordinator confirms that no producer will end a session's open transaction in a partition.
-    /// The request also makes a coordinator load its state if it has not yet done so. A coordinator of release 0.2
-    /// aborts the transaction itself.
+    /// The request also makes a coordinator load its state if it has not yet done so.
     pub async fn is_transaction_hanging(
         &self,
         session: SessionId,

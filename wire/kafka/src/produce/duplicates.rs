@@ -52,8 +52,6 @@ impl RecordChecksums {
             let fetch = FetchBatch { log, partition, offset };
             let (fetched, stored) = match server.ask(fetch.into(), Vec::new()).await.await {
                 Ok((Response::FetchBatch(fetched), stored)) => (fetched, stored),
-                // The leader runs an older release.
-                Err(error) if error.is(ErrorCode::UnknownKind) => return Ok(()),
                 _ => return Err(unreadable()),
             };
             let next = fetched.next_offset.max(fetched.low);

@@ -89,7 +89,7 @@ impl RedisConnection {
             (self.space.clone().map(|(space, _)| space), Activity::default());
         let mut config = space.as_ref().map(|it| it.config).unwrap_or_default();
         let mut policy = config::policy(config.evict).to_owned();
-        if space.is_some() && self.core.is_upgraded() {
+        if space.is_some() {
             self.query_all_partitions(&[b"activity"])
                 .await?
                 .into_iter()

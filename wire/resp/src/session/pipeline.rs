@@ -46,7 +46,7 @@ struct PartitionQueue {
 /// Consecutive commands that can be sent in one request.
 #[derive(Default)]
 struct Segment {
-    header: Option<RequestHeader>,
+    header: RequestHeader,
     /// The encoded header and commands. `unsent` is the number of commands.
     payload: Rc<Vec<u8>>,
     unsent: usize,
@@ -60,7 +60,7 @@ pub(super) struct PipelineBatch {
     /// Whether replies are dropped, as `CLIENT REPLY` requests.
     pub(super) is_muted: bool,
     /// The header for the commands that are added next.
-    pub(super) header: Option<RequestHeader>,
+    pub(super) header: RequestHeader,
 }
 
 impl PartitionQueue {
@@ -77,7 +77,7 @@ impl PartitionQueue {
         {
             Ok((answered, replies)) => {
                 let payload = Rc::make_mut(&mut first.payload);
-                let start = first.header.map_or(0, |_| RequestHeader::BYTES);
+                let start = RequestHeader::BYTES;
                 payload.drain(start..payload.len().min(start + answered.bytes as usize));
                 let executed = first.unsent.min(answered.commands as usize);
                 first.unsent -= executed;
@@ -99,7 +99,7 @@ impl PartitionQueue {
         self.taken = 0;
     }
 
-    fn push(&mut self, header: Option<RequestHeader>, command: &[u8]) {
+    fn push(&mut self, header: RequestHeader, command: &[u8]) {
         let has_room = |it: &Segment| {
             it.header == header && it.payload.len() + command.len() <= COMMAND_BYTES_MAX
         };
@@ -110,7 +110,8 @@ impl PartitionQueue {
         let payload = Rc::make_mut(&mut last.payload);
         if last.unsent == 0 {
             payload.clear();
-            last.header = header.inspect(|header| header.write(payload));
+            header.write(payload);
+            last.header = header;
         }
         payload.extend_from_slice(command);
         last.unsent += 1;

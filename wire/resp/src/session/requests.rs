@@ -126,11 +126,6 @@ impl Target {
 
     /// Uploads a payload. Returns the payload that executes it.
     async fn upload(self, core: &dyn Core, payload: &[u8]) -> Result<Rc<Vec<u8>>, CommandError> {
-        if !core.is_upgraded() {
-            return refuse(format_args!(
-                "a command or transaction must not exceed {COMMAND_BYTES_MAX} bytes until all nodes have been upgraded"
-            ));
-        }
         // The ids of downloads have only 32 bits.
         let id = core.random() >> 2 | 1 << 32;
         for (offset, part) in (0..).step_by(PART_BYTES).zip(payload.chunks(PART_BYTES)) {

@@ -119,7 +119,7 @@ impl RedisConnection {
         found: &Command,
         words: Args<'_>,
     ) -> Result<bool, CommandError> {
-        let is_publish = matches!(found.name, "publish" | "spublish") && self.core.is_upgraded();
+        let is_publish = matches!(found.name, "publish" | "spublish");
         let is_flush = found.name == "flushall" && self.core.flushes_all_databases();
         let events = events_setting(found, words);
         let Some((own, true)) =
@@ -174,9 +174,7 @@ impl RedisConnection {
                 // Validate the whole command before splitting it. Otherwise one partition could reject its part after
                 // another partition has already executed its part.
                 check_names(found.keys(words))?;
-                words
-                    .iter()
-                    .try_for_each(|word| check_value(word.len(), self.core.is_upgraded()))?;
+                words.iter().try_for_each(|word| check_value(word.len()))?;
                 let part = |part: Args<'_>| {
                     (
                         self.partition_request(partition_of(part[0], partitions)).into(),
@@ -213,9 +211,7 @@ impl RedisConnection {
                 AskSpace { client: self.id, may_write, ..self.partition_request(partition) };
             // An invalidation could overtake the reply to a blocking command, so the reply must not be cached.
             let mut payload = Vec::new();
-            if let Some(header) = self.round.header {
-                RequestHeader { tracks_reads: false, ..header }.write(&mut payload);
-            }
+            RequestHeader { tracks_reads: false, ..self.round.header }.write(&mut payload);
             payload.extend_from_slice(bytes);
             self.blocked = Some(Box::pin(send(&self.core, asked, payload.into())));
         } else {

@@ -14,8 +14,7 @@ use std::task::{Context, Poll};
 use futures_util::future::{Either, LocalBoxFuture, select};
 use pyralog_formats::ids::LogId;
 use pyralog_kv::arguments::{
-    CommandError, NOT_UPGRADED, Options, SYNTAX, check_names, integer, lower, printable_argument,
-    refuse,
+    CommandError, Options, SYNTAX, check_names, integer, lower, printable_argument, refuse,
 };
 use pyralog_kv::commands::CommandResult;
 use pyralog_kv::limits::PREFIXES_MAX;
@@ -157,8 +156,8 @@ impl Tracker {
 }
 
 impl RedisConnection {
-    /// Returns the header for the next command, or `None` if a node might not understand a header.
-    pub(super) fn request_header(&self) -> Option<RequestHeader> {
+    /// Returns the header for the next command.
+    pub(super) fn request_header(&self) -> RequestHeader {
         let Tracker { id, options, is_toggled, .. } = &self.tracker;
         let tracks_reads = match options.mode {
             TrackingMode::AllReads => *id != 0,
@@ -166,15 +165,11 @@ impl RedisConnection {
             TrackingMode::OptOut => !is_toggled,
             TrackingMode::Broadcast => false,
         };
-        let header = RequestHeader { tracker: *id, tracks_reads, is_noloop: options.is_noloop };
-        self.core.is_upgraded().then_some(header)
+        RequestHeader { tracker: *id, tracks_reads, is_noloop: options.is_noloop }
     }
 
     pub(super) async fn start_tracking(&mut self, options: Options<'_>) -> CommandResult {
         let mut options = TrackingOptions::parse(options)?;
-        if !self.core.is_upgraded() {
-            return Err(NOT_UPGRADED);
-        }
         let modes = [options.mode, self.tracker.options.mode];
         let is_opt = modes.contains(&TrackingMode::OptIn) && modes.contains(&TrackingMode::OptOut);
         if self.tracker.is_on()

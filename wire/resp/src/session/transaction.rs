@@ -43,8 +43,7 @@ impl RedisConnection {
         {
             return Err(CROSS_SLOT_ERROR);
         }
-        let most = if self.core.is_upgraded() { TRANSFER_BYTES_MAX } else { COMMAND_BYTES_MAX }
-            - 2 * WATCHED_BYTES_MAX;
+        let most = TRANSFER_BYTES_MAX - 2 * WATCHED_BYTES_MAX;
         if transaction.commands.len() + bytes.len() > most {
             return refuse(format_args!("a transaction must not exceed {most} bytes"));
         }

@@ -71,7 +71,6 @@ pub(super) fn requests() -> Vec<(&'static str, Request, u32)> {
     };
     vec![
         ("consensus", Consensus { group: 2 }.into(), 64),
-        ("beat", Beat { node: NODE, life: LIFE }.into(), 0),
         ("seal-partitions", SealPartitions { partitions }.into(), 0),
         (
             "follow-leader",
@@ -145,7 +144,6 @@ pub(super) fn responses() -> Vec<(&'static str, Response, u32)> {
     let endpoints = NodeEndpoints { kafka: node().shards, redis: Vec::new() };
     vec![
         ("consensus-answered", Response::Consensus(ConsensusAnswered {}), 32),
-        ("beat", Response::Beat(Beat { node: NODE, life: LIFE }), 0),
         ("partitions-sealed", Response::SealPartitions(PartitionsSealed { partitions }), 0),
         ("leader-followed", Response::FollowLeader(position), 0),
         ("replicated", Response::Replicate(position), 0),

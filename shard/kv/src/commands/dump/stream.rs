@@ -49,8 +49,8 @@ fn read_time(reader: &mut RdbReader<'_>) -> Decoded<u64> {
 
 impl RestoredStream {
     /// Checks that the entries are within the size limit.
-    pub(super) fn check(&self, is_upgraded: bool) -> Decoded<()> {
-        self.entries.values().try_for_each(|fields| check_value(pack(fields).len(), is_upgraded))
+    pub(super) fn check(&self) -> Decoded<()> {
+        self.entries.values().try_for_each(|fields| check_value(pack(fields).len()))
     }
 
     /// Reads a stream of the RDB type `kind`.

@@ -17,29 +17,16 @@ use pyralog_wire::{
     ErrorCode, ErrorReply, LogChanges, LogConfig, LogStorage, Quorums, ReplicationMode, Request,
 };
 
-use crate::catalog::{CatalogError, Command, LogEntry, is_new_name};
+use crate::catalog::{CatalogError, Command, LogEntry};
 use crate::cluster::Directory;
 use crate::config::DataConfig;
 use crate::data_dir::membership::FEATURE_LEVEL;
-use crate::groups::placement::SPREAD_FEATURE_LEVEL;
 use crate::partitions::disk_space;
 use crate::request::errors::{refusal, unknown_log};
 use crate::request::key_placement::splits_compacted_keys;
 use crate::service::busy;
 use crate::shard::Shard;
 use crate::stripes;
-
-/// The first [`FEATURE_LEVEL`] that allows the log names matched by [`is_new_name`].
-const NEW_NAMES_FEATURE_LEVEL: u32 = 2;
-
-/// The first [`FEATURE_LEVEL`] that supports accounts and encrypted logs.
-const ACCOUNTS_FEATURE_LEVEL: u32 = 4;
-
-/// The first [`FEATURE_LEVEL`] that supports key-value spaces.
-const SPACES_FEATURE_LEVEL: u32 = 5;
-
-/// The first [`FEATURE_LEVEL`] that supports the properties of logs.
-pub(crate) const PROPERTIES_FEATURE_LEVEL: u32 = 6;
 
 /// The first [`FEATURE_LEVEL`] that follows the partitioner of a log, and lets a compacted log gain partitions.
 const PARTITIONER_FEATURE_LEVEL: u32 = 10;
@@ -66,12 +53,6 @@ pub(crate) async fn command(shard: &Shard, request: &Request) -> Result<Command,
         }
         Request::CreateSpace(create)
         | Request::CreateReplicatedSpace(CreateReplicatedSpace { space: create, .. }) => {
-            require_level(
-                shard,
-                SPACES_FEATURE_LEVEL,
-                "key-value spaces",
-                ErrorCode::InvalidConfig,
-            )?;
             let log = create_command(
                 shard,
                 &create.name,
@@ -92,10 +73,7 @@ pub(crate) async fn command(shard: &Shard, request: &Request) -> Result<Command,
         Request::ConfigureLog(configure) => configure_command(shard, configure).await?,
         Request::AddPartitions(add) => add_command(shard, add)?,
         Request::DeleteLog(delete) => Command::Delete { id: entry_of(shard, &delete.name)?.id },
-        Request::ChangeAccount(change) => {
-            require_level(shard, ACCOUNTS_FEATURE_LEVEL, "accounts", ErrorCode::AccountRefused)?;
-            Command::Account(change.clone())
-        }
+        Request::ChangeAccount(change) => Command::Account(change.clone()),
         other => {
             let text = format!("{} is not a catalog change", other.kind());
             return Err(ErrorReply::new(ErrorCode::Internal, text));
@@ -105,7 +83,7 @@ pub(crate) async fn command(shard: &Shard, request: &Request) -> Result<Command,
     shard.catalog.borrow().check(&command).map_err(|error| refusal(&error))?;
     if splits_compacted_keys(&shard.catalog.borrow(), request).is_some() {
         let what = "compaction together with added partitions";
-        require_level(shard, PARTITIONER_FEATURE_LEVEL, what, ErrorCode::InvalidConfig)?;
+        require_level(shard, PARTITIONER_FEATURE_LEVEL, what)?;
     }
     shard.catalog.borrow().check_size(&command).map_err(|error| refusal(&error))?;
     stripes::rules::check(&shard.catalog.borrow(), &command)?;
@@ -126,12 +104,7 @@ fn with_partitioner(shard: &Shard, command: Command) -> Result<Command, ErrorRep
         Command::Create { name, .. } | Command::CreateEncrypted { name, .. }
             if !name::is_internal(name) =>
         {
-            match require_level(
-                shard,
-                PARTITIONER_FEATURE_LEVEL,
-                "this partitioner",
-                ErrorCode::InvalidConfig,
-            ) {
+            match require_level(shard, PARTITIONER_FEATURE_LEVEL, "this partitioner") {
                 Ok(()) => named.unwrap_or_default(),
                 Err(error) if named == Some(KeyPartitioner::Murmur2) => return Err(error),
                 Err(_) => KeyPartitioner::Crc32c,
@@ -203,21 +176,13 @@ async fn create_command(
         }
     }
     if name == name::COORDINATORS_LOG {
-        require_level(shard, SPREAD_FEATURE_LEVEL, "this log", ErrorCode::InvalidName)?;
         config.partitions = COORDINATORS;
     }
     require_memory(shard, &config, None)?;
     require_store(shard, &config)?;
     require_members(shard, config.partitions)?;
-    require_release(shard, name)?;
     let key = match (config.storage, master, &shard.config.encryption.default) {
         (LogStorage::Durable, Some(master), _) | (LogStorage::Durable, None, Some(master)) => {
-            require_level(
-                shard,
-                ACCOUNTS_FEATURE_LEVEL,
-                "encrypted logs",
-                ErrorCode::InvalidConfig,
-            )?;
             Some(shard.wrap_key(None, master).await?)
         }
         (LogStorage::Memory, Some(_), _) => {
@@ -229,23 +194,18 @@ async fn create_command(
     Ok(Command::create(name.to_owned(), config, shard.wall(), key))
 }
 
-fn check_replication_property(shard: &Shard, property: &LogProperty) -> Result<(), ErrorReply> {
+fn check_replication_property(property: &LogProperty) -> Result<(), ErrorReply> {
     let LogProperty { name, value } = property;
-    let (feature, is_valid, expected) = match name.as_str() {
-        Quorums::PROPERTY => (
-            "read quorums",
-            Quorums::from_property(value).is_some(),
-            "N/W/R, with W and R from 1 to N",
-        ),
-        ReplicationMode::PROPERTY => (
-            "this replication mode",
-            ReplicationMode::from_name(value).is_some(),
-            "direct, chain, copysets or coordinator",
-        ),
-        stripes::OWNER_PROPERTY => ("this property", false, "left to the server"),
+    let (is_valid, expected) = match name.as_str() {
+        Quorums::PROPERTY => {
+            (Quorums::from_property(value).is_some(), "N/W/R, with W and R from 1 to N")
+        }
+        ReplicationMode::PROPERTY => {
+            (ReplicationMode::from_name(value).is_some(), "direct, chain, copysets or coordinator")
+        }
+        stripes::OWNER_PROPERTY => (false, "left to the server"),
         _ => return Ok(()),
     };
-    require_level(shard, Quorums::FEATURE_LEVEL, feature, ErrorCode::InvalidConfig)?;
     let invalid =
         || ErrorReply::new(ErrorCode::InvalidConfig, format!("{name} must be {expected}"));
     is_valid.then_some(()).ok_or_else(invalid)
@@ -253,10 +213,9 @@ fn check_replication_property(shard: &Shard, property: &LogProperty) -> Result<(
 
 async fn configure_command(shard: &Shard, request: &ConfigureLog) -> Result<Command, ErrorReply> {
     let ConfigureLog { name, options, properties, previous, master } = request;
-    require_level(shard, PROPERTIES_FEATURE_LEVEL, "this setting", ErrorCode::InvalidConfig)?;
     let is_new = |it: &&LogProperty| previous.as_ref().is_none_or(|before| !before.contains(it));
     for property in properties.iter().filter(is_new) {
-        check_replication_property(shard, property)?;
+        check_replication_property(property)?;
     }
     let Some(previous) = previous else {
         let config = options.over(shard.config.log_defaults);
@@ -397,32 +356,14 @@ fn require_store(shard: &Shard, config: &LogConfig) -> Result<(), ErrorReply> {
     Err(ErrorReply::new(ErrorCode::InvalidConfig, text))
 }
 
-/// Rejects a log name that an older node of the cluster would reject.
-fn require_release(shard: &Shard, name: &str) -> Result<(), ErrorReply> {
-    let level = shard.directory.as_ref().map_or(FEATURE_LEVEL, |it| it.members().level());
-    if level >= NEW_NAMES_FEATURE_LEVEL || !is_new_name(name) {
-        return Ok(());
-    }
-    let text = format!(
-        "an older node of the cluster does not support a log called {name}: upgrade that node, or \
-         choose another name"
-    );
-    Err(ErrorReply::new(ErrorCode::InvalidName, text))
-}
-
-/// Rejects a feature, such as accounts or encryption, if any node of the cluster does not support it.
-pub(crate) fn require_level(
-    shard: &Shard,
-    least: u32,
-    what: &str,
-    code: ErrorCode,
-) -> Result<(), ErrorReply> {
+/// Rejects a feature if any node of the cluster does not support it.
+fn require_level(shard: &Shard, least: u32, what: &str) -> Result<(), ErrorReply> {
     let level = shard.directory.as_ref().map_or(FEATURE_LEVEL, |it| it.members().level());
     if level >= least {
         return Ok(());
     }
     let text = format!("an older node of the cluster does not support {what}: upgrade it first");
-    Err(ErrorReply::new(code, text))
+    Err(ErrorReply::new(ErrorCode::InvalidConfig, text))
 }
 
 /// Rejects a partition count that some node of the cluster does not support. Without this check, the other nodes could

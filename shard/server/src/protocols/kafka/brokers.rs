@@ -300,11 +300,10 @@ impl BrokerView {
         None
     }
 
-    /// Returns the nodes in `rack` that have a replica of a partition, or none until all members serve bounded reads.
+    /// Returns the nodes in `rack` that have a replica of a partition.
     fn replicas_in(&self, rack: &str, key: PartitionKey) -> Vec<NodeId> {
-        let is_supported = replica_reads::require_support(&self.shard).is_ok();
         let members = self.shard.directory().members();
-        let nodes = members.partition(key).filter(|_| is_supported).into_iter();
+        let nodes = members.partition(key).into_iter();
         let is_in_rack = |node: &NodeId| members.get(*node).is_some_and(|it| it.info.rack == rack);
         nodes.flat_map(|it| &it.order).copied().filter(is_in_rack).collect()
     }

@@ -9,25 +9,18 @@ use pyralog_log::batch::{BatchError, BodyKind, Items, has_body};
 use pyralog_runtime::yield_if_needed;
 use pyralog_wire::{Integrity, LogConfig, Response};
 
-use crate::data_dir::membership::FEATURE_LEVEL;
 use crate::service::{CoreReply, Payload};
 use crate::shard::Shard;
-
-/// The first [`FEATURE_LEVEL`] that supports batch bodies in Kafka's format.
-const KAFKA_BODIES_FEATURE_LEVEL: u32 = 3;
 
 /// Returns the converted batches to append instead of `payload`, if the log stores only columnar batches and `payload`
 /// contains Kafka batches.
 pub(crate) fn convert_for_append(
-    shard: &Shard,
     config: &LogConfig,
     payload: &[u8],
 ) -> Option<Result<Vec<u8>, BatchError>> {
-    let level = shard.directory.as_ref().map_or(FEATURE_LEVEL, |it| it.members().level());
     let is_read_here =
         config.key_index || config.compaction.is_on || config.integrity != Integrity::None;
-    if (!is_read_here && level >= KAFKA_BODIES_FEATURE_LEVEL) || !has_body(payload, BodyKind::Kafka)
-    {
+    if !is_read_here || !has_body(payload, BodyKind::Kafka) {
         return None;
     }
     let converted = Items::new(payload).batches().map(|batch| match batch? {
