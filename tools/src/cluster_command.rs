@@ -250,7 +250,7 @@ fn print(
     cluster: &ClusterDescription,
     ring: Option<&RingStatus>,
 ) -> Result<(), Failure> {
-    // A server of an earlier release returns an error for this request. Treat that as a report of no problems.
+    // If this request fails, the members are listed without versions and problems.
     let health = client.describe_health().unwrap_or_default();
     let problem = |member: &ClusterMember| {
         health.member(member.node.node).map(|it| it.problem.as_str()).filter(|it| !it.is_empty())

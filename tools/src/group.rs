@@ -188,12 +188,6 @@ fn members(client: &Client, group: Option<&str>) -> Result<(GroupTypes, Vec<Memb
         Ok(answer) => Ok(Some(answer)),
         // No consumer group has been created yet.
         Err(ClientError::UnknownLog { .. }) => Ok(None),
-        // A server of an earlier release does not support this request.
-        Err(ClientError::Server(reply))
-            if reply.is(ErrorCode::UnknownKind) || reply.is(ErrorCode::InvalidRequest) =>
-        {
-            Ok(None)
-        }
         Err(error) => Err(explain(&error)),
     };
     let unreadable = |error: Malformed| Failure::failed(error.to_string());
@@ -308,11 +302,7 @@ pub(crate) fn require_no_members(
     group: &str,
     remedy: &str,
 ) -> Result<(), Failure> {
-    let members = match client.count_group_members(group) {
-        // A server of an earlier release cannot count the members, so assume that there are none.
-        Err(error) if error.code() == Some(ErrorCode::UnknownKind) => 0,
-        members => members.map_err(|error| explain(&error))?,
-    };
+    let members = client.count_group_members(group).map_err(|error| explain(&error))?;
     if members == 0 {
         return Ok(());
     }

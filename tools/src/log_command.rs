@@ -52,8 +52,7 @@ fn list(session: &Session, args: &ListArgs) -> Result<(), Failure> {
     logs.retain(|log| args.all || args.prefix.starts_with('_') || !is_internal(&log.name));
     let usages = usage::of_logs(&connected.client, &logs)?;
     let output = session.output;
-    // A partition counts as unavailable if it is missing from the reported usage. An older server reports no usage at
-    // all, and in that case no partition counts as unavailable.
+    // A partition counts as unavailable if it is missing from the reported usage.
     let unavailable = |log: &LogDescription| {
         usages
             .get(&log.id)
@@ -111,11 +110,7 @@ fn describe(session: &Session, name: &str, client: &ClientArgs) -> Result<(), Fa
     let properties = connected.client.log_properties(name).map_err(|error| explain(&error))?;
     let quorums = match connected.client.quorums(name) {
         Ok(quorums) => Some(quorums),
-        Err(error)
-            if error.code() == Some(ErrorCode::NotClustered) || is_unknown_to_server(&error) =>
-        {
-            None
-        }
+        Err(error) if error.code() == Some(ErrorCode::NotClustered) => None,
         Err(error) => return Err(explain(&error)),
     };
     let (output, master) = (session.output, key.map(|key| key.master));
@@ -198,14 +193,7 @@ pub(crate) fn describe_available(
 }
 
 /// Rejects a replica configuration that the server would reject, before the command changes anything.
-fn check_replicas(client: &Client, args: &ReplicaArgs, config: &LogConfig) -> Result<(), Failure> {
-    let is_in_memory = config.storage == LogStorage::Memory && args.replicas > Some(1);
-    let is_old =
-        |it: ClusterDescription| it.members.iter().any(|it| it.node.level < Quorums::FEATURE_LEVEL);
-    if (is_in_memory || args.mode().is_some()) && client.describe_cluster().is_ok_and(is_old) {
-        let text = "an older node of the cluster supports neither replication modes nor replicas in memory";
-        return Err(Failure::failed(text).hint("upgrade all nodes first"));
-    }
+fn check_replicas(client: &Client, args: &ReplicaArgs) -> Result<(), Failure> {
     let Some(Quorums { replicas, writes, reads }) = args.quorums() else { return Ok(()) };
     let set = SetReplicas { name: "log".into(), replicas, quorum: writes };
     Request::from(set).check().map_err(|reply| explain(&ClientError::Server(reply)))?;
@@ -221,11 +209,6 @@ fn check_replicas(client: &Client, args: &ReplicaArgs, config: &LogConfig) -> Re
         // Skip the check of the node count. An account that may not describe the cluster may still be allowed to set
         // replicas.
         Err(error) if error.code() == Some(ErrorCode::Denied) => usize::MAX,
-        Err(error) if is_unknown_to_server(&error) => {
-            return Err(
-                Failure::failed("the server is too old to support replication").hint("upgrade it")
-            );
-        }
         Err(error) => return Err(explain(&error)),
     };
     if replicas as usize > nodes {
@@ -268,11 +251,6 @@ fn refuse_internal(name: &str) -> Result<(), Failure> {
     } else {
         "use `pyralog group` to change the committed offsets of consumers"
     }))
-}
-
-/// Returns whether the error means that the server is too old to support the request.
-fn is_unknown_to_server(error: &ClientError) -> bool {
-    error.code() == Some(ErrorCode::UnknownKind)
 }
 
 fn delete(session: &Session, args: &DeleteArgs) -> Result<(), Failure> {

@@ -18,19 +18,12 @@ pub(crate) fn run(session: &Session, args: &StatusArgs) -> Result<(), Failure> {
     let connected = connect(session, &args.client)?;
     let round_trip = connected.client.ping().map_err(|error| explain(&error))?;
     let stats = connected.client.stats().map_err(|error| explain(&error))?;
-    let health = match connected.client.health() {
-        Ok(health) => Some(health),
-        // Servers of earlier releases do not support the health request.
-        Err(error) if error.code() == Some(ErrorCode::UnknownKind) => None,
-        Err(error) => return Err(explain(&error)),
-    };
+    let health = connected.client.health().map_err(|error| explain(&error))?;
     let server = connected.client.server();
     let output = session.output;
     if output.json() {
         let mut json = stats_json(&stats, &server, micros(round_trip));
-        if let Some(health) = &health {
-            put_health(&mut json, health);
-        }
+        put_health(&mut json, &health);
         return output.document(&json);
     }
     output.line(&format!(
@@ -42,9 +35,7 @@ pub(crate) fn run(session: &Session, args: &StatusArgs) -> Result<(), Failure> {
         duration_human(round_trip)
     ))?;
     output.line(&output.paint(TextStyle::Faint, &format!("cluster {}", server.cluster)))?;
-    if let Some(health) = &health {
-        print_health(output, health)?;
-    }
+    print_health(output, &health)?;
     print_shards(output, &stats)
 }
 

@@ -37,7 +37,7 @@ struct Node {
 struct Sample {
     uptime_ms: u64,
     total: ShardStats,
-    /// The number of appends and their total latency. Release 0.2 does not report them.
+    /// The number of appends and their total latency.
     append_time: [u64; 2],
     problems: Vec<String>,
 }
@@ -108,9 +108,7 @@ pub(crate) fn run(session: &Session, args: &TopArgs) -> Result<(), Failure> {
 fn find_nodes(connected: &Connected) -> Result<Vec<Node>, ClientError> {
     let node = |id, name, addresses| Node { id, name, addresses, client: None, last: None };
     let members = match connected.client.describe_cluster() {
-        Err(error)
-            if matches!(error.code(), Some(ErrorCode::NotClustered | ErrorCode::UnknownKind)) =>
-        {
+        Err(error) if error.code() == Some(ErrorCode::NotClustered) => {
             return Ok(vec![node(
                 None,
                 connected.client.server().address,

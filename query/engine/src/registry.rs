@@ -19,7 +19,7 @@ use serde_json::json;
 use crate::error::external;
 use crate::limits::DOCUMENT_BYTES_MAX;
 use crate::records::{Batch, Decoded};
-use crate::session::{ServerAccount, rights};
+use crate::session::ServerAccount;
 
 /// The internal log that stores the registry.
 const SCHEMAS_LOG: &str = "_schemas";
@@ -136,7 +136,7 @@ async fn load(
     server_account: Option<Arc<dyn ServerAccount>>,
 ) -> Result<Schemas, ClientError> {
     let may_read = |rights: &Rights| rights.allow(Permission::Read, Scope::Log, SCHEMAS_LOG);
-    let own = rights(&client).await?;
+    let own = client.rights().await?;
     if !may_read(&own) {
         let account = server_account.filter(|_| own.allow(Permission::Read, Scope::Schema, "*"));
         let Some(account) = account else { return Ok(Schemas::Denied) };

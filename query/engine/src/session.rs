@@ -57,8 +57,8 @@ pub use crate::views::{Definition, Definitions, Views};
 use crate::{rules, temporary};
 pub use embedding::{Rewrites, SchemaProbe, StatementRewrite};
 use missing::{hint_from_logs, is_missing_field};
+pub use rights::ServerAccount;
 pub(crate) use rights::catalog_client;
-pub use rights::{ServerAccount, rights};
 use varying::Part;
 
 /// The name of the SQL catalog that contains the logs and the tables created by statements.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use pyralog_client::{Client, Rights};
 use pyralog_engine::bridge::connect;
-use pyralog_engine::session::{ServerAccount, rights};
+use pyralog_engine::session::ServerAccount;
 use pyralog_query::{Bridge, Failure, Session, Settings, Sink};
 use pyralog_tables::{Connection, Databases, Interface, Statement};
 
@@ -23,7 +23,7 @@ struct UserAccount(Settings);
 impl ServerAccount for UserAccount {
     async fn client(self: Arc<Self>) -> Result<(Client, Rights), Failure> {
         let client = connect(&self.0, &self.0.security).await?;
-        Ok((client.clone(), rights(&client).await?))
+        Ok((client.clone(), client.rights().await?))
     }
 }
 

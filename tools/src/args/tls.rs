@@ -21,7 +21,7 @@ pub(crate) enum TlsCommand {
 #[derive(Args, Debug)]
 pub(crate) struct TlsDataDirArgs {
     /// Data directory of the server, which may be running [setting server.data_dir]
-    #[arg(long, alias = "data", value_name = "DIR")]
+    #[arg(long, value_name = "DIR")]
     pub(crate) data_dir: Option<String>,
 }
 

@@ -38,8 +38,7 @@ const DESCRIBE_RETRY: Duration = Duration::from_millis(20);
 pub(super) struct BackupSource<'c> {
     pub(super) connected: &'c Connected,
     pub(super) rights: Rights,
-    /// The exported list of all logs. `None` if the server is too old to export it, or the account may read only some
-    /// logs.
+    /// The exported list of all logs. `None` if the account may read only some logs.
     exported: Option<CatalogExport>,
 }
 
@@ -60,10 +59,7 @@ pub(super) struct SourceLog {
 /// # Errors
 /// Fails with a list of the missing grants if the backup would be incomplete.
 pub(super) fn require_grants(client: &Client, args: &BackupArgs) -> Result<Rights, Failure> {
-    let rights = match client.rights() {
-        Err(error) if error.code() == Some(ErrorCode::UnknownKind) => Rights::of_everybody(),
-        rights => rights.map_err(|error| explain(&error))?,
-    };
+    let rights = client.rights().map_err(|error| explain(&error))?;
     let read = |scope, name: &str| Grant::new(Permission::Read, scope, name);
     let log = |name: &str| match name {
         name if has_offsets(name) => read(Scope::Group, "*"),
@@ -98,12 +94,12 @@ impl<'c> BackupSource<'c> {
     pub(super) fn open(connected: &'c Connected, rights: Rights) -> Result<Self, Failure> {
         let mut source = Self { connected, rights, exported: None };
         if source.rights.allow(Permission::Read, Scope::Log, "*") {
-            source.exported = source.export(CatalogSection::Logs)?;
+            source.exported = Some(source.export(CatalogSection::Logs)?);
         }
         Ok(source)
     }
 
-    fn export(&self, section: CatalogSection) -> Result<Option<CatalogExport>, Failure> {
+    fn export(&self, section: CatalogSection) -> Result<CatalogExport, Failure> {
         self.connected.client.export_catalog(section).map_err(|error| explain(&error))
     }
 
@@ -119,11 +115,7 @@ impl<'c> BackupSource<'c> {
         }
         manifest.counters = self.counters()?;
         if self.rights.are_unlimited() && !args.no_accounts {
-            manifest.accounts = self.accounts()?;
-            if manifest.accounts.is_none() && !self.rights.account.is_empty() {
-                let text = "a node runs a release that cannot export the accounts";
-                return Err(Failure::failed(text).hint("use --no-accounts to skip the accounts"));
-            }
+            manifest.accounts = Some(self.accounts()?);
         }
         Ok(())
     }
@@ -134,9 +126,9 @@ impl<'c> BackupSource<'c> {
             return Ok(None);
         }
         let export = match self.connected.client.export_catalog(CatalogSection::RepartitionedLogs) {
-            // An older server does not know this section.
+            // A server of the previous release does not know this section.
             Err(error) if error.code() == Some(ErrorCode::MalformedBody) => None,
-            export => export.map_err(|error| explain(&error))?,
+            export => Some(export.map_err(|error| explain(&error))?),
         };
         Ok(export.map(|it| it.logs.iter().map(|log| log.description.id).collect()))
     }
@@ -202,7 +194,6 @@ impl<'c> BackupSource<'c> {
             }
             let snapshots = match self.connected.client.snapshot_offsets(&[&log.name]) {
                 Err(ClientError::UnknownLog { .. }) => continue,
-                Err(error) if error.code() == Some(ErrorCode::UnknownKind) => break,
                 found => found?,
             };
             let ends = snapshots.iter().filter(|it| it.log == log.id).flat_map(|it| &it.ends);
@@ -255,14 +246,7 @@ impl<'c> BackupSource<'c> {
         let first = match client.list_replicas(&log.name) {
             Ok(listed) => listed.partitions.into_iter().next(),
             Err(ClientError::UnknownLog { .. }) => None,
-            Err(error)
-                if matches!(
-                    error.code(),
-                    Some(ErrorCode::NotClustered | ErrorCode::UnknownKind)
-                ) =>
-            {
-                None
-            }
+            Err(error) if error.code() == Some(ErrorCode::NotClustered) => None,
             Err(error) => return Err(error),
         };
         Ok((
@@ -352,7 +336,7 @@ impl<'c> BackupSource<'c> {
         if self.is_isolated() {
             let may_read = self.rights.allow(Permission::Read, Scope::Counter, "*");
             let export = may_read.then(|| self.export(CatalogSection::Counters)).transpose()?;
-            let counters = export.flatten().unwrap_or_default().counters.into_iter();
+            let counters = export.unwrap_or_default().counters.into_iter();
             return Ok(counters.map(|it| backup(it.name, it.config, it.value)).collect());
         }
         let (client, mut counters) = (&self.connected.client, Vec::new());
@@ -375,9 +359,9 @@ impl<'c> BackupSource<'c> {
         Ok(counters)
     }
 
-    /// Returns the catalog commands that add the accounts, in hex; `None` if the server is too old to export them.
-    fn accounts(&self) -> Result<Option<Vec<String>>, Failure> {
-        let Some(export) = self.export(CatalogSection::Accounts)? else { return Ok(None) };
+    /// Returns the catalog commands that add the accounts, in hex.
+    fn accounts(&self) -> Result<Vec<String>, Failure> {
+        let export = self.export(CatalogSection::Accounts)?;
         let ordered = Accounts::order_for_import(export.accounts).map_err(|problem| {
             Failure::failed(format!("the accounts changed while they were copied: {problem}"))
                 .hint("run the command again")
@@ -386,6 +370,6 @@ impl<'c> BackupSource<'c> {
             let bytes = catalog::encode(&Command::Account(change));
             bytes.map(|bytes| to_hex(&bytes)).map_err(|error| Failure::failed(error.to_string()))
         });
-        encoded.collect::<Result<_, _>>().map(Some)
+        encoded.collect()
     }
 }

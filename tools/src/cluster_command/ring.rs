@@ -28,7 +28,7 @@ pub(super) struct RingStatus<'a> {
 }
 
 impl<'a> RingStatus<'a> {
-    /// Requests the state. Returns `None` if the server does not report it, as earlier releases do not.
+    /// Requests the state. Returns `None` if the request fails.
     pub(super) fn fetch(connected: &Connected, cluster: &'a ClusterDescription) -> Option<Self> {
         let ring = connected.client.describe_ring().ok()?;
         // Listing the leases would create their log, and a status command must change nothing.
@@ -96,14 +96,7 @@ impl<'a> RingStatus<'a> {
         )
     }
 
-    fn has_old_nodes(&self) -> bool {
-        self.ring.members.iter().any(|it| it.gossip == GossipState::Off)
-    }
-
     fn gossip(&self) -> String {
-        if self.has_old_nodes() {
-            return "off until all nodes are upgraded".to_owned();
-        }
         let members = &self.ring.members;
         let alive = members.iter().filter(|it| it.gossip == GossipState::Alive).count();
         format!("{alive} of {} alive", count(members.len() as u64, "node"))
@@ -112,7 +105,6 @@ impl<'a> RingStatus<'a> {
     fn leases(&self) -> String {
         let held = match &self.leases {
             Some(leases) => format!("{} held, {} waiting", leases.len(), waiters(leases)),
-            None if self.has_old_nodes() => "unknown until all nodes are upgraded".to_owned(),
             None => "unknown, because the coordinator does not respond".to_owned(),
         };
         let ends = self.ring.members.iter().filter_map(|it| it.id_lease_unix_ms);

@@ -5,10 +5,7 @@ use pyralog_client::{ClientError, LogChanges, LogDescription, LogProperty};
 use pyralog_formats::quantity::counted;
 use pyralog_text::exit::Failure;
 
-use super::{
-    check_replicas, describe_available, is_unknown_to_server, print_change, refuse_internal,
-    set_replicas,
-};
+use super::{check_replicas, describe_available, print_change, refuse_internal, set_replicas};
 use crate::args::{AlterArgs, Switch};
 use crate::connect::{connect, explain};
 use crate::output::Output;
@@ -44,7 +41,7 @@ pub(super) fn run(session: &Session, args: &AlterArgs) -> Result<(), Failure> {
     // Each change is a separate request, so all changes are validated before the first is sent.
     let wanted = if has_changes { log.config.changed(&changes) } else { Ok(log.config) };
     let wanted = wanted.map_err(|it| explain(&ClientError::Server(it.into())))?;
-    check_replicas(client, &args.replicas, &wanted)?;
+    check_replicas(client, &args.replicas)?;
     let is_growing = args.partitions.is_some_and(|partitions| partitions > log.config.partitions);
     if is_growing && has_changes && (wanted.compaction.is_on || wanted.key_index) {
         let text = "a log with compaction or a key index cannot get more partitions";
@@ -94,13 +91,7 @@ fn add_partitions(
     before: &LogDescription,
     partitions: u32,
 ) -> Result<LogDescription, Failure> {
-    let log = client.add_partitions(&before.name, partitions).map_err(|error| {
-        if is_unknown_to_server(&error) {
-            return Failure::failed("the server is too old to add partitions")
-                .hint("upgrade it, or create another log with more partitions");
-        }
-        explain(&error)
-    })?;
+    let log = client.add_partitions(&before.name, partitions).map_err(|error| explain(&error))?;
     let is_used = before.partitions.iter().any(|partition| partition.end.get() > 0);
     if is_used && log.config.partitions > before.config.partitions {
         output.caution(

@@ -4,8 +4,8 @@ use pyralog_client::{ClientError, ErrorCode, LogChanges, LogOptions, LogStorage}
 use pyralog_text::exit::Failure;
 
 use super::{
-    check_replicas, describe_available, is_unknown_to_server, log_json, print_change,
-    refuse_internal, set_replicas, summary,
+    check_replicas, describe_available, log_json, print_change, refuse_internal, set_replicas,
+    summary,
 };
 use crate::args::CreateArgs;
 use crate::connect::{connect, explain};
@@ -21,9 +21,9 @@ pub(super) fn run(session: &Session, args: &CreateArgs) -> Result<(), Failure> {
     let connected = connect(session, &args.client)?;
     let (client, output) = (&connected.client, session.output);
     let options = options(session, args)?;
-    check_replicas(client, &args.replicas, &options.over(connected.settings.log_defaults))?;
+    check_replicas(client, &args.replicas)?;
     let mode = args.replicas.mode();
-    let asked = match (&args.encrypt, mode) {
+    let created = match (&args.encrypt, mode) {
         (Some(_), Some(mode)) if mode.has_stripes() => {
             return Err(Failure::usage(format!(
                 "--replication {} cannot be combined with --encrypt",
@@ -33,12 +33,6 @@ pub(super) fn run(session: &Session, args: &CreateArgs) -> Result<(), Failure> {
         (Some(master), _) => client.create_encrypted_log(&args.name, options, master),
         (None, Some(mode)) => client.create_log_in_mode(&args.name, options, mode),
         (None, None) => client.create_log_with(&args.name, options),
-    };
-    let created = match asked {
-        Err(error) if is_unknown_to_server(&error) && args.encrypt.is_none() && mode.is_none() => {
-            client.create_log(&args.name, options.over(connected.settings.log_defaults))
-        }
-        outcome => outcome,
     };
     if created.is_ok() {
         set_replicas(client, &args.name, &args.replicas).inspect_err(|_| {

@@ -8,7 +8,6 @@ use pyralog_formats::quantity::{bytes_human, count_human, counted};
 use pyralog_text::exit::Failure;
 use serde_json::{Value, json};
 
-use super::is_unknown_to_server;
 use crate::connect::explain;
 
 /// The combined usage of one or more partitions.
@@ -111,7 +110,7 @@ impl Usage {
     }
 }
 
-/// Returns the usage of each of `logs`. The map is empty if the server is too old to report usage.
+/// Returns the usage of each of `logs`.
 ///
 /// # Errors
 /// Fails if the server rejects the request or is unreachable.
@@ -120,19 +119,12 @@ pub(super) fn of_logs(
     logs: &[LogDescription],
 ) -> Result<BTreeMap<LogId, Usage>, Failure> {
     let names: Vec<&str> = logs.iter().map(|log| log.name.as_str()).collect();
-    let mut sums = BTreeMap::new();
-    match client.measure_logs(&names) {
-        Ok(partitions) => {
-            sums.extend(logs.iter().map(|log| (log.id, Usage::NOTHING)));
-            for usage in &partitions {
-                let sum = sums.entry(usage.log).or_insert(Usage::NOTHING);
-                *sum = sum.and(usage.into());
-            }
-            Ok(sums)
-        }
-        Err(error) if is_unknown_to_server(&error) => Ok(sums),
-        Err(error) => Err(explain(&error)),
+    let mut sums: BTreeMap<_, _> = logs.iter().map(|log| (log.id, Usage::NOTHING)).collect();
+    for usage in &client.measure_logs(&names).map_err(|error| explain(&error))? {
+        let sum = sums.entry(usage.log).or_insert(Usage::NOTHING);
+        *sum = sum.and(usage.into());
     }
+    Ok(sums)
 }
 
 /// Returns the usage of each partition of a log, in the same order as the partitions in the log's description.
@@ -140,11 +132,7 @@ pub(super) fn of_logs(
 /// # Errors
 /// Fails if the server rejects the request or is unreachable.
 pub(super) fn of_partitions(client: &Client, log: &LogDescription) -> Result<Vec<Usage>, Failure> {
-    let measured = match client.measure_logs(&[&log.name]) {
-        Ok(measured) => measured,
-        Err(error) if is_unknown_to_server(&error) => Vec::new(),
-        Err(error) => return Err(explain(&error)),
-    };
+    let measured = client.measure_logs(&[&log.name]).map_err(|error| explain(&error))?;
     let usage = |partition: &PartitionInfo| {
         let mut of_log = measured.iter().filter(|usage| usage.log == log.id);
         let found = of_log.find(|usage| usage.partition == partition.partition);

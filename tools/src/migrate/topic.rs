@@ -102,7 +102,6 @@ impl TopicMigration {
         self.unmapped_settings =
             rejected.iter().map(|it| format!("{}={}", it.name, it.value)).collect();
         for LogProperty { name, value } in properties {
-            // A server or a cluster member of release 0.2 cannot store properties.
             if client.set_log_property(topic, &name, Some(&value)).is_err() {
                 self.unmapped_settings.push(format!("{name}={value}"));
             }

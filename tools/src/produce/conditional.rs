@@ -124,9 +124,6 @@ fn failure(error: ClientError) -> Failure {
         ClientError::Config { problem, .. } => Failure::failed(problem),
         error if error.is_outcome_unknown() => explain(&error)
             .hint("the records may be in the log; repeating the command never appends them twice"),
-        error if error.code() == Some(ErrorCode::UnknownKind) => {
-            explain(&error).hint("--if-end requires version 0.3 on the partition's leader")
-        }
         error => explain(&error),
     }
 }

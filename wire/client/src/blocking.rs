@@ -189,7 +189,7 @@ waits! { Client(&self) {
     renew_token() -> ();
     rights() -> Rights;
     accounts() -> Vec<Account>;
-    export_catalog(section: pyralog_wire::message::CatalogSection) -> Option<pyralog_wire::message::CatalogExport>;
+    export_catalog(section: pyralog_wire::message::CatalogSection) -> pyralog_wire::message::CatalogExport;
     change_account(change: ChangeAccount) -> ();
 } }
 tells! { Client(&self) {

@@ -1,6 +1,5 @@
 //! Requests that describe or change a cluster. A server that is not in a cluster rejects them with
-//! [`pyralog_wire::ErrorCode::NotClustered`]. A server of an older release rejects them with
-//! [`pyralog_wire::ErrorCode::UnknownKind`].
+//! [`pyralog_wire::ErrorCode::NotClustered`].
 
 use pyralog_formats::ids::PartitionId;
 use pyralog_wire::limits::{LIST_PAGE_MOVES_MAX, REPLICAS_MAX};
@@ -104,26 +103,17 @@ impl Client {
     /// Sets the number of replicas of a log, and its write and read quorums.
     ///
     /// # Errors
-    /// Fails with [`ClientError::Config`] if the quorums are invalid, and otherwise like [`Client::set_replicas`]. A
-    /// read quorum other than the default is rejected while a node runs a release that lacks quorum reads. After a
+    /// Fails with [`ClientError::Config`] if the quorums are invalid, and otherwise like [`Client::set_replicas`]. After a
     /// failure, the log may have its previous replicas and write quorum with the default read quorum.
     pub async fn set_quorums(&self, log: &str, quorums: Quorums) -> Result<(), ClientError> {
         if !quorums.is_valid() {
             let problem = format!("W and R must be from 1 to N, and N at most {REPLICAS_MAX}");
             return Err(ClientError::config("quorums", problem));
         }
-        // Store R first. It has no effect until N and W match, and it is the part that an older node rejects.
+        // Store R first. It has no effect until N and W match.
         let (properties, wanted) = (self.log_properties(log).await?, quorums.to_property());
         let stored = properties.into_iter().find(|it| it.name == Quorums::PROPERTY);
         if stored.map(|it| it.value) != wanted {
-            // An older cluster leader would store the property without a check. The error of an account that may not
-            // describe the cluster is ignored, because a current leader checks the members itself.
-            let members = self.describe_cluster().await.map(|it| it.members).unwrap_or_default();
-            if wanted.is_some() && members.iter().any(|it| it.node.level < Quorums::FEATURE_LEVEL) {
-                let problem =
-                    "an older node of the cluster does not support it: upgrade that node first";
-                return Err(ClientError::config("read quorum", problem));
-            }
             self.set_log_property(log, Quorums::PROPERTY, wanted.as_deref()).await?;
         }
         self.set_replicas(log, quorums.replicas, quorums.writes).await.map(drop)

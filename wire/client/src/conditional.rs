@@ -103,8 +103,7 @@ impl ConditionalWriter {
     ///
     /// # Errors
     /// Fails with [`ClientError::Config`] if the records are empty, exceed one batch or name another partition. Fails
-    /// with the code `DurabilityUnavailable` if the log is not `synced`, and with `UnknownKind` if the server is too
-    /// old.
+    /// with the code `DurabilityUnavailable` if the log is not `synced`.
     ///
     /// If [`ClientError::is_outcome_unknown`] is true, or the future is dropped, the records may already be at
     /// `expected_end` or may still be appended there. Repeating the call never appends them twice. If the repeated call

@@ -204,8 +204,8 @@ impl Cursor {
                 self.failures += 1;
                 Next::Retry(self.backoff.delay(self.failures - 1, rng))
             }
-            // Older servers may report a corrupt range that ends at the read position. Skipping that range would not
-            // advance the position, so the consumer would loop forever.
+            // Skipping a corrupt range that ends at the read position would not advance the position, so the consumer
+            // would loop forever.
             (Some(ErrorCode::DataDamaged), ErrorDetail::DataDamaged { next, .. })
                 if self.offset().is_some_and(|offset| next <= offset) =>
             {

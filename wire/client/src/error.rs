@@ -209,11 +209,6 @@ pub enum ClientError {
         /// The name of the other consumer, or `None` if the group was deleted.
         by: Option<String>,
     },
-    /// The server does not support committed offsets for consumer groups.
-    GroupsUnsupported {
-        /// The version of the server.
-        server: String,
-    },
     /// The server sent an unexpected response. This indicates a bug in the server or in this client.
     Unexpected {
         /// A description of the expected response.
@@ -498,11 +493,6 @@ impl ClientError {
                  its own group"
             ),
             Self::GroupTaken { group, .. } => write!(f, "the group `{group}` was deleted"),
-            Self::GroupsUnsupported { server } => write!(
-                f,
-                "the server (version {server}) does not store committed offsets for consumer \
-                 groups: upgrade it (an upgrade keeps its data)"
-            ),
             _ => f.write_str("unspecified client error"),
         }
     }

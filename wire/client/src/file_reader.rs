@@ -45,11 +45,7 @@ impl Client {
         let log = self.route_to(log, partition).await?;
         let found =
             self.call_for_log(&log, FindFile { log: log.route.id, partition, offset }).await;
-        let found = match found {
-            // An older server does not support this request.
-            Err(ClientError::Server(reply)) if reply.is(ErrorCode::UnknownKind) => return Ok(None),
-            found => answer!(FindFile, found?.response, "the location of a file")?,
-        };
+        let found = answer!(FindFile, found?.response, "the location of a file")?;
         Ok(FileReader::open(&found, partition, offset))
     }
 }

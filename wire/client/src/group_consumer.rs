@@ -81,20 +81,12 @@ impl Client {
     /// counted until its session times out.
     ///
     /// # Errors
-    /// Fails with [`ErrorCode::UnknownKind`] if the server is too old, or with a connection, timeout or server error.
+    /// Fails with a connection, timeout or server error.
     pub async fn count_group_members(&self, group: &str) -> Result<u32, ClientError> {
         name::check(group).map_err(|error| ClientError::config("group", error.to_string()))?;
         let request = CountMembers { group: group.to_owned() };
         let response = self.call_coordinator(request.into(), &mut false).await?;
         Ok(answer!(CountMembers, response, "a number of members")?.members)
-    }
-
-    pub(crate) async fn has_active_members(&self, group: &str) -> Result<bool, ClientError> {
-        match Box::pin(self.count_group_members(group)).await {
-            // A server of an earlier release cannot count the members.
-            Err(error) if error.code() == Some(ErrorCode::UnknownKind) => Ok(false),
-            members => Ok(members? > 0),
-        }
     }
 
     /// Joins a consumer group whose members share the partitions of a log. Members can be consumers like this one, HTTP
@@ -118,9 +110,8 @@ impl Client {
     ///
     /// # Errors
     /// Fails with [`ClientError::Config`] if `config` sets partitions, a stop position, a trust file or an unsupported
-    /// start position. Fails with [`ErrorCode::GroupRefused`] if the group uses Kafka's classic protocol, and with
-    /// [`ErrorCode::UnknownKind`] if the server is too old. Connection errors, timeouts and other server errors are
-    /// also possible.
+    /// start position. Fails with [`ErrorCode::GroupRefused`] if the group uses Kafka's classic protocol. Connection
+    /// errors, timeouts and other server errors are also possible.
     pub async fn group_consumer(
         &self,
         group: &str,
@@ -338,14 +329,6 @@ impl Heartbeats {
         self.request.intent = intent;
         let answer = match self.client.call_for_log(&self.log, self.request.clone()).await {
             Ok(called) => answer!(GroupHeartbeat, called.response, "an assignment")?,
-            Err(error) if error.code() == Some(ErrorCode::UnknownKind) => {
-                let version = self.client.server().server_version;
-                let text = format!(
-                    "the server (version {version}) cannot assign partitions to the members of a \
-                     consumer group: upgrade it (an upgrade keeps its data)"
-                );
-                return Err(ClientError::Server(ErrorReply::new(ErrorCode::UnknownKind, text)));
-            }
             Err(error) => {
                 // Rerouting finds another node, or reports that the log was deleted or replaced.
                 self.client.reroute(&mut self.log).await?;

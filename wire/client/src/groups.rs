@@ -96,8 +96,7 @@ impl Client {
     /// ```
     ///
     /// # Errors
-    /// Fails with [`ClientError::UnknownLog`] if the log does not exist, with [`ClientError::GroupsUnsupported`] if the
-    /// server is too old, or with a connection, timeout or server error.
+    /// Fails with [`ClientError::UnknownLog`] if the log does not exist, or with a connection, timeout or server error.
     pub async fn join_group(&self, group: &str, log: &str) -> Result<GroupMember, ClientError> {
         name::check(group).map_err(|error| ClientError::config("group", error.to_string()))?;
         let read = self.route(log).await?;
@@ -234,7 +233,7 @@ impl Client {
             return Ok(false);
         }
         // Kafka clients can choose group names that `CountMembers` rejects.
-        if name::check(group).is_ok() && self.has_active_members(group).await? {
+        if name::check(group).is_ok() && Box::pin(self.count_group_members(group)).await? > 0 {
             let text = format!("the group `{group}` has active members: stop them first");
             return Err(ClientError::Server(ErrorReply::new(ErrorCode::GroupRefused, text)));
         }
@@ -255,13 +254,8 @@ impl Client {
             outcome => return outcome,
         }
         // The server chooses the configuration of this internal log.
-        match self.create_or_open_log(POSITIONS_LOG, LogConfig::default()).await {
-            Err(error) if error.code() == Some(ErrorCode::InvalidName) => {
-                Err(ClientError::GroupsUnsupported { server: self.server().server_version })
-            }
-            Err(error) => Err(error),
-            Ok(_) => plain.keys(POSITIONS_LOG).await,
-        }
+        self.create_or_open_log(POSITIONS_LOG, LogConfig::default()).await?;
+        plain.keys(POSITIONS_LOG).await
     }
 
     async fn position_producer(&self) -> Result<Producer, ClientError> {
@@ -486,7 +480,7 @@ impl GroupMember {
             |(partition, next): &(PartitionId, Offset)| self.positions.get(partition) != Some(next);
         let positions: Vec<_> = positions.into_iter().filter(is_new).collect();
         self.check().await?;
-        if self.client.has_active_members(&self.group).await? {
+        if Box::pin(self.client.count_group_members(&self.group)).await? > 0 {
             return Err(ClientError::GroupTaken {
                 group: self.group.clone(),
                 log: self.log.name().to_owned(),

@@ -93,8 +93,8 @@ impl Client {
     /// another client still holds the lease after [`LeaseConfig::wait`]. Dropping the future leaves the queue.
     ///
     /// # Errors
-    /// Fails with [`ClientError::Name`] or [`ClientError::Config`] for invalid arguments, with the code `UnknownKind`
-    /// if a server is too old, or with a connection, timeout or server error.
+    /// Fails with [`ClientError::Name`] or [`ClientError::Config`] for invalid arguments, or with
+    /// a connection, timeout or server error.
     pub async fn acquire_lease(
         &self,
         name: &str,

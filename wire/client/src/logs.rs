@@ -1,9 +1,7 @@
-//! Administrative requests that older servers do not support. Those servers reject them with
-//! [`pyralog_wire::ErrorCode::UnknownKind`].
+//! Requests that create and change logs, and that report their keys, properties and usage.
 
 use pyralog_formats::ids::LogId;
 use pyralog_formats::limits::LARGE_BATCH_BYTES_MAX;
-use pyralog_wire::ErrorCode;
 use pyralog_wire::limits::NAMES_PER_REQUEST_MAX;
 use pyralog_wire::message::{
     AddPartitions, ConfigureLog, CreateEncryptedLog, CreateLogWith, DescribeKey,
@@ -35,8 +33,7 @@ impl Client {
     /// Creates a log like [`Client::create_log_with`], with a replication mode.
     ///
     /// # Errors
-    /// Returns the errors of `create_log_with`, or a server error if the mode cannot work with `options`, or if a node
-    /// runs a release before 0.3.
+    /// Returns the errors of `create_log_with`, or a server error if the mode cannot work with `options`.
     pub async fn create_log_in_mode(
         &self,
         log: &str,
@@ -52,8 +49,7 @@ impl Client {
     /// encrypted as by [`Client::create_encrypted_log`].
     ///
     /// # Errors
-    /// Returns the errors of `create_encrypted_log`, or a server error if a property is invalid, or if a node runs a
-    /// release before 0.3.
+    /// Returns the errors of `create_encrypted_log`, or a server error if a property is invalid.
     pub async fn create_log_with_properties(
         &self,
         log: &str,
@@ -111,13 +107,8 @@ impl Client {
         log: &str,
         id: LogId,
     ) -> Result<Option<WrappedKey>, ClientError> {
-        let response = match name_unknown_log(
-            log,
-            self.call(DescribeKey { name: checked_log_name(log)? }, RetrySafety::Idempotent).await,
-        ) {
-            Err(error) if error.code() == Some(ErrorCode::UnknownKind) => return Ok(None),
-            response => response?,
-        };
+        let request = DescribeKey { name: checked_log_name(log)? };
+        let response = name_unknown_log(log, self.call(request, RetrySafety::Idempotent).await)?;
         let found = answer!(DescribeKey, response, "the key of a log")?;
         if found.log == id {
             Ok(found.key)
@@ -126,19 +117,14 @@ impl Client {
         }
     }
 
-    /// Returns the properties of a log, such as the configs that Kafka clients have set for it. A server of release 0.2
-    /// has none.
+    /// Returns the properties of a log, such as the configs that Kafka clients have set for it.
     ///
     /// # Errors
     /// Fails with [`ClientError::UnknownLog`] if the log does not exist, or with a connection, timeout or server error.
     pub async fn log_properties(&self, log: &str) -> Result<Vec<LogProperty>, ClientError> {
         let request = DescribeProperties { name: checked_log_name(log)? };
-        match name_unknown_log(log, self.call(request, RetrySafety::Idempotent).await) {
-            Err(error) if error.code() == Some(ErrorCode::UnknownKind) => Ok(Vec::new()),
-            response => {
-                Ok(answer!(DescribeProperties, response?, "the properties of a log")?.properties)
-            }
-        }
+        let response = name_unknown_log(log, self.call(request, RetrySafety::Idempotent).await)?;
+        Ok(answer!(DescribeProperties, response, "the properties of a log")?.properties)
     }
 
     /// Sets whether a log accepts [large records](Client::with_large_records). This replaces the `max.message.bytes`
@@ -146,7 +132,6 @@ impl Client {
     ///
     /// # Errors
     /// Fails with [`ClientError::UnknownLog`] if the log does not exist, or with a connection, timeout or server error.
-    /// The server rejects the request while any node runs a release before 0.3.
     pub async fn allow_large_records(&self, log: &str, allows: bool) -> Result<(), ClientError> {
         let value = LARGE_BATCH_BYTES_MAX.to_string();
         self.set_log_property(log, LogProperty::MESSAGE_BYTES, allows.then_some(&value)).await

@@ -202,8 +202,7 @@ impl Client {
     /// Pings all replicas of a partition and returns the shard that responds first.
     async fn find_nearest(&self, log: &RoutedLog, partition: PartitionId) -> Option<u16> {
         let found = self.call_for_log(log, FindReplicas { log: log.route.id, partition }).await;
-        // An error indicates an older server, and can be ignored here. Such a server also rejects the read itself and
-        // reports the reason.
+        // After an error, the read goes to the leader, which reports any lasting problem.
         let Response::FindReplicas(found) = found.ok()?.response else { return None };
         let by = self.deadline("Ping", self.config().request_timeout);
         let ping = |shard| async move {

@@ -132,9 +132,8 @@ pub(crate) async fn log_in(host: &dyn Host, link: &Link) -> Result<(), ClientErr
         return Ok(());
     };
     let (exchange, first) = ClientExchange::begin(&credentials.name, random(host));
-    let is_open = |it: &ErrorReply| it.is(ErrorCode::NoAccounts) || it.is(ErrorCode::UnknownKind);
     let challenge = match step(link, first).await {
-        Err(ClientError::Server(reply)) if is_open(&reply) => return Ok(()),
+        Err(ClientError::Server(reply)) if reply.is(ErrorCode::NoAccounts) => return Ok(()),
         challenge => challenge?.message,
     };
     let mut salted = credentials.salted.lock().await;

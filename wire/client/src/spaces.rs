@@ -56,7 +56,7 @@ impl Client {
     /// can get its first replicas only this way.
     ///
     /// # Errors
-    /// Fails like [`Client::create_space`], if the cluster has too few nodes, or if a node runs an earlier release.
+    /// Fails like [`Client::create_space`], or if the cluster has too few nodes.
     pub async fn create_replicated_space(
         &self,
         space: CreateSpace,
@@ -85,10 +85,8 @@ impl Client {
     /// # Errors
     /// Fails with a connection, timeout or server error.
     pub async fn list_spaces(&self) -> Result<Vec<SpaceInfo>, ClientError> {
-        match self.call(ListSpaces {}, RetrySafety::Idempotent).await {
-            Err(error) if error.code() == Some(ErrorCode::UnknownKind) => Ok(Vec::new()),
-            response => Ok(answer!(ListSpaces, response?, "a list of spaces")?.spaces),
-        }
+        let response = self.call(ListSpaces {}, RetrySafety::Idempotent).await?;
+        Ok(answer!(ListSpaces, response, "a list of spaces")?.spaces)
     }
 
     /// Opens a key-value space.

@@ -259,7 +259,7 @@ fn check(bytes: &Buffer) -> Result<(), BatchError> {
 }
 
 impl Client {
-    /// Returns all pages of a catalog section as one export, or `None` if the server is too old to export it.
+    /// Returns all pages of a catalog section as one export.
     ///
     /// # Errors
     /// Fails with a server error that names the missing grant if the account lacks permission. Connection errors,
@@ -267,21 +267,19 @@ impl Client {
     pub async fn export_catalog(
         &self,
         section: CatalogSection,
-    ) -> Result<Option<CatalogExport>, ClientError> {
+    ) -> Result<CatalogExport, ClientError> {
         let mut all = CatalogExport::default();
         loop {
             let request = ExportCatalog { section, after: all.next };
-            let page = match self.call(request, RetrySafety::Idempotent).await {
-                Err(error) if error.code() == Some(ErrorCode::UnknownKind) => return Ok(None),
-                response => answer!(ExportCatalog, response?, "a page of the catalog")?,
-            };
+            let response = self.call(request, RetrySafety::Idempotent).await?;
+            let page = answer!(ExportCatalog, response, "a page of the catalog")?;
             all.is_isolated |= page.is_isolated;
             all.logs.extend(page.logs);
             all.accounts.extend(page.accounts);
             all.counters.extend(page.counters);
             all.next = page.next;
             if all.next.is_empty() {
-                return Ok(Some(all));
+                return Ok(all);
             }
         }
     }

@@ -103,7 +103,7 @@ impl Client {
     /// producer with that id, and ends that producer's open transaction.
     ///
     /// # Errors
-    /// Fails with [`ErrorCode::UnknownKind`] if a server is too old, or with a connection, timeout or server error.
+    /// Fails with a connection, timeout or server error.
     pub async fn transactional_producer(
         &self,
         id: &str,

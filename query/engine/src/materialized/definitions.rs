@@ -10,7 +10,6 @@ use crate::catalog::{Catalog, Change};
 use crate::declared;
 use crate::moment;
 use crate::session::parse;
-use crate::session::rights;
 use crate::statement::dotted;
 
 /// The definition of a materialized view or declared table.
@@ -61,7 +60,7 @@ pub(crate) async fn write<'s>(
     decide: impl Fn(&BTreeMap<String, Definition>) -> Vec<Change<'s>>,
 ) -> Result<(), ClientError> {
     // The log server would reject the write too, but its error would name the internal log.
-    let allowed = rights(client).await?.require(Permission::Manage, Scope::Query, "");
+    let allowed = client.rights().await?.require(Permission::Manage, Scope::Query, "");
     allowed.map_err(ClientError::Server)?;
     Catalog::change(client, |catalog| decide(&catalog.definitions())).await
 }

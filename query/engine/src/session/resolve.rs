@@ -9,7 +9,7 @@ use datafusion::datasource::empty::EmptyTable;
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{self, CreateTable};
 use futures_util::{StreamExt as _, stream};
-use pyralog_client::{ClientError, ErrorCode, Permission, Scope};
+use pyralog_client::{ClientError, Permission, Scope};
 use pyralog_wire::name::POSITIONS_LOG;
 
 use super::{CATALOG, SCHEMA, Session, log_name, parse};
@@ -211,14 +211,9 @@ impl Session {
         }
         let (cluster, found) =
             (client.server().cluster, client.snapshot_offsets(&Vec::from_iter(names)).await);
-        let snapshots = match found {
-            // A server before release 0.3 has no such snapshots.
-            Err(error) if error.code() == Some(ErrorCode::UnknownKind) => return Ok(()),
-            found => found.map_err(|error| {
-                refused(error)
-                    .hint("AS OF (now()) reads a log without waiting for open transactions")
-            })?,
-        };
+        let snapshots = found.map_err(|error| {
+            refused(error).hint("AS OF (now()) reads a log without waiting for open transactions")
+        })?;
         for log in logs {
             let ends = snapshots.iter().filter(|it| identity(cluster, it.log) == log.identity);
             for (index, (_, end)) in ends.flat_map(|it| it.ends.iter().enumerate()) {

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use pyralog_client::{Client, ClientError, ErrorCode, Permission, Rights, Scope, VIEWS_LOG};
+use pyralog_client::{Client, ClientError, Permission, Rights, Scope, VIEWS_LOG};
 
 use super::Session;
 use crate::catalog::Catalog;
@@ -28,17 +28,6 @@ pub trait ServerAccount: Send + Sync {
     async fn client(self: Arc<Self>) -> Result<(Client, Rights), Failure>;
 }
 
-/// Returns the current rights of a client. A server of release 0.1 has no accounts, and allows everything.
-///
-/// # Errors
-/// Fails with a connection, timeout or server error.
-pub async fn rights(client: &Client) -> Result<Rights, ClientError> {
-    match client.rights().await {
-        Err(error) if error.code() == Some(ErrorCode::UnknownKind) => Ok(Rights::of_everybody()),
-        rights => rights,
-    }
-}
-
 /// Returns a client that has `permission` on the catalog, and its rights. This is `client`, or else that of the query server.
 pub(crate) async fn catalog_client(
     client: Client,
@@ -47,7 +36,7 @@ pub(crate) async fn catalog_client(
 ) -> Result<Option<(Client, Rights)>, Failure> {
     let is_allowed =
         |(_, rights): &(Client, Rights)| rights.allow(permission, Scope::Log, VIEWS_LOG);
-    let own = (client.clone(), rights(&client).await.map_err(refused)?);
+    let own = (client.clone(), client.rights().await.map_err(refused)?);
     match server_account.filter(|_| !is_allowed(&own)) {
         None => Ok(Some(own).filter(is_allowed)),
         Some(account) => match account.client().await {
@@ -189,6 +178,6 @@ impl Session {
         if let Some(rights) = &self.confinement {
             return Ok(rights.clone());
         }
-        rights(self.client().await.map_err(refused)?).await.map_err(refused)
+        self.client().await.map_err(refused)?.rights().await.map_err(refused)
     }
 }

@@ -19,7 +19,6 @@ use pyralog_client::{
 };
 use pyralog_engine::distributed::{DistributedQueries, Member, is_owner};
 use pyralog_engine::failure::{Failure, Status, refused};
-use pyralog_engine::session::rights;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -108,7 +107,7 @@ impl Membership {
 
     /// Fails if accounts could use the missing secret to exceed their grants.
     async fn check_secret(&self, client: &Client) -> Result<(), Failure> {
-        if self.has_secret() || rights(client).await?.account.is_empty() {
+        if self.has_secret() || client.rights().await?.account.is_empty() {
             return Ok(());
         }
         Err(Failure::usage("the log server has accounts, so a flock needs --flock-secret"))
@@ -151,7 +150,7 @@ pub(super) fn member(shared: &Arc<Shared>, membership: Arc<Membership>) -> Child
 async fn connect(shared: Arc<Shared>, membership: Arc<Membership>) -> Result<(), Failure> {
     let client = shared.logins.own().await?.0.client.clone();
     membership.check_secret(&client).await?;
-    let (build, grants) = (membership.build().await?, rights(&client).await?.grants);
+    let (build, grants) = (membership.build().await?, client.rights().await?.grants);
     let log = format!("_flock.{}", membership.settings.name);
     let (consumer, producer) = open(&client, &log).await.map_err(refused)?;
     let ((outgoing, unsent), (received, incoming)) =
@@ -190,7 +189,7 @@ async fn describe(shared: &Shared, client: &Client, build: &str, mut grants: Vec
             routines
         }));
         sleep(HEARTBEAT_INTERVAL).await;
-        if let Ok(current) = rights(client).await {
+        if let Ok(current) = client.rights().await {
             grants = current.grants;
         }
     }

@@ -26,7 +26,7 @@ use futures_util::FutureExt as _;
 use pyralog_engine::bridge::{self, SharedCell, internal_error};
 use pyralog_engine::failure::refused;
 use pyralog_engine::failure::{Failure, Status};
-use pyralog_engine::session::{ServerAccount, rights};
+use pyralog_engine::session::ServerAccount;
 use pyralog_engine::settings::Settings;
 use pyralog_tables::{Arrival, SharedRead};
 use tokio::runtime::Handle;
@@ -97,7 +97,7 @@ impl Login {
     /// As [`Login::rights`].
     pub(crate) async fn rights_after(&self, arrival: Arrival) -> Result<Arc<Rights>, Failure> {
         let read = || async {
-            let current = Arc::new(rights(&self.client).await.map_err(refused)?);
+            let current = Arc::new(self.client.rights().await.map_err(refused)?);
             self.rights.change(|known| *known = Some(current));
             Ok(())
         };
@@ -173,9 +173,11 @@ impl Logins {
         };
         relay.await.map_err(|error| match refused(error) {
             // The caller is not authenticated, so the message does not name the query server's account.
-            failure if failure.is_refusal() => Failure::usage("the log server rejected the SCRAM exchange")
-                .hint("the query server's own account needs admin:query, and the log server must run release 0.3")
-                .with_sqlstate("28000"),
+            failure if failure.is_refusal() => {
+                Failure::usage("the log server rejected the SCRAM exchange")
+                    .hint("the query server's own account needs admin:query")
+                    .with_sqlstate("28000")
+            }
             failure => failure,
         })
     }
@@ -270,7 +272,7 @@ impl Logins {
     async fn check(&self, key: Key, security: &Security) -> Result<Arc<Login>, Failure> {
         let _permit = timeout(LOGIN_WAIT, self.checks.acquire()).await.map_err(|_| busy())?;
         let client = bridge::connect(&self.settings, security).await.map_err(refused)?;
-        let account = rights(&client).await.map_err(refused)?.account;
+        let account = client.rights().await.map_err(refused)?.account;
         let login = Login::new(client, account);
         self.cached.change(|cached| {
             if cached.len() >= LOGINS_MAX

@@ -211,7 +211,7 @@ pub(super) async fn cluster(user: User) -> Result<Response, HttpError> {
         }
         described => described.map_err(client_failure)?,
     };
-    // A server of an earlier release rejects this request. Its nodes are listed without versions and problems.
+    // If this request fails, the nodes are listed without versions and problems.
     let health = client.describe_health().await.unwrap_or_default();
     let nodes = cluster.members.iter().map(|it| node_json(it, health.member(it.node.node)));
     let groups = cluster.groups.iter().map(|group| {

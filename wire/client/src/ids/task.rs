@@ -208,7 +208,7 @@ impl IdLeaseTask {
     }
 
     /// Adds new obelisk nodes to the fleet, and updates the addresses of the known ones. A failure is ignored, because
-    /// a server of an earlier release rejects the request.
+    /// the next discovery repeats the request.
     fn discovered(&mut self, ending: RequestResult) {
         let Ok(Reply::Done(Response::FindObelisks(found))) = ending.map(|it| it.reply) else {
             return;

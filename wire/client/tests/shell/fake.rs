@@ -81,8 +81,6 @@ pub(crate) struct FakeConfig {
     pub(crate) slot: u16,
     /// The port that is advertised for shard 1, if it is not the shared port.
     pub(crate) second_port: Option<u16>,
-    /// Whether the server acts as an old version without internal logs.
-    pub(crate) is_old: bool,
 }
 
 impl Default for FakeConfig {
@@ -101,7 +99,6 @@ impl Default for FakeConfig {
             cluster: 9,
             slot: 1,
             second_port: None,
-            is_old: false,
         }
     }
 }

@@ -172,14 +172,9 @@ fn positions_of_kafkas_clients_make_a_group_as_well() {
 }
 
 #[test]
-fn an_old_server_and_a_wrong_name_are_named() {
+fn a_wrong_name_is_reported() {
     run(async {
-        let (_fake, client) = start(FakeConfig { is_old: true, ..FakeConfig::default() }, 1).await;
-        let error = client.join_group("g", "events").await.unwrap_err();
-        assert!(
-            error.to_string().contains("version fake) does not store committed offsets"),
-            "{error}"
-        );
+        let (_fake, client) = start(FakeConfig::default(), 1).await;
         assert_eq!(client.groups().await.unwrap(), []);
         let error = client.join_group("g h", "events").await.unwrap_err();
         assert!(error.to_string().starts_with("setting `group`: the name contains ' '"), "{error}");

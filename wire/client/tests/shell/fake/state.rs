@@ -62,7 +62,6 @@ pub(super) struct FakeServerState {
     second_port: Option<u16>,
     logs: BTreeMap<String, Log>,
     logs_made: u64,
-    is_old: bool,
     append_faults: VecDeque<Fault>,
     fetch_faults: VecDeque<Fault>,
     key_faults: VecDeque<Fault>,
@@ -85,7 +84,6 @@ impl FakeServerState {
             second_port: manners.second_port,
             logs: BTreeMap::new(),
             logs_made: 0,
-            is_old: manners.is_old,
             append_faults: manners.append_faults.iter().copied().collect(),
             fetch_faults: manners.fetch_faults.iter().copied().collect(),
             key_faults: manners.key_faults.iter().copied().collect(),
@@ -159,9 +157,6 @@ impl FakeServerState {
             Request::FindOffset(find) => self.find(find),
             Request::FetchKey(fetch) => self.faulty_key(fetch),
             Request::Metadata(metadata) => self.metadata(metadata),
-            Request::CreateLog(create) if self.is_old && create.name.starts_with('_') => {
-                ConnectionAction::Refuse(ErrorCode::InvalidName.into())
-            }
             Request::CreateLog(create) => {
                 if self.logs.contains_key(&create.name) {
                     return ConnectionAction::Refuse(ErrorCode::LogExists.into());
@@ -185,7 +180,6 @@ impl FakeServerState {
                     Vec::new(),
                 )
             }
-            Request::DescribeLog(_) => ConnectionAction::Refuse(ErrorCode::UnknownLog.into()),
             Request::ListLogs(list) => {
                 // Return one log per page.
                 let mut names = self.logs.keys().filter(|name| {
@@ -195,8 +189,17 @@ impl FakeServerState {
                 let page = LogPage { logs, more: names.next().is_some() };
                 ConnectionAction::Answer(Response::ListLogs(page), Vec::new())
             }
-            Request::DescribeProperties(_) => {
-                ConnectionAction::Refuse(ErrorCode::UnknownKind.into())
+            Request::DescribeProperties(describe) if self.logs.contains_key(&describe.name) => {
+                let log = self.describe(&describe.name);
+                let found = pyralog_wire::message::LogProperties {
+                    log: log.id,
+                    config: log.config,
+                    properties: Vec::new(),
+                };
+                ConnectionAction::Answer(Response::DescribeProperties(found), Vec::new())
+            }
+            Request::DescribeLog(_) | Request::DescribeProperties(_) => {
+                ConnectionAction::Refuse(ErrorCode::UnknownLog.into())
             }
             Request::CountMembers(_) => ConnectionAction::Answer(
                 Response::CountMembers(pyralog_wire::message::MemberCount { members: 0 }),
