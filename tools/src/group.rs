@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use pyralog_client::blocking::Client;
 use pyralog_client::{
-    ClientError, CommittedPosition, ErrorCode, GroupProgress, LogDescription, Offset, PartitionId,
+    ClientError, CommittedPosition, GroupProgress, LogDescription, Offset, PartitionId,
     PartitionInfo, StartFrom,
 };
 use pyralog_formats::quantity::{count_human, counted};

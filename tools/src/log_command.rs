@@ -11,8 +11,8 @@ mod usage;
 
 use pyralog_client::blocking::Client;
 use pyralog_client::{
-    ClientError, ClusterDescription, ErrorCode, Integrity, LogConfig, LogDescription, LogProperty,
-    LogStorage, PartitionInfo, Quorums, ReplicationMode,
+    ClientError, ErrorCode, Integrity, LogConfig, LogDescription, LogProperty, LogStorage,
+    PartitionInfo, Quorums, ReplicationMode,
 };
 use pyralog_formats::quantity::{bytes_human, count_human, counted, duration_exact, size_exact};
 use pyralog_formats::time_spec::rfc3339;

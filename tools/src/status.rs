@@ -1,6 +1,6 @@
 //! `pyralog status`: shows the health and statistics of a running server.
 
-use pyralog_client::{ErrorCode, NodeHealth, NodeStats, ServerInfo, ShardStats};
+use pyralog_client::{NodeHealth, NodeStats, ServerInfo, ShardStats};
 use pyralog_formats::quantity::{bytes_human, count_human, counted, duration_human};
 use pyralog_text::exit::Failure;
 use serde_json::{Value, json};

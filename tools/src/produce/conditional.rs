@@ -2,8 +2,8 @@
 
 use pyralog_client::blocking::{Client, ConditionalWriter};
 use pyralog_client::{
-    Acks, ClientError, ConditionalConfig, ConditionalOutcome, ErrorCode, PartitionId,
-    ProducerConfig, Record, Timestamp,
+    Acks, ClientError, ConditionalConfig, ConditionalOutcome, PartitionId, ProducerConfig, Record,
+    Timestamp,
 };
 use pyralog_formats::quantity::{bytes_human, counted};
 use pyralog_log::limits::BATCH_BYTES_MAX;

@@ -19,7 +19,7 @@ pub struct Backoff {
 impl Backoff {
     /// Returns the delay after `failures` consecutive failures, or zero if there were none.
     #[must_use]
-    pub fn delay(&self, failures: u32, rng: &mut Rng) -> Duration {
+    pub(crate) fn delay(&self, failures: u32, rng: &mut Rng) -> Duration {
         pyralog_formats::backoff::Backoff { min: self.min, max: self.max }.delay(failures, rng)
     }
 }

@@ -160,7 +160,7 @@ impl ProducerConfig {
 
     /// Returns the settings that the producer's state machine (`crate::dispatch`) needs.
     #[must_use]
-    pub fn policy(&self, client: &ClientConfig) -> Policy {
+    pub(crate) fn policy(&self, client: &ClientConfig) -> Policy {
         Policy {
             in_flight_max: self.in_flight,
             linger: self.linger,

@@ -1,20 +1,4 @@
 //! The state machine that tracks the read position in one partition and chooses the action after each fetch response.
-//!
-//! ```
-//! use std::time::Duration;
-//! use pyralog_client::backoff::Backoff;
-//! use pyralog_client::cursor::{Cursor, Next};
-//! use pyralog_client::{OnOutOfRange, StartFrom, Stop};
-//! use pyralog_formats::ids::Offset;
-//! use pyralog_wire::message::{Fetched, FetchFrom};
-//!
-//! let backoff = Backoff { min: Duration::from_millis(10), max: Duration::from_secs(1) };
-//! let mut cursor = Cursor::new(StartFrom::Earliest, Stop::AtEnd, OnOutOfRange::Error, backoff);
-//! assert_eq!(cursor.from(), FetchFrom::Earliest);
-//! let (low, high) = (Offset::new(5), Offset::new(9));
-//! let fetched = Fetched { first_offset: low, next_offset: high, low, high };
-//! assert_eq!(cursor.fetched(&fetched), Next::Finish, "it has all there was");
-//! ```
 
 use std::time::Duration;
 
@@ -57,7 +41,7 @@ pub enum Next {
         next: Offset,
     },
     /// These records arrived corrupt twice. Wait for the application to skip them. This variant comes from
-    /// [`crate::reading::Reading`], which checks the bytes.
+    /// [`Reading`](crate::host::responses::Reading), which checks the bytes.
     Corrupt {
         /// The offset of the first unreadable record.
         first: Offset,
@@ -98,13 +82,13 @@ impl Cursor {
 
     /// Returns the position for the next fetch.
     #[must_use]
-    pub fn from(&self) -> FetchFrom {
+    pub(crate) fn from(&self) -> FetchFrom {
         self.at.into()
     }
 
     /// Returns the offset for the next fetch, if it is known.
     #[must_use]
-    pub const fn offset(&self) -> Option<Offset> {
+    pub(crate) const fn offset(&self) -> Option<Offset> {
         match self.at {
             StartFrom::Offset(offset) => Some(offset),
             StartFrom::Earliest | StartFrom::Latest | StartFrom::Time(_) => None,
@@ -113,12 +97,12 @@ impl Cursor {
 
     /// Returns the offset at which reading stops, once it is known.
     #[must_use]
-    pub const fn end(&self) -> Option<Offset> {
+    pub(crate) const fn end(&self) -> Option<Offset> {
         self.end
     }
 
     /// Moves the cursor to another position.
-    pub fn seek(&mut self, at: StartFrom) {
+    pub(crate) fn seek(&mut self, at: StartFrom) {
         self.at = at;
         self.failures = 0;
     }
@@ -127,14 +111,14 @@ impl Cursor {
     /// batch that contains the position, so it may include records before the position. Returns `false` if the batch
     /// ends at or before the position, or if it was appended after the cursor's end offset was set.
     #[must_use]
-    pub fn wants(&self, (base, next): (Offset, Offset)) -> bool {
+    pub(crate) fn wants(&self, (base, next): (Offset, Offset)) -> bool {
         self.offset().is_none_or(|offset| next > offset) && self.end.is_none_or(|end| base < end)
     }
 
     /// Returns whether reading can start at a batch whose latest create timestamp is `created`. Always returns `true`
     /// once reading has started, because records need not be ordered by create timestamp.
     #[must_use]
-    pub fn begins_with(&self, created: Timestamp) -> bool {
+    pub(crate) fn begins_with(&self, created: Timestamp) -> bool {
         match self.at {
             StartFrom::Time(time) => created >= time,
             StartFrom::Earliest | StartFrom::Latest | StartFrom::Offset(_) => true,
@@ -143,7 +127,7 @@ impl Cursor {
 
     /// Notifies the cursor that a response contains the first batch at which [reading can start](Cursor::begins_with).
     /// `base` is the offset at which reading starts.
-    pub fn begun(&mut self, base: Offset) {
+    pub(crate) fn begun(&mut self, base: Offset) {
         if matches!(self.at, StartFrom::Time(_)) {
             self.at = StartFrom::Offset(base);
         }
@@ -151,14 +135,14 @@ impl Cursor {
 
     /// Sets the offset at which a cursor with `Stop::AtEnd` stops, unless it is already set. Call this when the first
     /// response arrives, before its batches are examined.
-    pub fn note_end(&mut self, fetched: &Fetched) {
+    pub(crate) fn note_end(&mut self, fetched: &Fetched) {
         if self.stop == Stop::AtEnd && self.end.is_none() {
             self.end = Some(fetched.high);
         }
     }
 
     /// Advances the cursor after all batches of a response have been examined, and returns the next action.
-    pub fn fetched(&mut self, fetched: &Fetched) -> Next {
+    pub(crate) fn fetched(&mut self, fetched: &Fetched) -> Next {
         self.note_end(fetched);
         self.failures = 0;
         if self.offset().is_some_and(|offset| fetched.next_offset < offset) {
@@ -179,7 +163,7 @@ impl Cursor {
     /// Returns the position of the next fetch, assuming that the records of the arriving response are valid. The next
     /// fetch can then be sent before those records arrive. Returns `None` if the position depends on the records.
     #[must_use]
-    pub fn ahead(&self, fetched: &Fetched) -> Option<FetchFrom> {
+    pub(crate) fn ahead(&self, fetched: &Fetched) -> Option<FetchFrom> {
         let Fetched { first_offset, next_offset, high, .. } = *fetched;
         if matches!(self.at, StartFrom::Time(_)) {
             return None; // Only the records show whether the start timestamp has been reached.
@@ -191,7 +175,7 @@ impl Cursor {
     }
 
     /// Handles a rejected fetch and returns the next action.
-    pub fn refused(&mut self, reply: ErrorReply, rng: &mut Rng) -> Next {
+    pub(crate) fn refused(&mut self, reply: ErrorReply, rng: &mut Rng) -> Next {
         match (reply.code(), reply.detail) {
             (Some(ErrorCode::OffsetOutOfRange), ErrorDetail::OffsetOutOfRange { low, high }) => {
                 self.at = match self.on_out_of_range {
@@ -235,7 +219,7 @@ impl Cursor {
     }
 
     /// Handles a fetch that got no response or whose batches arrived corrupt, and returns the next action.
-    pub fn failed(&mut self, rng: &mut Rng) -> Next {
+    pub(crate) fn failed(&mut self, rng: &mut Rng) -> Next {
         Next::Reroute(self.delay(rng))
     }
 

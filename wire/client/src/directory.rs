@@ -21,11 +21,11 @@ pub struct ClusterId(pub u64);
 /// The permanent identity of a log. A cluster never reuses a log id, so the pair of cluster id and log id always refers
 /// to the same log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct LogIdentity {
+pub(crate) struct LogIdentity {
     /// The cluster that issued the id.
-    pub cluster: ClusterId,
+    pub(crate) cluster: ClusterId,
     /// The id of the log within that cluster.
-    pub log: LogId,
+    pub(crate) log: LogId,
 }
 
 /// The shard to which a connection is needed.
@@ -43,7 +43,7 @@ const NODE_SHARDS: u16 = 256;
 
 /// The known addresses of a cluster's shards, and the nodes to avoid.
 #[derive(Clone, Debug)]
-pub struct Directory {
+pub(crate) struct Directory {
     /// The bootstrap addresses from the user.
     addresses: Vec<String>,
     /// The host part of the address of the last successful connection.
@@ -64,7 +64,7 @@ pub struct Directory {
 impl Directory {
     /// Creates a directory from the user's bootstrap addresses (`host:port`).
     #[must_use]
-    pub const fn new(addresses: Vec<String>) -> Self {
+    pub(crate) const fn new(addresses: Vec<String>) -> Self {
         Self {
             addresses,
             host: String::new(),
@@ -79,7 +79,7 @@ impl Directory {
     /// Returns the addresses that may reach `target`, in the order in which to try them. Addresses of nodes that have
     /// rejected requests come after the others, and addresses of an unresponsive node come last.
     #[must_use]
-    pub fn candidates(&self, target: Target) -> Vec<String> {
+    pub(crate) fn candidates(&self, target: Target) -> Vec<String> {
         let mut candidates: Vec<String> = match target {
             // The shared port reaches an arbitrary shard, which forwards requests. That is slower, but it works when
             // the shard's own port is unreachable.
@@ -106,25 +106,25 @@ impl Directory {
     }
 
     /// Records that the node of `shard` rejected a request that another node may serve.
-    pub fn refused(&mut self, shard: u16) {
+    pub(crate) fn refused(&mut self, shard: u16) {
         self.rejecting.retain(|node| *node != node_of(shard));
         self.rejecting.push(node_of(shard));
     }
 
     /// Returns whether the node of `shard` should be avoided for requests that any node can serve.
     #[must_use]
-    pub fn has_refused(&self, shard: u16) -> bool {
+    pub(crate) fn has_refused(&self, shard: u16) -> bool {
         self.rejecting.contains(&node_of(shard))
     }
 
     /// Marks the node of `shard` as unresponsive. The node may still accept connections, as a suspended host does.
-    pub fn fell_silent(&mut self, shard: u16) {
+    pub(crate) fn fell_silent(&mut self, shard: u16) {
         self.unresponsive = Some(node_of(shard));
     }
 
     /// Returns the address of the target shard's own port, if it is known.
     #[must_use]
-    pub fn own_port(&self, target: Target) -> Option<&str> {
+    pub(crate) fn own_port(&self, target: Target) -> Option<&str> {
         match target {
             Target::Shard(shard) => self.shards.get(&shard).map(String::as_str),
             Target::Any => None,
@@ -133,7 +133,7 @@ impl Directory {
 
     /// Updates the directory after a handshake with the server at `address`. Returns the shard under which to register
     /// the connection. For `Target::Any`, that is the shard that accepted the connection on the shared port.
-    pub fn welcomed(&mut self, target: Target, address: &str, welcome: &Welcome) -> u16 {
+    pub(crate) fn welcomed(&mut self, target: Target, address: &str, welcome: &Welcome) -> u16 {
         host_of(address).clone_into(&mut self.host);
         let cluster = ClusterId(welcome.cluster);
         self.cluster = Some(cluster);
@@ -154,7 +154,7 @@ impl Directory {
 
     /// Updates the addresses of the shards of `cluster`. Does nothing if the most recent handshake was with another
     /// cluster.
-    pub fn learn(&mut self, cluster: ClusterId, shards: &[ShardAddress]) {
+    pub(crate) fn learn(&mut self, cluster: ClusterId, shards: &[ShardAddress]) {
         if self.cluster != Some(cluster) {
             return;
         }

@@ -3,36 +3,6 @@
 //! The state machine makes the decisions and the I/O layer (`producer`) executes them. The state machine has no clock,
 //! entropy source or batch data. Batches are identified by partition and [`Ordinal`], times are relative to the start
 //! of the producer, and the caller seeds the random number generator.
-//!
-//! ```
-//! use std::time::Duration;
-//! use pyralog_client::backoff::Backoff;
-//! use pyralog_client::dispatch::{Command, Dispatcher, Event, Ordinal};
-//! use pyralog_client::window::{Policy, Sealed};
-//! use pyralog_formats::ids::PartitionId;
-//!
-//! let policy = Policy {
-//!     in_flight_max: 8,
-//!     linger: Duration::from_millis(1),
-//!     delivery_timeout: Duration::from_secs(120),
-//!     request_timeout: Duration::from_secs(30),
-//!     backoff: Backoff { min: Duration::from_millis(10), max: Duration::from_secs(1) },
-//! };
-//! let mut dispatcher = Dispatcher::new(policy, &[3], fastrand::Rng::with_seed(1));
-//! let (partition, ordinal, now) = (PartitionId::ZERO, Ordinal(0), Duration::from_millis(5));
-//! let mut commands = Vec::new();
-//! dispatcher.handle(now, Event::Opened { partition, ordinal, since: now }, &mut commands);
-//! assert_eq!(commands, []);
-//! assert_eq!(dispatcher.due(), Some(Duration::from_millis(6)), "it lingers");
-//!
-//! dispatcher.handle(Duration::from_millis(6), Event::Tick, &mut commands);
-//! assert_eq!(commands, [Command::Collect { partition, ordinal }]);
-//!
-//! commands.clear();
-//! let batch = Sealed { ordinal, records: 10, opened: now };
-//! dispatcher.handle(Duration::from_millis(6), Event::Sealed { partition, batch }, &mut commands);
-//! assert!(matches!(commands[..], [Command::Send { shard: 3, stamp: Some(_), .. }]));
-//! ```
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -53,7 +23,7 @@ mod tests;
 
 /// The index of a batch among the batches of its partition, assigned by the producer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Ordinal(pub u64);
+pub(crate) struct Ordinal(pub(crate) u64);
 
 impl Ordinal {
     /// Returns the next ordinal.
@@ -61,7 +31,7 @@ impl Ordinal {
     /// # Panics
     /// Panics after 2^64 batches, which does not happen in practice.
     #[must_use]
-    pub const fn next(self) -> Self {
+    pub(crate) const fn next(self) -> Self {
         Self(self.0.checked_add(1).expect("a producer sends fewer than 2^64 batches"))
     }
 }
@@ -69,7 +39,7 @@ impl Ordinal {
 /// The id of one attempt to send a batch, unique within the partition. It distinguishes late responses from current
 /// ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Attempt(pub u64);
+pub(crate) struct Attempt(pub(crate) u64);
 
 /// The location of an acknowledged batch in the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -189,7 +159,7 @@ impl fmt::Display for Refusal {
 
 /// The final outcome of a batch. Every batch gets exactly one.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Outcome {
+pub(crate) enum Outcome {
     /// Each record of the batch is in the log exactly once.
     Appended(Appended),
     /// The batch failed and is not retried.
@@ -199,7 +169,7 @@ pub enum Outcome {
 /// The reason why a batch failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
-pub enum Failure {
+pub(crate) enum Failure {
     /// The delivery timeout expired.
     TimedOut {
         /// The number of times that the batch was sent.
@@ -223,21 +193,9 @@ pub enum Failure {
     LogReplaced,
 }
 
-impl Failure {
-    /// Returns whether the records of the batch may be in the log, or may still be appended.
-    #[must_use]
-    pub const fn is_outcome_unknown(&self) -> bool {
-        match self {
-            Self::TimedOut { maybe_appended, .. } => *maybe_appended,
-            Self::OutcomeUnknown { .. } => true,
-            Self::Refused(_) | Self::LogGone | Self::LogReplaced => false,
-        }
-    }
-}
-
 /// An input to the producer's state machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Event {
+pub(crate) enum Event {
     /// The producer opened a new batch.
     Opened {
         /// The partition of the batch.
@@ -284,7 +242,7 @@ pub enum Event {
 
 /// An action that the state machine's caller must execute.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Command {
+pub(crate) enum Command {
     /// Take the open batch from the producer and seal it. If the producer is adding a record to the batch, take the
     /// batch as soon as the record is added.
     Collect {
@@ -336,7 +294,7 @@ enum Refresh {
 
 /// The producer's state machine. Invariant: every sealed batch is resolved exactly once.
 #[derive(Debug)]
-pub struct Dispatcher {
+pub(crate) struct Dispatcher {
     policy: Policy,
     rng: Rng,
     windows: Vec<Window>,
@@ -358,7 +316,7 @@ impl Dispatcher {
     /// # Panics
     /// Panics if the number of partitions does not fit in a `u32`. No log has that many.
     #[must_use]
-    pub fn new(policy: Policy, shards: &[u16], mut rng: Rng) -> Self {
+    pub(crate) fn new(policy: Policy, shards: &[u16], mut rng: Rng) -> Self {
         let session = session_id(&mut rng);
         let partitions = u32::try_from(shards.len()).expect("a log has at most 1024 partitions");
         let window = |partition| Window::new(PartitionId::new(partition), session);
@@ -377,13 +335,13 @@ impl Dispatcher {
 
     /// Returns whether every batch is resolved and no batch is open.
     #[must_use]
-    pub fn is_idle(&self) -> bool {
+    pub(crate) fn is_idle(&self) -> bool {
         self.windows.iter().all(Window::is_idle)
     }
 
     /// Returns the time at which to send [`Event::Tick`], unless another event comes first.
     #[must_use]
-    pub fn due(&self) -> Option<Duration> {
+    pub(crate) fn due(&self) -> Option<Duration> {
         let refresh = match self.refresh {
             Refresh::RetryAt(at) => Some(at),
             Refresh::Idle | Refresh::InFlight => None,
@@ -397,7 +355,7 @@ impl Dispatcher {
     ///
     /// # Panics
     /// Panics if the event names a partition that the log does not have, or seals a batch twice.
-    pub fn handle(&mut self, now: Duration, event: Event, out: &mut Vec<Command>) {
+    pub(crate) fn handle(&mut self, now: Duration, event: Event, out: &mut Vec<Command>) {
         match event {
             Event::Opened { partition, ordinal, since } => {
                 self.windows[index(partition)].opened(ordinal, since);

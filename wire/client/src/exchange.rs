@@ -23,13 +23,13 @@ use crate::receive::{Receiver, Step};
 
 /// A request to send over a connection.
 #[derive(Debug)]
-pub struct Outgoing<R> {
+pub(crate) struct Outgoing<R> {
     /// The request message.
-    pub request: Request,
+    pub(crate) request: Request,
     /// The batches of an append.
-    pub payload: Option<Arc<Vec<u8>>>,
+    pub(crate) payload: Option<Arc<Vec<u8>>>,
     /// The handle that receives the result.
-    pub reply_to: R,
+    pub(crate) reply_to: R,
 }
 
 /// The server's response and its payload.
@@ -41,13 +41,9 @@ pub struct ReceivedReply {
     pub payload: Option<Buffer>,
 }
 
-/// The former name of [`ReceivedReply`].
-#[deprecated(since = "0.3.0", note = "renamed to `ReceivedReply`")]
-pub type Answered = ReceivedReply;
-
 /// The result of decoding the received bytes.
 #[derive(Debug)]
-pub enum Got<R> {
+pub(crate) enum Got<R> {
     /// More bytes are needed to complete the next message.
     More,
     /// The handshake is complete, and requests can be submitted.
@@ -58,11 +54,11 @@ pub enum Got<R> {
 
 /// A request that was rejected without being sent, because it does not fit in a frame that this server accepts.
 #[derive(Debug)]
-pub struct Refused<R> {
+pub(crate) struct Refused<R> {
     /// The handle that receives the error.
-    pub reply_to: R,
+    pub(crate) reply_to: R,
     /// The error that the server would have returned.
-    pub reply: ErrorReply,
+    pub(crate) reply: ErrorReply,
 }
 
 /// The status of a request whose connection closed before the response arrived.
@@ -95,20 +91,20 @@ impl Frame {
 
 /// The frames that are not yet completely written, oldest first.
 #[derive(Debug, Default)]
-pub struct Outbox {
+pub(crate) struct Outbox {
     frames: VecDeque<Frame>,
 }
 
 impl Outbox {
     /// Returns whether there is nothing to write.
     #[must_use]
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.frames.is_empty()
     }
 
     /// Fills `slices` with the next bytes to write, and returns the number of slices filled. It fills at least one
     /// unless the outbox or `slices` is empty.
-    pub fn slices<'a>(&'a self, slices: &mut [IoSlice<'a>]) -> usize {
+    pub(crate) fn slices<'a>(&'a self, slices: &mut [IoSlice<'a>]) -> usize {
         let mut used = 0;
         for frame in &self.frames {
             let (head, payload) = frame.parts();
@@ -139,7 +135,7 @@ impl Outbox {
 /// The state machine of one connection. Invariant: every accepted request without a response is in `awaiting_credit` or
 /// `pending`.
 #[derive(Debug)]
-pub struct Exchange<R> {
+pub(crate) struct Exchange<R> {
     machine: ClientConnection,
     receiver: Receiver,
     outbox: Outbox,
@@ -154,7 +150,7 @@ pub struct Exchange<R> {
 impl<R> Exchange<R> {
     /// Creates the exchange for a new connection of the program `name`, with the `Hello` message already in the outbox.
     #[must_use]
-    pub fn new(name: &str) -> Self {
+    pub(crate) fn new(name: &str) -> Self {
         let mut machine = ClientConnection::new(name, env!("CARGO_PKG_VERSION"));
         let mut hello = Vec::new();
         machine.hello(&mut hello);
@@ -171,19 +167,19 @@ impl<R> Exchange<R> {
 
     /// Returns the frames that are waiting to be written.
     #[must_use]
-    pub const fn outbox(&self) -> &Outbox {
+    pub(crate) const fn outbox(&self) -> &Outbox {
         &self.outbox
     }
 
     /// Returns whether every request has received its response.
     #[must_use]
-    pub fn is_idle(&self) -> bool {
+    pub(crate) fn is_idle(&self) -> bool {
         self.pending.is_empty() && self.awaiting_credit.is_none()
     }
 
     /// Returns whether the exchange can accept a request now.
     #[must_use]
-    pub fn takes(&self) -> bool {
+    pub(crate) fn takes(&self) -> bool {
         self.awaiting_credit.is_none() && self.has_room()
     }
 
@@ -195,7 +191,7 @@ impl<R> Exchange<R> {
     ///
     /// # Panics
     /// Panics if the exchange cannot accept a request now; see [`Exchange::takes`].
-    pub fn hand(&mut self, outgoing: Outgoing<R>) -> Result<(), Refused<R>> {
+    pub(crate) fn hand(&mut self, outgoing: Outgoing<R>) -> Result<(), Refused<R>> {
         assert!(self.takes(), "a request is already waiting for credit, or the outbox is full");
         let Outgoing { request, payload, reply_to } = outgoing;
         self.send(Outgoing { request, payload, reply_to: Some(reply_to) })
@@ -206,7 +202,7 @@ impl<R> Exchange<R> {
     ///
     /// # Errors
     /// Fails like [`Exchange::hand`].
-    pub fn resume(&mut self) -> Result<(), Refused<R>> {
+    pub(crate) fn resume(&mut self) -> Result<(), Refused<R>> {
         match self.awaiting_credit.take() {
             Some(held) if self.has_room() => self.send(held),
             held => {
@@ -218,14 +214,14 @@ impl<R> Exchange<R> {
 
     /// Queues a keepalive ping if nothing was sent since the last tick. Call this at intervals of a third of the
     /// server's idle timeout.
-    pub fn tick(&mut self) {
+    pub(crate) fn tick(&mut self) {
         if !std::mem::take(&mut self.sent_since_tick) {
             self.ask_for_life();
         }
     }
 
     /// Queues a ping, which is sent as soon as there is credit.
-    pub fn ask_for_life(&mut self) {
+    pub(crate) fn ask_for_life(&mut self) {
         if self.awaiting_credit.is_none() {
             let request = Request::Ping(Ping { token: 0 });
             self.awaiting_credit = Some(Outgoing { request, payload: None, reply_to: None });
@@ -234,7 +230,7 @@ impl<R> Exchange<R> {
 
     /// Returns whether a request is waiting for credit.
     #[must_use]
-    pub const fn waits(&self) -> bool {
+    pub(crate) const fn waits(&self) -> bool {
         self.awaiting_credit.is_some()
     }
 
@@ -242,23 +238,18 @@ impl<R> Exchange<R> {
     ///
     /// # Panics
     /// Panics if the outbox holds fewer than `count` bytes.
-    pub fn wrote(&mut self, count: usize) {
+    pub(crate) fn wrote(&mut self, count: usize) {
         self.outbox.wrote(count);
     }
 
     /// Returns the buffer for the next read from the socket. It is never empty.
-    pub fn space(&mut self) -> &mut [u8] {
+    pub(crate) fn space(&mut self) -> &mut [u8] {
         self.receiver.space()
-    }
-
-    /// Returns both [`Exchange::outbox`] and [`Exchange::space`], for a caller that writes and reads concurrently.
-    pub fn ends(&mut self) -> (&Outbox, &mut [u8]) {
-        (&self.outbox, self.receiver.space())
     }
 
     /// Notifies the exchange that `count` bytes were read into [`Exchange::space`]. Afterwards, call [`Exchange::step`]
     /// until it returns `Got::More`.
-    pub fn received(&mut self, count: usize) {
+    pub(crate) fn received(&mut self, count: usize) {
         self.receiver.received(count);
     }
 
@@ -266,7 +257,7 @@ impl<R> Exchange<R> {
     ///
     /// # Errors
     /// Fails if the connection is no longer usable.
-    pub fn step(&mut self) -> Result<Got<R>, ConnectionError> {
+    pub(crate) fn step(&mut self) -> Result<Got<R>, ConnectionError> {
         Ok(match self.receiver.next(&mut self.machine)? {
             Step::More => Got::More,
             Step::Welcome(welcome) => Got::Welcome(welcome),
@@ -280,7 +271,7 @@ impl<R> Exchange<R> {
 
     /// Returns the response whose payload is still being received, and its handle. The response already contains the
     /// offset at which its records end.
-    pub fn incoming(&mut self) -> Option<(&mut R, &Reply)> {
+    pub(crate) fn incoming(&mut self) -> Option<(&mut R, &Reply)> {
         let (correlation, reply) = self.receiver.incoming()?;
         let reply_to = self.pending.get_mut(&correlation)?.as_mut()?;
         Some((reply_to, reply))
@@ -289,7 +280,7 @@ impl<R> Exchange<R> {
     /// Closes the exchange. Returns the status of every request without a response, in the order in which the
     /// requesters must be notified.
     #[must_use]
-    pub fn end(mut self) -> Vec<(R, Fate)> {
+    pub(crate) fn end(mut self) -> Vec<(R, Fate)> {
         let mut fates = Vec::with_capacity(self.pending.len() + 1);
         for frame in &self.outbox.frames {
             if let Some(correlation) = frame.correlation

@@ -19,7 +19,6 @@ use pyralog_formats::batch::{
 use pyralog_formats::ids::{Offset, PartitionId};
 use pyralog_formats::mark::{Mark, StampKey};
 use pyralog_formats::segment::{FilePosition, SEGMENT_HEADER_BYTES, SegmentHeader};
-use pyralog_wire::ErrorCode;
 use pyralog_wire::message::{FileFound, FindFile};
 
 use crate::client::Client;

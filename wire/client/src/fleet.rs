@@ -17,38 +17,6 @@
 //! machine remembers which node issued ids from each slot, and the first cluster that it saw. If a later response
 //! contradicts either, the state machine fails permanently ([`Conflict`]). Ids that are already in use may then be
 //! duplicates, and no response can show which ids are affected.
-//!
-//! ```
-//! use std::time::Duration;
-//! use pyralog_client::backoff::Backoff;
-//! use pyralog_client::directory::ClusterId;
-//! use pyralog_client::fleet::{Answer, Attempt, Command, Event, Fleet, Identity, Member, Policy};
-//! use pyralog_wire::message::IdsDealt;
-//!
-//! let policy = Policy {
-//!     block: 100,
-//!     low_water: 100,
-//!     lease_timeout: Duration::from_secs(2),
-//!     backoff: Backoff { min: Duration::from_millis(10), max: Duration::from_secs(1) },
-//! };
-//! let mut fleet = Fleet::new(policy, 1, fastrand::Rng::with_seed(1));
-//! let (member, connection, now) = (Member(0), 1, Duration::ZERO);
-//! let mut commands = Vec::new();
-//! fleet.handle(now, Event::Tick, &mut commands);
-//! assert_eq!(commands, [Command::Connect { member, connection }]);
-//!
-//! commands.clear();
-//! let identity = Identity { node: 7, cluster: ClusterId(9) };
-//! fleet.handle(now, Event::Connected { member, connection, identity }, &mut commands);
-//! let attempt = Attempt(0);
-//! assert_eq!(commands, [Command::Send { member, connection, attempt, count: 100 }]);
-//!
-//! commands.clear();
-//! let answer = Answer::Dealt(IdsDealt { slot: 3, first_tick: 8192, count: 100 });
-//! fleet.handle(now, Event::Answered { attempt, answer }, &mut commands);
-//! assert!(matches!(&commands[..], [Command::Store(block)] if block.count() == 100));
-//! assert_eq!(fleet.due(), None, "there is enough");
-//! ```
 
 mod latency;
 mod ledger;
@@ -70,7 +38,7 @@ use crate::limits::{
 
 use latency::Latencies;
 use ledger::SlotLedger;
-pub use ledger::{Claim, Conflict, Identity};
+pub(crate) use ledger::{Claim, Conflict, Identity};
 
 #[cfg(test)]
 mod model;
@@ -79,32 +47,32 @@ mod tests;
 
 /// The settings of the state machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Policy {
+pub(crate) struct Policy {
     /// The number of ids per lease.
-    pub block: u32,
+    pub(crate) block: u32,
     /// More ids are leased when the number of available ids falls below this threshold.
-    pub low_water: u64,
+    pub(crate) low_water: u64,
     /// The time without a response after which a connection is closed.
-    pub lease_timeout: Duration,
+    pub(crate) lease_timeout: Duration,
     /// The backoff for a node after consecutive failures.
-    pub backoff: Backoff,
+    pub(crate) backoff: Backoff,
 }
 
 /// The index of a configured address. Several addresses may lead to the same node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Member(pub usize);
+pub(crate) struct Member(pub(crate) usize);
 
 /// The id of one request for ids. A request is never repeated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Attempt(pub u64);
+pub(crate) struct Attempt(pub(crate) u64);
 
 /// The id of a caller that waits for a fresh block, which is a block issued after the call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Ticket(pub u64);
+pub(crate) struct Ticket(pub(crate) u64);
 
 /// An input to the state machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Event {
+pub(crate) enum Event {
     /// Reports the current supply of and demand for ids.
     Stock {
         /// The number of leased ids that are still available.
@@ -150,7 +118,7 @@ pub enum Event {
 
 /// The result of a request for ids.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Answer {
+pub(crate) enum Answer {
     /// The node issued ids.
     Dealt(IdsDealt),
     /// The node rejected the request.
@@ -163,7 +131,7 @@ pub enum Answer {
 
 /// An action that the state machine's caller must execute.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Command {
+pub(crate) enum Command {
     /// Open a connection.
     Connect {
         /// The address of the connection.
@@ -248,7 +216,7 @@ struct Lease {
 /// The state machine that leases ids. Invariants: at most one lease refills the stock, and a request is in `out`
 /// exactly until it finishes.
 #[derive(Debug)]
-pub struct Fleet {
+pub(crate) struct Fleet {
     policy: Policy,
     rng: Rng,
     now: Duration,
@@ -272,7 +240,7 @@ impl Fleet {
     /// # Panics
     /// Panics if `members` is zero or the block size is out of range.
     #[must_use]
-    pub fn new(policy: Policy, members: usize, rng: Rng) -> Self {
+    pub(crate) fn new(policy: Policy, members: usize, rng: Rng) -> Self {
         assert!(members > 0, "a fleet needs at least one node");
         assert!(
             (1..=IDS_PER_REQUEST_MAX).contains(&policy.block),
@@ -296,7 +264,7 @@ impl Fleet {
     }
 
     /// Adds the address of an obelisk node. The next event connects to it.
-    pub fn add_obelisk(&mut self) -> Member {
+    pub(crate) fn add_obelisk(&mut self) -> Member {
         self.nodes.push(Node::default());
         self.ledger.add_member();
         Member(self.nodes.len() - 1)
@@ -304,21 +272,15 @@ impl Fleet {
 
     /// Returns the number of callers waiting for fresh ids. At most [`FRESH_LEASES_MAX`] may be submitted at a time.
     #[must_use]
-    pub fn fresh(&self) -> usize {
+    pub(crate) fn fresh(&self) -> usize {
         self.leases.iter().filter(|lease| lease.purpose != LeasePurpose::Refill).count()
-    }
-
-    /// Returns the number of connected addresses.
-    #[must_use]
-    pub fn connected(&self) -> usize {
-        self.nodes.iter().filter(|node| node.line == ConnectionState::Up).count()
     }
 
     /// Handles an event and appends the resulting commands to `commands`.
     ///
     /// # Panics
     /// Panics if time goes backwards, or if too many callers wait for fresh ids.
-    pub fn handle(&mut self, now: Duration, event: Event, commands: &mut Vec<Command>) {
+    pub(crate) fn handle(&mut self, now: Duration, event: Event, commands: &mut Vec<Command>) {
         assert!(now >= self.now, "time went backwards from {:?} to {now:?}", self.now);
         self.now = now;
         if self.failed {
@@ -354,7 +316,7 @@ impl Fleet {
 
     /// Returns the time at which to send `Event::Tick`, unless another event comes first.
     #[must_use]
-    pub fn due(&self) -> Option<Duration> {
+    pub(crate) fn due(&self) -> Option<Duration> {
         if self.failed {
             return None;
         }

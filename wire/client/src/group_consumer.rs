@@ -12,7 +12,7 @@ use std::time::Duration;
 use pyralog_formats::ids::{Offset, PartitionId};
 use pyralog_wire::limits::MEMBER_BUSY_MS_MAX;
 use pyralog_wire::message::{CountMembers, FetchFrom, GroupHeartbeat, GroupPosition, MemberIntent};
-use pyralog_wire::{ErrorCode, ErrorReply, name};
+use pyralog_wire::{ErrorCode, name};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::client::Client;

@@ -20,9 +20,8 @@ use pyralog_wire::Request;
 
 use crate::client::Client;
 use crate::config::ClientConfig;
-use crate::directory::{ClusterId, Target};
+use crate::directory::ClusterId;
 use crate::error::ClientError;
-use crate::exchange::{Fate, ReceivedReply};
 use crate::security::Security;
 
 mod staggered;
@@ -31,15 +30,23 @@ mod tokio_host;
 pub(crate) use staggered::staggered;
 pub(crate) use tokio_host::Tokio;
 
+// The argument and the result of `ask`.
+pub use crate::directory::Target;
+pub use crate::exchange::{Fate, ReceivedReply};
+
+/// The client's interpretation of responses, which the simulation applies to the requests that it sends or observes.
+pub mod responses {
+    pub use crate::backoff::Backoff;
+    pub use crate::cursor::{Cursor, Next};
+    pub use crate::dispatch::{Answer, Appended};
+    pub use crate::reading::Reading;
+}
+
 /// A boxed future that represents a task or a timer.
 pub type Job = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 /// A future that resolves to a new connection.
 pub type ConnectFuture = Pin<Box<dyn Future<Output = io::Result<Box<dyn Stream>>> + Send>>;
-
-/// The former name of [`ConnectFuture`].
-#[deprecated(since = "0.3.0", note = "renamed to `ConnectFuture`")]
-pub type Dialling = ConnectFuture;
 
 /// A callback that receives the result of a request: either the response, or the request's `Fate` if no response
 /// arrived.
@@ -86,10 +93,6 @@ pub struct SubmittedRequest<'a> {
     /// The payload of the request, or an empty slice if it has none.
     pub payload: &'a [u8],
 }
-
-/// The former name of [`SubmittedRequest`].
-#[deprecated(since = "0.3.0", note = "renamed to `SubmittedRequest`")]
-pub type Question<'a> = SubmittedRequest<'a>;
 
 /// A bidirectional byte stream to a server.
 pub trait Stream: Send {

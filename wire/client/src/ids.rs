@@ -98,7 +98,7 @@ impl IdConfig {
 
     /// Returns the settings that the state machine (`crate::fleet`) needs.
     #[must_use]
-    pub fn policy(&self) -> Policy {
+    pub(crate) fn policy(&self) -> Policy {
         Policy {
             block: self.block,
             low_water: self.low_water.into(),

@@ -11,11 +11,11 @@
 //! IdSource <--(blocks of ids)-- ids/task (obeys fleet::Fleet) <-- links of its own, one per node
 //! ```
 //!
-//! Pure state machines make the decisions. [`dispatch`] and [`window`] handle the order, sessions, retries and
-//! deadlines of a producer's batches, and [`stage`] encodes the batches. [`cursor`] and [`reading`] track a consumer's
-//! position and validate responses, and [`verifying`] checks batches against the server's checkpoints. [`exchange`]
-//! tracks the requests of a connection, [`directory`] tracks shard addresses, and [`fleet`] selects and validates the
-//! nodes that issue ids. These modules, [`backoff`] and the partitioner take the time and a seeded random number
+//! Pure state machines make the decisions. `dispatch` and `window` handle the order, sessions, retries and
+//! deadlines of a producer's batches, and `stage` encodes the batches. `cursor` and `reading` track a consumer's
+//! position and validate responses, and `verifying` checks batches against the server's checkpoints. `exchange`
+//! tracks the requests of a connection, `directory` tracks shard addresses, and `fleet` selects and validates the
+//! nodes that issue ids. These modules, `backoff` and the partitioner take the time and a seeded random number
 //! generator as arguments, return commands, and are tested against a model of a faulty server. Tasks do the I/O:
 //! `driver` and `fetch` execute the commands, `link` owns a socket, and `hub` manages the connections. `ask` chooses
 //! the connection, timeout and retries of a request. [`blocking`] runs the same tasks on a background thread. Tasks,
@@ -27,24 +27,15 @@
 //! buffer, and records are views into that buffer.
 #![forbid(unsafe_code)]
 
-pub mod backoff;
 pub mod blocking;
-pub mod cursor;
-pub mod directory;
-pub mod dispatch;
-pub mod exchange;
-pub mod fleet;
 #[doc(hidden)]
 pub mod host;
 pub mod limits;
-pub mod reading;
 #[cfg(feature = "receipts")]
 pub mod receipts;
-pub mod stage;
-pub mod verifying;
-pub mod window;
 
 mod accounts;
+mod backoff;
 mod client;
 mod clock;
 mod cluster;
@@ -52,12 +43,17 @@ mod conditional;
 mod config;
 mod consumer;
 mod counters;
+mod cursor;
 mod delivery;
+mod directory;
+mod dispatch;
 mod driver;
 mod error;
+mod exchange;
 mod fetch;
 mod fetched;
 mod file_reader;
+mod fleet;
 mod group_consumer;
 mod groups;
 mod hub;
@@ -72,6 +68,7 @@ mod partitioner;
 mod pinned_log;
 mod producer;
 mod read_level;
+mod reading;
 mod receive;
 mod record;
 mod requests;
@@ -80,6 +77,7 @@ mod security;
 mod session_token;
 mod slot;
 mod spaces;
+mod stage;
 mod state_log;
 mod stored;
 mod tls;
@@ -87,6 +85,8 @@ mod transactions;
 mod tree;
 mod trust_file;
 mod verify;
+mod verifying;
+mod window;
 
 pub use client::Client;
 pub use conditional::{ConditionalConfig, ConditionalOutcome, ConditionalWriter};
@@ -96,6 +96,8 @@ pub use config::{
 pub use consumer::Consumer;
 pub use counters::{Counter, CounterLease, Gaps};
 pub use delivery::{Delivery, RecordMetadata};
+pub use directory::ClusterId;
+pub use dispatch::Refusal;
 pub use error::ClientError;
 pub use fetched::{FetchedBatch, FetchedRecord};
 pub use file_reader::FileReader;

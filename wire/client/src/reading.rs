@@ -40,19 +40,19 @@ impl Reading {
 
     /// Enables the hashing of batches; see [`Reading::take_hashed`].
     #[must_use]
-    pub fn hashing(self) -> Self {
+    pub(crate) fn hashing(self) -> Self {
         Self { hashes: true, ..self }
     }
 
     /// Removes and returns the batch hashes of the last response, for a [`crate::verifying::Verifier`]. A second call
     /// returns `None`.
-    pub fn take_hashed(&mut self) -> Option<Answer> {
+    pub(crate) fn take_hashed(&mut self) -> Option<Answer> {
         self.hashed.take()
     }
 
     /// Returns the position for the next fetch.
     #[must_use]
-    pub fn from(&self) -> FetchFrom {
+    pub(crate) fn from(&self) -> FetchFrom {
         self.cursor.from()
     }
 
@@ -65,19 +65,19 @@ impl Reading {
     /// Returns the position to prefetch; see [`Cursor::ahead`]. When the next response is needed, use the prefetched
     /// response only if it starts at [`Reading::from`]. Otherwise discard it.
     #[must_use]
-    pub fn ahead(&self, fetched: &Fetched) -> Option<FetchFrom> {
+    pub(crate) fn ahead(&self, fetched: &Fetched) -> Option<FetchFrom> {
         self.cursor.ahead(fetched)
     }
 
     /// Returns the size limit for the next fetch, at most `bytes_max`. After a corrupt response, the fetch is limited
     /// to a single batch, so that a second failure affects only that batch and not its neighbors.
     #[must_use]
-    pub const fn bytes_max(&self, bytes_max: u32) -> u32 {
+    pub(crate) const fn bytes_max(&self, bytes_max: u32) -> u32 {
         if self.corrupt { 1 } else { bytes_max }
     }
 
     /// Moves to another position.
-    pub fn seek(&mut self, to: StartFrom) {
+    pub(crate) fn seek(&mut self, to: StartFrom) {
         self.corrupt = false;
         self.cursor.seek(to);
     }
@@ -98,7 +98,7 @@ impl Reading {
     }
 
     /// Handles a fetch that got no response, and returns the next action.
-    pub fn failed(&mut self, rng: &mut Rng) -> Next {
+    pub(crate) fn failed(&mut self, rng: &mut Rng) -> Next {
         self.cursor.failed(rng)
     }
 

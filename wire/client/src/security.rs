@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use pyralog_wire::message::{Login, LoginStep, Mechanism, Reply, Response};
 use pyralog_wire::scram::{ClientExchange, Random, Salted, relayed};
-use pyralog_wire::{ErrorCode, ErrorReply, name};
+use pyralog_wire::{ErrorCode, name};
 use tokio::sync::{Mutex, oneshot};
 
 use crate::client::Client;

@@ -18,12 +18,12 @@ use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use pyralog_formats::ids::PartitionId;
+use pyralog_wire::Retry;
 use pyralog_wire::message::{
     self, AlterSpace, AskSpace, CreateReplicatedSpace, CreateSpace, ListSpaces, SpaceAnswered,
     SpaceConfig, SpaceInfo, SpaceStats,
 };
 use pyralog_wire::resp::{Reply, partition_of, partition_of_cursor, write_command};
-use pyralog_wire::{ErrorCode, Retry};
 
 use crate::client::{Client, checked_log_name};
 use crate::error::ClientError;

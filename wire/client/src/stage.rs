@@ -10,7 +10,7 @@ use pyralog_formats::batch::{Session, restamp};
 
 /// The encoding stage of a batch. `B` is the value that is encoded into the bytes, normally a batch builder.
 #[derive(Debug)]
-pub enum Stage<B> {
+pub(crate) enum Stage<B> {
     /// The batch has not been encoded or sent yet.
     Built(B),
     /// The encoded bytes, as they were last sent.
@@ -25,7 +25,7 @@ impl<B> Stage<B> {
     ///
     /// # Panics
     /// Panics if a batch is sent for the first time without a stamp. The dispatcher never emits such a command.
-    pub fn bytes(
+    pub(crate) fn bytes(
         &mut self,
         stamp: Option<Session>,
         finish: impl FnOnce(B, Session) -> Vec<u8>,

@@ -2,7 +2,7 @@
 //!
 //! A consumer decodes every batch and returns records. In contrast, a backup, a mirror or an auditor needs the raw
 //! bytes, including control batches, and must be notified of all missing data. This reader therefore uses the
-//! consumer's position state machine ([`cursor`](crate::cursor)) and verifies checksums, but decodes no rows. It has
+//! consumer's position state machine ([`crate::cursor`]) and verifies checksums, but decodes no rows. It has
 //! one fetch in flight at a time, so it needs memory for only one response.
 
 use std::sync::Arc;
@@ -11,7 +11,6 @@ use fastrand::Rng;
 use pyralog_formats::batch::{BatchError, Buffer, Item, Items};
 use pyralog_formats::durability::Acks;
 use pyralog_formats::ids::{LogId, Offset, PartitionId};
-use pyralog_wire::ErrorCode;
 use pyralog_wire::message::{
     Append, CatalogExport, CatalogSection, ExportCatalog, Fetch, FetchEncrypted, Fetched,
     ReadLevel, Reply, Request, Response,
@@ -111,7 +110,7 @@ impl Client {
     /// that already exist are left unchanged and cause no error, so the call is safe to retry after any outcome.
     ///
     /// # Errors
-    /// Returns [`ClientError::Server`] with [`ErrorCode::OutOfTurn`] if the partition ends before the first batch
+    /// Returns [`ClientError::Server`] with [`crate::ErrorCode::OutOfTurn`] if the partition ends before the first batch
     /// starts, or between the start and the end of the batches. Connection errors, timeouts and other server errors are
     /// also possible. Transient errors are retried for up to the client's `request_timeout`.
     pub async fn append_stored(

@@ -33,15 +33,16 @@ use pyralog_formats::proof::audit::Change;
 use pyralog_formats::proof::{Distrust, Need, Stated, Trust};
 
 use crate::limits::SAMPLES_DUE_MAX;
-pub use unverified::{Failure, Unverified};
+pub(crate) use unverified::Failure;
+pub use unverified::Unverified;
 
 /// The offsets and hash of a received batch.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Received {
+pub(crate) struct Received {
     /// The offsets of the batch, according to its header.
-    pub offsets: Range<Offset>,
+    pub(crate) offsets: Range<Offset>,
     /// The hash of the batch's header and body.
-    pub hash: Hash,
+    pub(crate) hash: Hash,
 }
 
 impl Received {
@@ -53,22 +54,22 @@ impl Received {
 
 /// The batches of one fetch response.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Answer {
+pub(crate) struct Answer {
     /// The requested offset, if the fetch position was an offset.
-    pub asked: Option<Offset>,
+    pub(crate) asked: Option<Offset>,
     /// The offset at which reading continues, if it is known.
-    pub next: Option<Offset>,
+    pub(crate) next: Option<Offset>,
     /// The offset at which reading stops. Batches that start at or after it need not be verified.
-    pub end: Option<Offset>,
+    pub(crate) end: Option<Offset>,
     /// The high watermark that the server reported.
-    pub high: Offset,
+    pub(crate) high: Offset,
     /// The batches, in the order in which they arrived.
-    pub batches: Vec<Received>,
+    pub(crate) batches: Vec<Received>,
 }
 
 /// A request that the verifier needs to send to the server.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Ask {
+pub(crate) enum Ask {
     /// Request the newest checkpoint.
     Checkpoint,
     /// Request an inclusion proof for the batch that contains `offset`, in the tree of `size` batches.
@@ -91,7 +92,7 @@ pub enum Ask {
 
 /// The server's raw response to an `Ask`, not yet validated.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Told {
+pub(crate) enum Told {
     /// The encoded checkpoint, which is empty if there is none. If the tree has stopped growing, the second field gives
     /// the reason.
     Checkpoint(Vec<u8>, Option<String>),
@@ -105,7 +106,7 @@ pub enum Told {
 
 /// The next action of the verifier's caller.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Step {
+pub(crate) enum Step {
     /// Send this request, and pass the response to `Verifier::told`.
     Ask(Ask),
     /// No checkpoint covers the pending batches yet. Wait briefly, then call [`Verifier::again`].
@@ -116,7 +117,7 @@ pub enum Step {
 
 /// The selection of batches to verify.
 #[derive(Clone, Debug)]
-pub enum Choice {
+pub(crate) enum Choice {
     /// Verify every batch before it is returned.
     Every,
     /// Verify a sample of the batches.
@@ -166,7 +167,7 @@ enum MismatchProof {
 /// The verification state machine of one partition. Invariant with `Choice::Every`: all batches before the first
 /// pending batch are verified.
 #[derive(Clone, Debug)]
-pub struct Verifier {
+pub(crate) struct Verifier {
     trust: Trust,
     choice: Choice,
     /// The batches that are pending verification, in order.
@@ -189,7 +190,7 @@ pub struct Verifier {
 impl Verifier {
     /// Creates a verifier that checks the batches selected by `choice` against the checkpoints that `trust` accepts.
     #[must_use]
-    pub const fn new(trust: Trust, choice: Choice) -> Self {
+    pub(crate) const fn new(trust: Trust, choice: Choice) -> Self {
         Self {
             trust,
             choice,
@@ -207,7 +208,7 @@ impl Verifier {
     /// Sets the current time and the maximum checkpoint age. A log whose newest checkpoint is older than `age` is
     /// rejected, because the server may be withholding its latest records. If the last trusted checkpoint is too old,
     /// the verifier requests the newest checkpoint.
-    pub fn refuse_older(&mut self, now: Timestamp, age: Duration) {
+    pub(crate) fn refuse_older(&mut self, now: Timestamp, age: Duration) {
         self.bound = Some((now, age));
         if self.trust.last().is_some_and(|last| self.is_stale(last).is_some()) {
             self.is_fresh = false;
@@ -224,37 +225,37 @@ impl Verifier {
 
     /// Returns whether batches are withheld until they are verified.
     #[must_use]
-    pub const fn holds_back(&self) -> bool {
+    pub(crate) const fn holds_back(&self) -> bool {
         matches!(self.choice, Choice::Every)
     }
 
     /// Returns the last accepted checkpoint.
     #[must_use]
-    pub const fn last(&self) -> Option<&Stated> {
+    pub(crate) const fn last(&self) -> Option<&Stated> {
         self.trust.last()
     }
 
     /// Returns the end offset of the last trusted checkpoint.
     #[must_use]
-    pub fn end(&self) -> Offset {
+    pub(crate) fn end(&self) -> Offset {
         self.trust.last().map_or(Offset::ZERO, |last| last.checkpoint().end_offset)
     }
 
     /// Returns the start offset of the first batch that is pending verification.
     #[must_use]
-    pub fn due_from(&self) -> Option<Offset> {
+    pub(crate) fn due_from(&self) -> Option<Offset> {
         self.due.front().map(|batch| batch.offsets.start)
     }
 
     /// Returns whether reading should pause because too many samples are pending.
     #[must_use]
-    pub fn is_full(&self) -> bool {
+    pub(crate) fn is_full(&self) -> bool {
         self.due.len() >= SAMPLES_DUE_MAX
     }
 
     /// Resets the verifier after a seek and discards the withheld batches. Trusted checkpoints are kept, and samples of
     /// batches that were already returned stay pending.
-    pub fn moved(&mut self) {
+    pub(crate) fn moved(&mut self) {
         if self.holds_back() {
             self.due.clear();
         }
@@ -265,7 +266,7 @@ impl Verifier {
     }
 
     /// Signals that a poll interval has passed, so a newer checkpoint may exist.
-    pub fn again(&mut self) {
+    pub(crate) fn again(&mut self) {
         self.is_early = false;
     }
 
@@ -277,7 +278,7 @@ impl Verifier {
     ///
     /// # Panics
     /// Panics if batches of the previous response are still withheld.
-    pub fn received(&mut self, answer: Answer, floor: Offset) -> Result<(), Failure> {
+    pub(crate) fn received(&mut self, answer: Answer, floor: Offset) -> Result<(), Failure> {
         if answer.high < floor {
             return Err(Failure::changed(answer.high..floor, Change::Dropped));
         }
@@ -301,7 +302,7 @@ impl Verifier {
     ///
     /// # Errors
     /// Fails if the pending batches do not match the checkpoint.
-    pub fn step(&mut self) -> Result<Step, Failure> {
+    pub(crate) fn step(&mut self) -> Result<Step, Failure> {
         if let Some((_, Need { first, second })) = self.candidate {
             return Ok(Step::Ask(Ask::Consistency { first, second }));
         }
@@ -344,7 +345,7 @@ impl Verifier {
     /// # Errors
     /// Fails if the response reveals an inconsistency. After [`Verifier::moved`], reading can continue at another
     /// position.
-    pub fn told(&mut self, told: Told) -> Result<(), Failure> {
+    pub(crate) fn told(&mut self, told: Told) -> Result<(), Failure> {
         match told {
             Told::Checkpoint(bytes, fault) => return self.checkpoint(&bytes, fault),
             Told::Leaves(leaves) => return Err(self.diagnose_mismatch(&leaves)),

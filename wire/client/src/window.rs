@@ -32,17 +32,17 @@ const OPEN_SHARE: u32 = 16;
 
 /// The producer settings that apply to its windows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Policy {
+pub(crate) struct Policy {
     /// The maximum number of batches in flight, from 1 to [`crate::limits::IN_FLIGHT_MAX`].
-    pub in_flight_max: usize,
+    pub(crate) in_flight_max: usize,
     /// The time that an open batch waits for more records.
-    pub linger: Duration,
+    pub(crate) linger: Duration,
     /// The time allowed for delivering a record. A batch fails once its last record has waited this long.
-    pub delivery_timeout: Duration,
+    pub(crate) delivery_timeout: Duration,
     /// The timeout for the response to one attempt, after which the connection is reset.
-    pub request_timeout: Duration,
+    pub(crate) request_timeout: Duration,
     /// The backoff between attempts.
-    pub backoff: Backoff,
+    pub(crate) backoff: Backoff,
 }
 
 impl Policy {
@@ -54,13 +54,13 @@ impl Policy {
 
 /// The state machine's description of a sealed batch. The caller keeps the bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Sealed {
+pub(crate) struct Sealed {
     /// The index of the batch within its partition, which the producer counts from zero.
-    pub ordinal: Ordinal,
+    pub(crate) ordinal: Ordinal,
     /// The number of records, at least one.
-    pub records: u32,
+    pub(crate) records: u32,
     /// The time at which the first record was added.
-    pub opened: Duration,
+    pub(crate) opened: Duration,
 }
 
 /// The inputs and the command output that all windows of a producer share.

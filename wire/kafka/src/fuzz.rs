@@ -15,7 +15,7 @@ use pyralog_wire::message::{
     Fetched, LogDescription, LogPage, LogProperties, LogRoute, OffsetFound, Routes, Truncated,
 };
 use pyralog_wire::rights::Rights;
-use pyralog_wire::{ErrorCode, ErrorReply, Kind, LogConfig, Request, Response};
+use pyralog_wire::{ErrorCode, ErrorReply, LogConfig, Request, Response};
 use quickcheck::{Arbitrary, Gen, QuickCheck};
 
 use crate::api::{self, Api};

@@ -360,8 +360,7 @@ pub enum MemberHealth {
 pub struct ClusterGroup {
     /// The number of the Raft group.
     pub group: u32,
-    /// The leader of the global Raft group, if one is known. While the cluster has members of release 0.2, each copyset
-    /// has its own leader.
+    /// The leader of the global Raft group, if one is known.
     pub leader: Option<u64>,
     /// The ids of the group's nodes, in ascending order.
     pub nodes: Vec<u64>,

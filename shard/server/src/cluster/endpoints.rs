@@ -10,11 +10,11 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use futures_util::future::{join_all, select};
-use pyralog_links::{Health, LinkError};
+use pyralog_links::Health;
 use pyralog_replication::ids::NodeId;
 use pyralog_runtime::time::{self, Monotonic};
+use pyralog_wire::Response;
 use pyralog_wire::message::{DescribeEndpoints, NodeEndpoints, ShardAddress};
-use pyralog_wire::{ErrorCode, Response};
 
 use super::Cluster;
 use crate::node::server::Addresses;

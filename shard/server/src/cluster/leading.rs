@@ -147,7 +147,7 @@ impl Shard {
     fn report(&self, key: PartitionKey, epoch: Epoch, is_led: bool) {
         let report =
             if is_led { Proposal::Established { epoch } } else { Proposal::GivenUp { epoch } };
-        // The report is repeated until it has taken effect, even if the partition's group has not started yet.
+        // The report is repeated until it has taken effect, even if the partition has no coordinator yet.
         self.propose(key, report).ok();
     }
 

@@ -10,8 +10,8 @@ use pyralog_log::batch::{Outcome, marker};
 use pyralog_log::ids::Timestamp;
 use pyralog_log::partition_file::Partition;
 use pyralog_runtime::{spawn, time};
+use pyralog_wire::ErrorReply;
 use pyralog_wire::message::{Acks, Append};
-use pyralog_wire::{ErrorCode, ErrorReply};
 
 use super::term::deposed;
 use super::{ActiveCoordinator, Coordinator, malformed, now};

@@ -10,11 +10,9 @@ use std::net::SocketAddr;
 
 use bytes::Bytes;
 use pyralog_links::NodeAddress;
-use pyralog_log::ids::{Epoch, LogId, PartitionId};
+use pyralog_log::ids::{LogId, PartitionId};
 use pyralog_log::partition::StorageFault;
-use pyralog_log::partition_file::ObjectListProposal;
 use pyralog_log::proof::NodeKey;
-use pyralog_log::tier::AgreedObjects;
 use pyralog_replication::counters::{Command as CounterChange, CounterReservation};
 use pyralog_replication::ids::{NodeId, PartitionKey};
 use pyralog_replication::members::Members;

@@ -11,7 +11,7 @@ use pyralog_client::{
     ConsumerConfig, LogConfig, Offset, ProducerConfig, Record, Retention, StartFrom, Stop,
 };
 
-use super::{client, start, start_with, three, three_with, until};
+use super::{client, start, start_with, three, until};
 
 /// Writes one record of 1,000 bytes for each number.
 fn write(client: &Client, numbers: Range<u32>) {

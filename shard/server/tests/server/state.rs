@@ -8,7 +8,7 @@ use pyralog_log::ids::{LogId, SessionId, Timestamp};
 use pyralog_shard::Server;
 use pyralog_state::{Follower, Journal, JournalError, State, StateRecord, Transport};
 use pyralog_wire::message::Hello;
-use pyralog_wire::{ErrorCode, ErrorReply, LogConfig, Request, Response};
+use pyralog_wire::{ErrorReply, LogConfig, Request, Response};
 
 use crate::support::*;
 

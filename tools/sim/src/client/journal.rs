@@ -10,11 +10,8 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use fastrand::Rng;
-use pyralog_client::backoff::Backoff;
-use pyralog_client::cursor::{Cursor, Next};
-use pyralog_client::exchange::{Fate, ReceivedReply};
-use pyralog_client::host::SubmittedRequest;
-use pyralog_client::reading::Reading;
+use pyralog_client::host::responses::{Backoff, Cursor, Next, Reading};
+use pyralog_client::host::{Fate, ReceivedReply, SubmittedRequest};
 use pyralog_client::{LogStorage, OnOutOfRange, StartFrom, Stop};
 use pyralog_log::batch::{Buffer, Decoder, Item, Items, Rows, Session};
 use pyralog_log::durability::Durability;

@@ -9,12 +9,10 @@
 use std::sync::Arc;
 
 use fastrand::Rng;
-use pyralog_client::directory::Target;
-use pyralog_client::dispatch::{Answer, Appended, Refusal as Reason};
-use pyralog_client::exchange::{Fate, ReceivedReply};
-use pyralog_client::host::ask;
+use pyralog_client::host::responses::{Answer, Appended};
+use pyralog_client::host::{Fate, ReceivedReply, Target, ask};
 use pyralog_client::limits::BATCH_BYTES_MAX;
-use pyralog_client::{ErrorCode, LogId, PartitionId, Timestamp};
+use pyralog_client::{ErrorCode, LogId, PartitionId, Refusal as Reason, Timestamp};
 use pyralog_log::batch::{BuilderConfig, Record, RowsBuilder};
 use pyralog_log::durability::Durability;
 use pyralog_runtime::time;

@@ -10,26 +10,26 @@ use crate::directory::ClusterId;
 
 /// The identity of a node, as reported in its `Welcome`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Identity {
+pub(crate) struct Identity {
     /// The id of the node.
-    pub node: u64,
+    pub(crate) node: u64,
     /// The cluster that the node belongs to.
-    pub cluster: ClusterId,
+    pub(crate) cluster: ClusterId,
 }
 
 /// A node, and the configured address at which it was reached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Claim {
+pub(crate) struct Claim {
     /// The configured address.
-    pub member: Member,
+    pub(crate) member: Member,
     /// The identity of the node.
-    pub identity: Identity,
+    pub(crate) identity: Identity,
 }
 
 /// A misconfiguration that can cause duplicate ids.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
-pub enum Conflict {
+pub(crate) enum Conflict {
     /// Two nodes issue ids from the same slot.
     Slot {
         /// The slot that both nodes use.

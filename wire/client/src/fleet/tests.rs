@@ -276,7 +276,10 @@ fn a_lost_connection_moves_its_leases_to_another_node() {
     assert_ne!(first, second);
     bench.dealt(attempt, slot_of(second), 800);
     assert_eq!(bench.stored(), 100);
-    assert_eq!(bench.fleet.connected(), 1);
+    assert_eq!(
+        bench.fleet.nodes.iter().filter(|it| it.line == super::ConnectionState::Up).count(),
+        1
+    );
 }
 
 #[test]

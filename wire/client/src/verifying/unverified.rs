@@ -99,11 +99,11 @@ impl std::error::Error for Unverified {
 
 /// A verification failure and the offsets that it affects.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Failure {
+pub(crate) struct Failure {
     /// The affected offsets.
-    pub offsets: Range<Offset>,
+    pub(crate) offsets: Range<Offset>,
     /// The cause of the failure.
-    pub why: Unverified,
+    pub(crate) why: Unverified,
 }
 
 impl Failure {

@@ -1,8 +1,8 @@
 //! Round-trip tests of the mapping between Kafka topic configs and log settings.
 
 use pyralog_formats::durability::Durability;
-use pyralog_wire::LogConfig;
 use pyralog_wire::config::{Compaction, Retention};
+use pyralog_wire::{LogChanges, LogConfig};
 
 use super::definitions::MESSAGE_BYTES;
 use super::*;

@@ -10,8 +10,8 @@ use pyralog_formats::batch::Record;
 use pyralog_formats::batch::kafka::{BadRecords, KafkaBatch, PREFIX_BYTES};
 use pyralog_formats::ids::Offset;
 use pyralog_formats::limits::KAFKA_RECORDS_BYTES_MAX;
+use pyralog_wire::Response;
 use pyralog_wire::message::{Append, FetchBatch};
-use pyralog_wire::{ErrorCode, Response};
 
 use super::ProduceError;
 use crate::broker::Broker;
@@ -50,9 +50,9 @@ impl RecordChecksums {
         let (mut offset, end) = (base, base.get().saturating_add(self.0.len() as u64));
         while offset.get() < end {
             let fetch = FetchBatch { log, partition, offset };
-            let (fetched, stored) = match server.ask(fetch.into(), Vec::new()).await.await {
-                Ok((Response::FetchBatch(fetched), stored)) => (fetched, stored),
-                _ => return Err(unreadable()),
+            let response = server.ask(fetch.into(), Vec::new()).await.await;
+            let Ok((Response::FetchBatch(fetched), stored)) = response else {
+                return Err(unreadable());
             };
             let next = fetched.next_offset.max(fetched.low);
             let stored = to_kafka_batches(&stored, usize::MAX, TimestampType::Create)

@@ -6,7 +6,7 @@ use std::rc::Rc;
 use futures_util::FutureExt;
 use futures_util::future::{Either, select};
 use pyralog_kv::arguments::{CommandError, refuse};
-use pyralog_kv::limits::{COMMAND_BYTES_MAX, PATIENCE};
+use pyralog_kv::limits::PATIENCE;
 use pyralog_kv::transfers::{Download, LOST, PART_BYTES, UNSPLIT_BYTES_MAX, run_uploaded};
 use pyralog_wire::message::{AskSpace, SpaceAnswered};
 use pyralog_wire::resp::{Reply, write_command};

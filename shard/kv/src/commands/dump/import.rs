@@ -82,7 +82,7 @@ impl DumpedValue {
         expiry: Option<u64>,
     ) -> Result<Vec<Words>, CommandError> {
         check_names([&key])?;
-        self.value.check(true)?;
+        self.value.check()?;
         if let Some(body) = self.body {
             return Ok(vec![restore(key, expiry, body)]);
         }

@@ -10,7 +10,6 @@ use pyralog_runtime::yield_if_needed;
 use pyralog_wire::{Integrity, LogConfig, Response};
 
 use crate::service::{CoreReply, Payload};
-use crate::shard::Shard;
 
 /// Returns the converted batches to append instead of `payload`, if the log stores only columnar batches and `payload`
 /// contains Kafka batches.

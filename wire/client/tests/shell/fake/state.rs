@@ -10,7 +10,7 @@ use pyralog_formats::batch::{Batch, Items, Owner, seal};
 use pyralog_formats::ids::Epoch;
 use pyralog_wire::message::{
     Append, Appended, Deleted, Fetch, FetchFrom, FetchKey, Fetched, FindOffset, KeyFetched,
-    LogPage, Metadata, OffsetFound, Pong, Routes,
+    LogPage, LogProperties, Metadata, OffsetFound, Pong, Routes,
 };
 use pyralog_wire::{Request, Response};
 use tokio::sync::{mpsc, watch};
@@ -190,12 +190,8 @@ impl FakeServerState {
                 ConnectionAction::Answer(Response::ListLogs(page), Vec::new())
             }
             Request::DescribeProperties(describe) if self.logs.contains_key(&describe.name) => {
-                let log = self.describe(&describe.name);
-                let found = pyralog_wire::message::LogProperties {
-                    log: log.id,
-                    config: log.config,
-                    properties: Vec::new(),
-                };
+                let LogDescription { id, config, .. } = self.describe(&describe.name);
+                let found = LogProperties { log: id, config, properties: Vec::new() };
                 ConnectionAction::Answer(Response::DescribeProperties(found), Vec::new())
             }
             Request::DescribeLog(_) | Request::DescribeProperties(_) => {
