@@ -193,7 +193,7 @@ pub(crate) fn describe_available(
 }
 
 /// Rejects a replica configuration that the server would reject, before the command changes anything.
-fn check_replicas(client: &Client, args: &ReplicaArgs) -> Result<(), Failure> {
+fn check_replicas(client: &Client, args: &ReplicaArgs, config: &LogConfig) -> Result<(), Failure> {
     let Some(Quorums { replicas, writes, reads }) = args.quorums() else { return Ok(()) };
     let set = SetReplicas { name: "log".into(), replicas, quorum: writes };
     Request::from(set).check().map_err(|reply| explain(&ClientError::Server(reply)))?;

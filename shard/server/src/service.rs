@@ -442,7 +442,7 @@ impl Shard {
             }
             Kind::CreateReplicatedSpace => crate::partitions::require_memory_replicas(self),
             _ if matches!(request.level(), ReadLevel::Quorum | ReadLevel::Bounded { .. }) => {
-                self.directory.as_ref().map_or(Ok(()), |it| it.require_members())
+                self.directory.as_ref().map_or(Ok(()), cluster::Directory::require_members)
             }
             _ => Ok(()),
         });

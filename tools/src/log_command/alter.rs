@@ -41,7 +41,7 @@ pub(super) fn run(session: &Session, args: &AlterArgs) -> Result<(), Failure> {
     // Each change is a separate request, so all changes are validated before the first is sent.
     let wanted = if has_changes { log.config.changed(&changes) } else { Ok(log.config) };
     let wanted = wanted.map_err(|it| explain(&ClientError::Server(it.into())))?;
-    check_replicas(client, &args.replicas)?;
+    check_replicas(client, &args.replicas, &wanted)?;
     let is_growing = args.partitions.is_some_and(|partitions| partitions > log.config.partitions);
     if is_growing && has_changes && (wanted.compaction.is_on || wanted.key_index) {
         let text = "a log with compaction or a key index cannot get more partitions";

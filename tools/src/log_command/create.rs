@@ -21,7 +21,7 @@ pub(super) fn run(session: &Session, args: &CreateArgs) -> Result<(), Failure> {
     let connected = connect(session, &args.client)?;
     let (client, output) = (&connected.client, session.output);
     let options = options(session, args)?;
-    check_replicas(client, &args.replicas)?;
+    check_replicas(client, &args.replicas, &options.over(connected.settings.log_defaults))?;
     let mode = args.replicas.mode();
     let created = match (&args.encrypt, mode) {
         (Some(_), Some(mode)) if mode.has_stripes() => {

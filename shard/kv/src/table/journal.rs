@@ -76,7 +76,6 @@ impl Changes {
     }
 }
 
-#[expect(clippy::struct_excessive_bools, reason = "the flags are independent")]
 pub(crate) struct Journal {
     pub(crate) mode: JournalMode,
     /// The version of the latest change.

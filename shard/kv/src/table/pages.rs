@@ -67,7 +67,7 @@ impl Journal {
             Difference::Bytes(_) if old.is_some() => 0,
             Difference::Bytes([]) => REWRITTEN_BYTES_MAX,
             Difference::Bytes(_) => EDITED_BYTES_MAX,
-            _ => VALUE_BYTES_MAX,
+            Difference::Everything => VALUE_BYTES_MAX,
         };
         let large = value.filter(|it| it.len() > most && self.mode == JournalMode::Everything);
         let new = large.map(|value| self.write_pages(value, old, difference));

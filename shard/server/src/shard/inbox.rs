@@ -77,7 +77,6 @@ pub(crate) fn receive(shard: &Rc<Shard>, origin: Origin, message: Message) {
 }
 
 /// Handles a query to this core.
-#[expect(clippy::too_many_lines, reason = "one table, with a row for each request")]
 pub(crate) async fn handle_shard_request(
     shard: &Rc<Shard>,
     question: ShardRequest,
