@@ -149,8 +149,7 @@ kinds! {
     Scrub = 84,
     /// Between nodes: delivers a Raft message.
     Consensus = 96,
-    /// Between nodes: reports that the sender is alive.
-    Beat = 97,
+    // 97 is retired, and must not be reused.
     /// Between nodes: makes replicas reject further records from earlier leaders.
     SealPartitions = 98,
     /// Between nodes: makes a replica follow the sender as its leader.
@@ -159,8 +158,7 @@ kinds! {
     Replicate = 100,
     /// Between nodes: sends the commit point from a leader to a follower.
     CommitRecords = 101,
-    /// Between nodes: reports whether the sender has established or abandoned each epoch that it was assigned to lead.
-    ReportEpochs = 102,
+    // 102 is retired, and must not be reused.
     /// Between nodes: returns the cluster's signing key to a node that has just joined.
     HandOverKey = 103,
     /// Between nodes: sends a partition leader's Merkle tree checkpoint to a replica, which stores it.

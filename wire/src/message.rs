@@ -35,14 +35,13 @@ pub use accounts::{
     LoginStep, Mechanism, Quota, WhoAmI,
 };
 pub use cluster::{
-    Beat, ChangeMember, ClusterDescription, ClusterGroup, ClusterJoined, ClusterMember,
-    ClusterNode, CommitRecords, Consensus, ConsensusAnswered, DescribeCluster, DescribePartition,
-    EpochBegan, EpochReport, EpochsReported, FollowLeader, ForwardRecords, JoinCluster,
-    ListReplicas, LogReplicas, MemberChange, MemberHealth, MemberState, MoveLeader, NodeAbilities,
-    PartitionDescription, PartitionEpoch, PartitionReplicas, PartitionsSealed, ProbeReplica,
-    RaftBatch, ReadReplica, RecordsCommitted, RenewToken, ReplicaDescription, ReplicaPart,
-    ReplicaPosition, ReplicaProbed, ReplicaRead, ReplicaStatus, Replicate, ReportEpochs,
-    SealPartitions, SealedReplica, SetReplicas, TokenRenewed,
+    ChangeMember, ClusterDescription, ClusterGroup, ClusterJoined, ClusterMember, ClusterNode,
+    CommitRecords, Consensus, ConsensusAnswered, DescribeCluster, DescribePartition, EpochBegan,
+    FollowLeader, ForwardRecords, JoinCluster, ListReplicas, LogReplicas, MemberChange,
+    MemberHealth, MemberState, MoveLeader, NodeAbilities, PartitionDescription, PartitionEpoch,
+    PartitionReplicas, PartitionsSealed, ProbeReplica, RaftBatch, ReadReplica, RecordsCommitted,
+    RenewToken, ReplicaDescription, ReplicaPart, ReplicaPosition, ReplicaProbed, ReplicaRead,
+    ReplicaStatus, Replicate, SealPartitions, SealedReplica, SetReplicas, TokenRenewed,
 };
 pub use counters::{
     CounterConfig, CounterInfo, CounterMode, CounterPage, CreateCounter, DescribeCounter,
@@ -250,12 +249,10 @@ messages! {
     ReadTree => ReadTree, TreeRead;
     Scrub => Scrub, Scrubbed;
     Consensus => Consensus, ConsensusAnswered;
-    Beat => Beat, Beat;
     SealPartitions => SealPartitions, PartitionsSealed;
     FollowLeader => FollowLeader, ReplicaPosition;
     Replicate => Replicate, ReplicaPosition;
     CommitRecords => CommitRecords, RecordsCommitted;
-    ReportEpochs => ReportEpochs, EpochsReported;
     HandOverKey => HandOverKey, KeyHandedOver;
     KeepCheckpoint => KeepCheckpoint, CheckpointKept;
     CopyTree => CopyTree, TreeCopied;

@@ -2,8 +2,8 @@
 
 use pyralog_client::blocking::{Client, ConditionalWriter};
 use pyralog_client::{
-    Acks, ClientError, ConditionalConfig, ConditionalOutcome, ErrorCode, PartitionId,
-    ProducerConfig, Record, Timestamp,
+    Acks, ClientError, ConditionalConfig, ConditionalOutcome, PartitionId, ProducerConfig, Record,
+    Timestamp,
 };
 use pyralog_formats::quantity::{bytes_human, counted};
 use pyralog_log::limits::BATCH_BYTES_MAX;
@@ -124,9 +124,6 @@ fn failure(error: ClientError) -> Failure {
         ClientError::Config { problem, .. } => Failure::failed(problem),
         error if error.is_outcome_unknown() => explain(&error)
             .hint("the records may be in the log; repeating the command never appends them twice"),
-        error if error.code() == Some(ErrorCode::UnknownKind) => {
-            explain(&error).hint("--if-end requires version 0.3 on the partition's leader")
-        }
         error => explain(&error),
     }
 }

@@ -301,15 +301,6 @@ pub enum ClientError {
         /// The name of the other consumer, or `None` if the group was deleted.
         by: Option<String>,
     },
-    /// The server does not support committed offsets for consumer groups.
-    #[error(
-        "the server (version {server}) does not store committed offsets for consumer groups: \
-         upgrade it (an upgrade keeps its data)"
-    )]
-    GroupsUnsupported {
-        /// The version of the server.
-        server: String,
-    },
     /// The server sent an unexpected response. This indicates a bug in the server or in this client.
     #[error("unexpected response from the server: expected {expected}")]
     Unexpected {

@@ -19,7 +19,6 @@ use pyralog_formats::batch::{
 use pyralog_formats::ids::{Offset, PartitionId};
 use pyralog_formats::mark::{Mark, StampKey};
 use pyralog_formats::segment::{FilePosition, SEGMENT_HEADER_BYTES, SegmentHeader};
-use pyralog_wire::ErrorCode;
 use pyralog_wire::message::{FileFound, FindFile};
 
 use crate::client::Client;
@@ -45,11 +44,7 @@ impl Client {
         let log = self.route_to(log, partition).await?;
         let found =
             self.call_for_log(&log, FindFile { log: log.route.id, partition, offset }).await;
-        let found = match found {
-            // An older server does not support this request.
-            Err(ClientError::Server(reply)) if reply.is(ErrorCode::UnknownKind) => return Ok(None),
-            found => answer!(FindFile, found?.response, "the location of a file")?,
-        };
+        let found = answer!(FindFile, found?.response, "the location of a file")?;
         Ok(FileReader::open(&found, partition, offset))
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use pyralog_wire::message::{Login, LoginStep, Mechanism, Reply, Response};
 use pyralog_wire::scram::{ClientExchange, Random, Salted, relayed};
-use pyralog_wire::{ErrorCode, ErrorReply, name};
+use pyralog_wire::{ErrorCode, name};
 use tokio::sync::{Mutex, oneshot};
 
 use crate::client::Client;
@@ -132,9 +132,8 @@ pub(crate) async fn log_in(host: &dyn Host, link: &Link) -> Result<(), ClientErr
         return Ok(());
     };
     let (exchange, first) = ClientExchange::begin(&credentials.name, random(host));
-    let is_open = |it: &ErrorReply| it.is(ErrorCode::NoAccounts) || it.is(ErrorCode::UnknownKind);
     let challenge = match step(link, first).await {
-        Err(ClientError::Server(reply)) if is_open(&reply) => return Ok(()),
+        Err(ClientError::Server(reply)) if reply.is(ErrorCode::NoAccounts) => return Ok(()),
         challenge => challenge?.message,
     };
     let mut salted = credentials.salted.lock().await;

@@ -2,7 +2,7 @@
 //!
 //! A consumer decodes every batch and returns records. In contrast, a backup, a mirror or an auditor needs the raw
 //! bytes, including control batches, and must be notified of all missing data. This reader therefore uses the
-//! consumer's position state machine ([`cursor`](crate::cursor)) and verifies checksums, but decodes no rows. It has
+//! consumer's position state machine ([`crate::cursor`]) and verifies checksums, but decodes no rows. It has
 //! one fetch in flight at a time, so it needs memory for only one response.
 
 use std::sync::Arc;
@@ -11,7 +11,6 @@ use fastrand::Rng;
 use pyralog_formats::batch::{BatchError, Buffer, Item, Items};
 use pyralog_formats::durability::Acks;
 use pyralog_formats::ids::{LogId, Offset, PartitionId};
-use pyralog_wire::ErrorCode;
 use pyralog_wire::message::{
     Append, CatalogExport, CatalogSection, ExportCatalog, Fetch, FetchEncrypted, Fetched,
     ReadLevel, Reply, Request, Response,
@@ -111,7 +110,7 @@ impl Client {
     /// that already exist are left unchanged and cause no error, so the call is safe to retry after any outcome.
     ///
     /// # Errors
-    /// Returns [`ClientError::Server`] with [`ErrorCode::OutOfTurn`] if the partition ends before the first batch
+    /// Returns [`ClientError::Server`] with [`crate::ErrorCode::OutOfTurn`] if the partition ends before the first batch
     /// starts, or between the start and the end of the batches. Connection errors, timeouts and other server errors are
     /// also possible. Transient errors are retried for up to the client's `request_timeout`.
     pub async fn append_stored(
@@ -259,7 +258,7 @@ fn check(bytes: &Buffer) -> Result<(), BatchError> {
 }
 
 impl Client {
-    /// Returns all pages of a catalog section as one export, or `None` if the server is too old to export it.
+    /// Returns all pages of a catalog section as one export.
     ///
     /// # Errors
     /// Fails with a server error that names the missing grant if the account lacks permission. Connection errors,
@@ -267,21 +266,19 @@ impl Client {
     pub async fn export_catalog(
         &self,
         section: CatalogSection,
-    ) -> Result<Option<CatalogExport>, ClientError> {
+    ) -> Result<CatalogExport, ClientError> {
         let mut all = CatalogExport::default();
         loop {
             let request = ExportCatalog { section, after: all.next };
-            let page = match self.call(request, RetrySafety::Idempotent).await {
-                Err(error) if error.code() == Some(ErrorCode::UnknownKind) => return Ok(None),
-                response => answer!(ExportCatalog, response?, "a page of the catalog")?,
-            };
+            let response = self.call(request, RetrySafety::Idempotent).await?;
+            let page = answer!(ExportCatalog, response, "a page of the catalog")?;
             all.is_isolated |= page.is_isolated;
             all.logs.extend(page.logs);
             all.accounts.extend(page.accounts);
             all.counters.extend(page.counters);
             all.next = page.next;
             if all.next.is_empty() {
-                return Ok(Some(all));
+                return Ok(all);
             }
         }
     }

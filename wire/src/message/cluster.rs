@@ -31,15 +31,6 @@ pub struct RaftBatch {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct ConsensusAnswered {}
 
-/// A heartbeat, which reports that a node is alive. The receiving node responds with its own heartbeat.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
-pub struct Beat {
-    /// The id of the sending node.
-    pub node: u64,
-    /// The random id of the current run of the node's process.
-    pub life: u64,
-}
-
 /// An epoch of a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct PartitionEpoch {
@@ -166,38 +157,6 @@ pub struct CommitRecords {
 /// The response to a [`CommitRecords`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct RecordsCommitted {}
-
-/// A report from a partition leader to the coordinator of a Raft group. It states whether the sender has established or
-/// abandoned each epoch that it was assigned to lead.
-#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
-pub struct ReportEpochs {
-    /// The number of the Raft group.
-    pub group: u32,
-    /// The id of the sending node.
-    pub node: u64,
-    /// The random id of the current run of the node's process.
-    pub life: u64,
-    /// The reports. The limit is [`crate::limits::PARTITIONS_PER_REQUEST_MAX`].
-    pub partitions: Vec<EpochReport>,
-}
-
-/// The outcome of an epoch.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
-pub struct EpochReport {
-    /// The log id.
-    pub log: LogId,
-    /// The partition within the log.
-    pub partition: PartitionId,
-    /// The epoch.
-    pub epoch: Epoch,
-    /// Whether the epoch is established, which means that enough replicas have all records before the start of the
-    /// epoch. If this is `false`, the leader has abandoned the epoch.
-    pub is_led: bool,
-}
-
-/// The response to a [`ReportEpochs`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
-pub struct EpochsReported {}
 
 /// Reads committed data from a replica, regardless of which node is the leader. The response carries the data as its
 /// payload.
@@ -401,8 +360,7 @@ pub enum MemberHealth {
 pub struct ClusterGroup {
     /// The number of the Raft group.
     pub group: u32,
-    /// The leader of the global Raft group, if one is known. While the cluster has members of release 0.2, each copyset
-    /// has its own leader.
+    /// The leader of the global Raft group, if one is known.
     pub leader: Option<u64>,
     /// The ids of the group's nodes, in ascending order.
     pub nodes: Vec<u64>,

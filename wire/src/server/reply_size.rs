@@ -22,12 +22,10 @@ pub(super) const fn reply_bytes_max(kind: u16) -> u64 {
             | Kind::TruncateLog
             | Kind::Consensus
             | Kind::RaftBatch
-            | Kind::Beat
             | Kind::FollowLeader
             | Kind::Replicate
             | Kind::ForwardRecords
             | Kind::CommitRecords
-            | Kind::ReportEpochs
             | Kind::HandOverKey
             | Kind::KeepCheckpoint
             | Kind::CopyTree

@@ -264,7 +264,6 @@ impl PermissionChecker<'_> {
             Request::AskCoordinator(_) | Request::RenewToken(_) => on_server(Admin),
 
             Request::Consensus(_)
-            | Request::Beat(_)
             | Request::Relay(_)
             | Request::SealPartitions(_)
             | Request::FollowLeader(_)
@@ -272,7 +271,6 @@ impl PermissionChecker<'_> {
             | Request::ForwardRecords(_)
             | Request::CommitRecords(_)
             | Request::RaftBatch(_)
-            | Request::ReportEpochs(_)
             | Request::HandOverKey(_)
             | Request::DescribeEndpoints(_)
             | Request::KeepCheckpoint(_)

@@ -13,7 +13,7 @@ use pyralog_replication::epochs::Leadership;
 use pyralog_replication::ids::{NodeId, PartitionKey};
 use pyralog_replication::members::{Member, Members};
 use pyralog_wire::message::{LogRoute, ShardAddress};
-use pyralog_wire::{Request, Response};
+use pyralog_wire::{ErrorReply, Request, Response};
 
 use super::endpoints::Endpoints;
 use super::{HealthView, LeaderEpoch};
@@ -21,6 +21,7 @@ use crate::catalog::LogEntry;
 use crate::limits::SHARDS_MAX;
 use crate::ownership;
 use crate::partitions::OwnedPartition;
+use crate::service::busy;
 use crate::shard::{Shard, shard_number};
 
 /// Partitions with their current leadership, which is `None` if the log was deleted.
@@ -71,6 +72,14 @@ impl Directory {
 
     pub(crate) fn members(&self) -> Ref<'_, Members> {
         self.members.borrow()
+    }
+
+    /// Fails with `Busy` until this node has received the state of its cluster.
+    pub(crate) fn require_members(&self) -> Result<(), ErrorReply> {
+        if self.members().is_empty() {
+            return Err(busy("the node has not received the state of its cluster yet"));
+        }
+        Ok(())
     }
 
     pub(crate) fn replace_members(&self, members: Members) {
@@ -126,11 +135,7 @@ impl Directory {
 
     pub(crate) fn set_leader(&self, key: PartitionKey, leadership: Option<Leadership>) {
         if let Some(leadership) = leadership {
-            // During an upgrade, the last update of a copyset's group may arrive after one of the partition's group.
-            let mut leaders = self.leaders.borrow_mut();
-            if leaders.get(&key).is_none_or(|known| known.epoch <= leadership.epoch) {
-                leaders.insert(key, leadership);
-            }
+            self.leaders.borrow_mut().insert(key, leadership);
         } else {
             self.leaders.borrow_mut().remove(&key);
             self.objects.borrow_mut().remove(&key);
@@ -180,14 +185,7 @@ impl Directory {
     /// Returns whether other nodes may have elected a leader for a partition without this node. If this node reaches the
     /// global quorum, it would have learned of such a leader.
     fn is_cut_off(&self, key: PartitionKey) -> bool {
-        let cut_off = &self.view().without_quorum;
-        if cut_off.is_empty() {
-            return false;
-        }
-        if self.members().has_partition_groups() {
-            return !self.view().has_quorum() && self.lacks_majority(key);
-        }
-        self.members().partition(key).is_some_and(|place| cut_off.contains(&place.group))
+        !self.view().has_quorum() && self.lacks_majority(key)
     }
 
     /// Returns whether this node cannot reach a majority of a partition's replicas.

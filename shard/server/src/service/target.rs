@@ -89,7 +89,6 @@ impl<'r> RequestTarget<'r> {
             | Request::ChangeAccount(_) => Self::Catalog,
             Request::RaftBatch(batch) => Self::Core(batch.core.into()),
             Request::Consensus(_)
-            | Request::ReportEpochs(_)
             | Request::DescribeCluster(_)
             | Request::DescribeHealth(_)
             | Request::DescribeEndpoints(_)
@@ -124,7 +123,6 @@ impl<'r> RequestTarget<'r> {
             | Request::DealIds(_)
             | Request::FindObelisks(_)
             | Request::ListCounters(_)
-            | Request::Beat(_)
             | Request::Relay(_)
             | Request::HandOverKey(_)
             | Request::SealPartitions(_) => Self::Node,

@@ -6,7 +6,7 @@ use std::rc::Rc;
 use futures_util::FutureExt;
 use futures_util::future::{Either, select};
 use pyralog_kv::arguments::{CommandError, refuse};
-use pyralog_kv::limits::{COMMAND_BYTES_MAX, PATIENCE};
+use pyralog_kv::limits::PATIENCE;
 use pyralog_kv::transfers::{Download, LOST, PART_BYTES, UNSPLIT_BYTES_MAX, run_uploaded};
 use pyralog_wire::message::{AskSpace, SpaceAnswered};
 use pyralog_wire::resp::{Reply, write_command};
@@ -126,11 +126,6 @@ impl Target {
 
     /// Uploads a payload. Returns the payload that executes it.
     async fn upload(self, core: &dyn Core, payload: &[u8]) -> Result<Rc<Vec<u8>>, CommandError> {
-        if !core.is_upgraded() {
-            return refuse(format_args!(
-                "a command or transaction must not exceed {COMMAND_BYTES_MAX} bytes until all nodes have been upgraded"
-            ));
-        }
         // The ids of downloads have only 32 bits.
         let id = core.random() >> 2 | 1 << 32;
         for (offset, part) in (0..).step_by(PART_BYTES).zip(payload.chunks(PART_BYTES)) {

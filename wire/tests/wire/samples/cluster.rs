@@ -58,7 +58,6 @@ pub(super) fn requests() -> Vec<(&'static str, Request, u32)> {
     let (log, partition, epoch, name) = (LOG, PARTITION, EPOCH, orders);
     let committed = offset(1500);
     let partitions = vec![PartitionEpoch { log, partition, epoch }];
-    let report = EpochReport { log, partition, epoch, is_led: true };
     let (low, end, stored) = (offset(10), offset(2000), offset(900));
     let replicate = Replicate { log, partition, epoch, committed, level: Durability::Synced };
     let forward = ForwardRecords { replicate, to: NODE, from: committed, until: end };
@@ -72,7 +71,6 @@ pub(super) fn requests() -> Vec<(&'static str, Request, u32)> {
     };
     vec![
         ("consensus", Consensus { group: 2 }.into(), 64),
-        ("beat", Beat { node: NODE, life: LIFE }.into(), 0),
         ("seal-partitions", SealPartitions { partitions }.into(), 0),
         (
             "follow-leader",
@@ -81,11 +79,6 @@ pub(super) fn requests() -> Vec<(&'static str, Request, u32)> {
         ),
         ("replicate", replicate.into(), 192),
         ("commit-records", CommitRecords { log, partition, epoch, committed, low }.into(), 0),
-        (
-            "report-epochs",
-            ReportEpochs { group: 2, node: NODE, life: LIFE, partitions: vec![report] }.into(),
-            0,
-        ),
         ("raft-batch", RaftBatch { core: 3 }.into(), 64),
         ("hand-over-key", HandOverKey {}.into(), 0),
         (
@@ -151,13 +144,11 @@ pub(super) fn responses() -> Vec<(&'static str, Response, u32)> {
     let endpoints = NodeEndpoints { kafka: node().shards, redis: Vec::new() };
     vec![
         ("consensus-answered", Response::Consensus(ConsensusAnswered {}), 32),
-        ("beat", Response::Beat(Beat { node: NODE, life: LIFE }), 0),
         ("partitions-sealed", Response::SealPartitions(PartitionsSealed { partitions }), 0),
         ("leader-followed", Response::FollowLeader(position), 0),
         ("replicated", Response::Replicate(position), 0),
         ("records-forwarded", Response::ForwardRecords(position), 0),
         ("records-committed", Response::CommitRecords(RecordsCommitted {}), 0),
-        ("epochs-reported", Response::ReportEpochs(EpochsReported {}), 0),
         ("raft-batch-received", Response::RaftBatch(ConsensusAnswered {}), 0),
         ("key-handed-over", Response::HandOverKey(KeyHandedOver { file: vec![5; 80] }), 0),
         (
