@@ -38,7 +38,9 @@ fn main() -> ExitCode {
                 shape.run(1);
                 println!("{:<22} runs", shape.name);
             }
-            println!("no instructions were counted: use tools/task bench.instructions to count them");
+            println!(
+                "no instructions were counted: use tools/task bench.instructions to count them"
+            );
             ExitCode::SUCCESS
         }
     }
