@@ -179,8 +179,8 @@ impl<'a> Recovery<'a> {
             recycle,
             manifest,
             known_corrupt_ranges: 0,
-            sessions: known.map(Checkpoint::sessions_at_start).unwrap_or_default(),
-            transactions: known.map(Checkpoint::transactions_at_start).unwrap_or_default(),
+            sessions: known.map_or_default(Checkpoint::sessions_at_start),
+            transactions: known.map_or_default(Checkpoint::transactions_at_start),
             sessions_known: match config.extent {
                 RecoveryExtent::AfterCheckpoint => Offset::ZERO,
                 RecoveryExtent::Everything => {

@@ -130,5 +130,5 @@ fn list(parts: &[String]) -> String {
         _ => parts.concat(),
     };
     let mut letters = text.chars();
-    letters.next().map(|first| first.to_uppercase().chain(letters).collect()).unwrap_or_default()
+    letters.next().map_or_default(|first| first.to_uppercase().chain(letters).collect())
 }

@@ -270,7 +270,7 @@ impl Recording {
 
     /// Returns the latency distribution of one kind, which is empty if none was recorded.
     pub(crate) fn latency(&self, kind: LatencyKind) -> Latency {
-        self.histograms.get(&kind).map(latency_of).unwrap_or_default()
+        self.histograms.get(&kind).map_or_default(latency_of)
     }
 
     /// Returns all latency distributions by name.

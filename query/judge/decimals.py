@@ -6,7 +6,6 @@ from collections.abc import Callable
 from fractions import Fraction
 from functools import partial
 from random import Random
-from typing import TypeAlias
 
 LOG = "decimals"
 # The fields `a` and `b` are inferred as decimals. The others are text.
@@ -35,7 +34,7 @@ SOURCES = [
 EXPRESSIONS_PER_QUERY = 5
 
 # The SQL of an expression, and its value for each record.
-Expression: TypeAlias = tuple[str, list[Fraction]]
+type Expression = tuple[str, list[Fraction]]
 
 OPERATORS: dict[str, Callable[[Fraction, Fraction], Fraction]] = {
     "+": operator.add,
@@ -74,7 +73,7 @@ def generate(random: Random, depth: int) -> Expression:
     if random.random() < 0.6:
         other, others = random.choice([column(is_decimal=False), generate(random, random.randrange(depth))])
         symbol = random.choice("+-*///%")
-        return f"({sql} {symbol} {other})", list(map(OPERATORS[symbol], values, others))
+        return f"({sql} {symbol} {other})", list(map(OPERATORS[symbol], values, others, strict=True))
     places = random.choice([0, 1, 3, 8])
     functions: list[tuple[str, Callable[[Fraction], Fraction]]] = [
         (f"round({sql}, {places})", partial(scaled, places=places)),

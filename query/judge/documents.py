@@ -12,9 +12,8 @@ import tempfile
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from random import Random
-from typing import TypeAlias
 
-Json: TypeAlias = "bool | int | float | str | list[Json] | dict[str, Json] | None"
+type Json = bool | int | float | str | list[Json] | dict[str, Json] | None
 SCALARS: list[list[Json]] = [[1, -20], [2.5], ["x", "null", 'a"b', "[no]"], [True], ["7", "true", "[1]"]]
 END = "end of result"
 # Each of these has the columns `id` and `e` of the table `t`.

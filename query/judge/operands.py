@@ -8,7 +8,6 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from fractions import Fraction
 from random import Random
-from typing import TypeAlias
 
 LOG = "operands"
 # Many of these values differ, but are the same double.
@@ -57,7 +56,7 @@ CHOICES = [
     f"SELECT v::TEXT FROM (SELECT {{a}} v, 1 k {ROW} UNION BY NAME SELECT 2 k, {{b}} v {ROW}) WHERE k = 1",
 ]
 CONSTANT_CHOICE = "SELECT v::TEXT FROM (VALUES (1, {b}), (2, {a}), (3, 7)) t(k, v) WHERE k = 2"
-Fetch: TypeAlias = Callable[[str], list[list[object]]]
+type Fetch = Callable[[str], list[list[object]]]
 
 
 @dataclass(frozen=True)

@@ -406,7 +406,7 @@ mod tests {
     #[test]
     fn every_example_in_the_help_parses() {
         fn visit(command: &clap::Command, seen: &mut usize) {
-            let text = command.get_after_help().map(ToString::to_string).unwrap_or_default();
+            let text = command.get_after_help().map_or_default(ToString::to_string);
             for line in text.lines() {
                 let Some(start) = line.find("pyralog ") else { continue };
                 let words = example_words(&line[start..]);

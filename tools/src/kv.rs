@@ -138,7 +138,7 @@ fn list(session: &Session, args: &ClientArgs) -> Result<(), Failure> {
     let row = |space: &SpaceInfo| {
         vec![
             space.name.clone(),
-            space.config.database.map(|number| number.to_string()).unwrap_or_default(),
+            space.config.database.map_or_default(|number| number.to_string()),
             space.partitions.to_string(),
             space.durability.to_string(),
             size_exact(space.config.memory_bytes),

@@ -160,7 +160,7 @@ fn describe(
     output.table(&COLUMNS, &rows)?;
     // The epoch history of each replica is a prefix of the longest history.
     let longest = partition.replicas.iter().max_by_key(|replica| replica.epochs.len());
-    let epochs = longest.map(|replica| &replica.epochs[..]).unwrap_or_default();
+    let epochs = longest.map_or_default(|replica| &replica.epochs[..]);
     if epochs.is_empty() {
         return Ok(());
     }

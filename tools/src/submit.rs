@@ -125,6 +125,6 @@ async fn call<T: DeserializeOwned>(request: RequestBuilder) -> Result<T, Failure
 
 fn unreachable(error: &reqwest::Error) -> Failure {
     let causes = std::iter::successors(Some(error as &dyn std::error::Error), |it| it.source());
-    let cause = causes.last().map(ToString::to_string).unwrap_or_default();
+    let cause = causes.last().map_or_default(ToString::to_string);
     Failure::new(Status::Unavailable, format!("the request failed: {cause}"))
 }

@@ -108,7 +108,7 @@ fn check_data_dir(data: &Path, server: &ServerConfig, args: &TlsInitArgs) -> Res
 /// other files only after the certificate file exists.
 fn init(folder: &Path, server: &ServerConfig, args: &TlsInitArgs) -> Result<(), Failure> {
     let before = std::fs::read(folder.join(CERTIFICATE_FILE)).unwrap_or_default();
-    let before = Subject::from_pem(&before).map(|it| it.names).unwrap_or_default();
+    let before = Subject::from_pem(&before).map_or_default(|it| it.names);
     let names = names(&args.host, before, server)?;
     let own = std::fs::read_to_string(folder.join(AUTHORITY_FILE)).ok(); // `Authority::read` reports any error
     let authority = match &args.authority {

@@ -53,8 +53,9 @@ def check_format() -> None:
 def lint() -> None:
     """Runs Clippy and Ruff, and mypy on the task runner. Each suite lints the rest of its own code."""
     run(linters().home / "bin/ruff", "check", "--quiet", "--no-cache", ".", "tools/task")
-    linters().check_types("tools/tasks", "perf/batuta", "perf/ceilings", "perf/replicas", "perf/network")
-    linters().check_types("perf/tls")
+    # Scripts in different directories have equal names, so each directory is checked alone.
+    for directory in ("tools/tasks", "perf/batuta", "perf/ceilings", "perf/replicas", "perf/network", "perf/tls"):
+        linters().check_types(directory)
     run("cargo", "clippy", "--locked", "--workspace", "--all-targets", "--", "-D", "warnings", env=cargo())
 
 

@@ -12,7 +12,7 @@ from pathlib import Path
 from .commands import CACHE, TaskError, Word, limit, output, run
 
 TOOLS = CACHE / "tools"
-MAVEN_PLUGIN = "org.apache.maven.plugins:maven-dependency-plugin:3.8.1"
+MAVEN_PLUGIN = "org.apache.maven.plugins:maven-dependency-plugin:3.11.0"
 # The programs whose Debian package has another name.
 DEBIAN_PACKAGES = {
     "ip": "iproute2",
@@ -76,7 +76,7 @@ def python(name: str, requirements: str = "") -> Python:
 
 @cache
 def linters() -> Python:
-    return python("linters", "mypy==2.5.0 ruff==0.17.8")
+    return python("linters", "mypy==2.5.0 ruff==0.17.9")
 
 
 def conda(prefix: Path, *packages: str) -> Path:

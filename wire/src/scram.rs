@@ -180,7 +180,7 @@ impl MachineLogin {
     /// Encodes the contents of the login file.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
-        rkyv::to_bytes::<rancor::Error>(self).map(|bytes| bytes.to_vec()).unwrap_or_default()
+        rkyv::to_bytes::<rancor::Error>(self).map_or_default(|bytes| bytes.to_vec())
     }
 
     /// Decodes the contents of a login file. Returns `None` if they are invalid.

@@ -58,8 +58,7 @@ pub(crate) fn variables(config: &StoreConfig) -> Vec<(String, String)> {
         Some(((*known).to_owned(), value.clone()))
     });
     let connection = set().find(|(name, _)| name == CONNECTION_STRING);
-    let connection =
-        connection.map(|(_, value)| parse_connection_string(value)).unwrap_or_default();
+    let connection = connection.map_or_default(|(_, value)| parse_connection_string(value));
     let exact = set().map(|(name, value)| (name.to_ascii_lowercase(), value.clone()));
     other.chain(connection).chain(exact).collect()
 }

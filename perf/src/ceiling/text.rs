@@ -12,7 +12,7 @@ use crate::table::Table;
 pub(super) fn detail(plan: &Plan, name: CeilingName, beside: Option<f64>) -> String {
     let beside = |setting: &str| {
         let shown = beside.map(|value| quantity(value, name.unit()));
-        shown.map(|shown| format!("; {setting} {shown}")).unwrap_or_default()
+        shown.map_or_default(|shown| format!("; {setting} {shown}"))
     };
     let spin = format!("core spins {} us", plan.spin.as_micros());
     let busy = |side: &str| {

@@ -68,7 +68,7 @@ fn ceiling_row(moved: &CeilingComparison) -> [String; 6] {
         display::quantity(moved.first, unit),
         display::quantity(moved.second, unit),
         ratio(moved.ratio),
-        moved.spread.map(percent).unwrap_or_default(),
+        moved.spread.map_or_default(percent),
         String::new(),
     ]
 }

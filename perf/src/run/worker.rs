@@ -199,7 +199,7 @@ async fn wait_until_end(local: Rc<ThreadState>) {
 /// Sends the statistics of each second to the monitoring thread when that second ends.
 async fn tick(local: Rc<ThreadState>, load: Load) {
     let start_ns = local.recorder.borrow().window().start;
-    for second in 1.. {
+    for second in 1..u64::MAX {
         tokio::time::sleep_until(local.clock.at(start_ns + second * 1_000_000_000)).await;
         let slices = {
             let mut recorder = local.recorder.borrow_mut();

@@ -72,7 +72,7 @@ impl<'a> Scenario<'a> {
         ChildSpec::with_init(name, move |ready| {
             let (refusals, inbox) = (Arc::clone(&refusals), inbox.clone());
             async move {
-                if refusals.fetch_update(Relaxed, Relaxed, |it| it.checked_sub(1)).is_ok() {
+                if refusals.try_update(Relaxed, Relaxed, |it| it.checked_sub(1)).is_ok() {
                     record("refuse", name);
                     return Exit::Failed("refused".into());
                 }

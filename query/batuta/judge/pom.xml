@@ -8,7 +8,7 @@
     <dependency>
       <groupId>org.clojure</groupId>
       <artifactId>clojure</artifactId>
-      <version>1.12.3</version>
+      <version>1.12.8</version>
     </dependency>
   </dependencies>
 </project>

@@ -266,7 +266,7 @@ impl Console {
 
     /// Reads a program, and makes its directory the root of modules.
     fn open(&mut self, path: &Path) -> Result<Source> {
-        self.modules = path.parent().map(Path::to_owned).unwrap_or_default();
+        self.modules = path.parent().map_or_default(Path::to_owned);
         read_source(path)
     }
 

@@ -170,7 +170,7 @@ impl Machine {
                 }
             }
         }
-        Ok(Progress::Done(self.stack.first_mut().map(mem::take).unwrap_or_default()))
+        Ok(Progress::Done(self.stack.first_mut().map_or_default(mem::take)))
     }
 
     /// Enters a closure, or completes the call of any other value. Returns `false` if the host must complete it.

@@ -243,7 +243,7 @@ impl Export {
         let columns = |path: &ObjectPath| -> Vec<String> {
             path.parts().filter_map(|it| Some(it.as_ref().split_once('=')?.0.to_owned())).collect()
         };
-        let scheme = new.first().map(columns).unwrap_or_default();
+        let scheme = new.first().map_or_default(columns);
         let is_affected = |path: &ObjectPath| {
             path.filename().is_some_and(|name| name.contains('='))
                 && (is_whole

@@ -135,7 +135,7 @@ impl Files {
             let others: Vec<_> = others.collect();
             check_omitted(name, &others).await?;
         }
-        let first = locations.first().map(ToString::to_string).unwrap_or_default();
+        let first = locations.first().map_or_default(ToString::to_string);
         if extension(&first) == "parquet" && !is_pattern(name) {
             location::refuse_delta_table(name, runtime).await?;
         }

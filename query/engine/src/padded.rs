@@ -201,7 +201,7 @@ impl Form {
         }
         let converted = self.array(field, &new_empty_array(field.data_type()))?;
         let extension = tensors::type_of(field.data_type()).filter(|_| self == Self::Arrow);
-        let metadata = extension.map(tensors::extension).unwrap_or_default();
+        let metadata = extension.map_or_default(tensors::extension);
         Ok(Arc::new(
             Field::new(field.name(), converted.data_type().clone(), true).with_metadata(metadata),
         ))

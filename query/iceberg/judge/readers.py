@@ -3,14 +3,14 @@
 import importlib
 import sys
 from pathlib import Path
-from typing import Any, Protocol, TypeAlias
+from typing import Any, Protocol
 
 import duckdb
 from lake import Lake
 from pyiceberg.catalog import load_catalog
 from pyiceberg.table import StaticTable
 
-Row: TypeAlias = dict[str, Any]
+type Row = dict[str, Any]
 SPARK_JAR = Path(sys.prefix) / "iceberg-spark-runtime-4.1_2.13.jar"
 
 

@@ -80,7 +80,6 @@ impl Image {
     }
 
     /// Returns at least the quads that match a pattern.
-    #[must_use]
     pub fn matches(&self, pattern: Pattern<'_>) -> impl ExactSizeIterator<Item = Quad<'_>> {
         let known = |index: &&Index| index.order.iter().map_while(|it| pattern[*it]).count();
         let index = self.indexes.iter().rev().max_by_key(known).unwrap_or(&self.indexes[0]);

@@ -194,7 +194,7 @@ impl Assignment {
 
     /// Returns the name of the routine's lease, consumer group and transactions.
     fn id(&self, partition: Option<PartitionId>) -> String {
-        let member = partition.map(|it| format!(".{it}")).unwrap_or_default();
+        let member = partition.map_or_default(|it| format!(".{it}"));
         format!("batuta.{}.{}{member}", self.database, self.routine.name.in_sql())
     }
 

@@ -110,7 +110,7 @@ impl Method {
     /// Returns the part of `CREATE INDEX` from `USING` on, for a column whose type has this name.
     #[must_use]
     pub fn clauses(self, column: &str, type_name: &str) -> String {
-        let class = self.operator_class(type_name).map(|it| format!(" {it}")).unwrap_or_default();
+        let class = self.operator_class(type_name).map_or_default(|it| format!(" {it}"));
         format!("USING {} ({column}{class}) WITH ({})", self.name(), self.options("'"))
     }
 }

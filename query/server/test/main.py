@@ -27,7 +27,7 @@ START_SECONDS = 60
 
 
 @contextmanager
-def running(command: list[str], **options: Any) -> Iterator["subprocess.Popen[str]"]:  # noqa: ANN401
+def running(command: list[str], **options: Any) -> Iterator[subprocess.Popen[str]]:  # noqa: ANN401
     with subprocess.Popen(command, text=True, **options) as process:
         try:
             yield process

@@ -14,13 +14,13 @@ from functools import partial
 from pathlib import Path
 from statistics import geometric_mean, median
 from time import perf_counter, sleep
-from typing import Any, TypeAlias
+from typing import Any
 
 import ladybug
 from servers import Connection, System
 from speed import seconds
 
-Rows: TypeAlias = list[tuple[Any, ...]]
+type Rows = list[tuple[Any, ...]]
 FOLLOWS_PER_PERSON = 24
 ONE = "MATCH (a:Person {id: $a})"
 STEP = "-[:FOLLOWS]->"

@@ -8,10 +8,10 @@ from collections import defaultdict
 from dataclasses import dataclass
 from graphlib import CycleError, TopologicalSorter
 from itertools import pairwise
-from typing import Literal, TypeAlias
+from typing import Literal
 
-Status: TypeAlias = Literal["committed", "aborted", "unknown"]
-Operation: TypeAlias = tuple[int, int | list[int]]
+type Status = Literal["committed", "aborted", "unknown"]
+type Operation = tuple[int, int | list[int]]
 
 
 @dataclass

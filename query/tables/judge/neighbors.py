@@ -5,7 +5,7 @@ from argparse import Namespace
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
-from typing import Any, TypeAlias
+from typing import Any
 
 import faiss
 import numpy as np
@@ -16,8 +16,8 @@ from pgvector.psycopg import register_vector
 from servers import Connection, System, wait
 from text import run
 
-Vectors: TypeAlias = NDArray[np.float32]
-Ids: TypeAlias = NDArray[np.int64]
+type Vectors = NDArray[np.float32]
+type Ids = NDArray[np.int64]
 WANTED, DIMENSIONS, RECALL_MIN = 10, 24, 0.95
 SPAN_RECORDS = 4096
 OPERATORS = {"l2": "<->", "cosine": "<=>", "ip": "<#>"}

@@ -53,7 +53,7 @@ class Customer(Base):
     id: Mapped[int] = mapped_column(primary_key=True)
     name: Mapped[str] = mapped_column(sa.String(40), unique=True)
     active: Mapped[bool] = mapped_column(server_default=sa.true())
-    orders: Mapped[list["Order"]] = relationship(cascade="all, delete-orphan", order_by="Order.total")
+    orders: Mapped[list[Order]] = relationship(cascade="all, delete-orphan", order_by="Order.total")
 
 
 class Order(Base):

@@ -14,11 +14,11 @@ from dataclasses import dataclass, field
 from functools import partial
 from http.client import HTTPConnection
 from pathlib import Path
-from typing import Any, TypeAlias
+from typing import Any
 
 import psycopg
 
-Connection: TypeAlias = psycopg.Connection[tuple[Any, ...]]
+type Connection = psycopg.Connection[tuple[Any, ...]]
 USER = "ann"
 WAIT_SECONDS = 60
 # The first port depends on the process, so that concurrent runs rarely compete for a port.
@@ -65,7 +65,7 @@ class Process:
     ready: str
     environment: dict[str, str] = field(default_factory=dict)
     user: str | None = None
-    child: "subprocess.Popen[bytes]" = field(init=False)
+    child: subprocess.Popen[bytes] = field(init=False)
 
     def start(self) -> None:
         log = self.directory / "output"
@@ -119,7 +119,7 @@ class System:
         output = (self.query_servers[0].directory / "output").read_text()
         return int(re.findall(r"listening console http://[\d.]+:(\d+)", output)[0])
 
-    def create_database(self, name: str) -> "System":
+    def create_database(self, name: str) -> System:
         with self.connect() as connection:
             connection.execute(f"CREATE DATABASE {name}")
         self.created.append(name)

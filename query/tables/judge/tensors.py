@@ -12,12 +12,12 @@ from argparse import Namespace
 from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Any, TypeAlias
+from typing import Any
 
 import numpy as np
 from servers import Endpoint, System
 
-Array: TypeAlias = np.ndarray[Any, Any]
+type Array = np.ndarray[Any, Any]
 TYPES = {f"{kind}{8 * size}": np.dtype(f"{kind}{size}") for kind in "uif" for size in (1, 2, 4, 8)[kind == "f" :]}
 NAMES = {dtype: name for name, dtype in TYPES.items()} | {np.dtype(bool): "bool"}
 OPERATORS: dict[str, Callable[..., Any]] = {

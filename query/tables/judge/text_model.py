@@ -60,7 +60,7 @@ class Phrase:
 @dataclass(frozen=True)
 class Operation:
     operator: str
-    operands: "tuple[Phrase | Operation, ...]"
+    operands: tuple[Phrase | Operation, ...]
 
 
 Query = Phrase | Operation

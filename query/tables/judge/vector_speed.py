@@ -14,7 +14,6 @@ from pathlib import Path
 from runpy import run_path
 from statistics import median
 from time import perf_counter
-from typing import TypeAlias
 
 import numpy as np
 import pyarrow  # type: ignore[import-untyped]
@@ -26,7 +25,7 @@ from servers import Connection, System
 ROOT = Path(__file__).parents[3]
 QUERIES, SENTENCES, SINGLE_INSERTS = 200, 2000, 5000
 EFFORTS = (20, 24, 32, 40, 48, 64, 96, 128, 192, 256, 384, 512)
-Search: TypeAlias = Callable[[Vectors], Iterable[int]]
+type Search = Callable[[Vectors], Iterable[int]]
 
 
 def blended_embeddings(count: int, seed: int) -> Vectors:

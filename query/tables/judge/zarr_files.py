@@ -9,7 +9,7 @@ from argparse import Namespace
 from collections.abc import Iterator
 from contextlib import ExitStack
 from pathlib import Path
-from typing import Any, Literal, TypeAlias
+from typing import Any, Literal
 
 import numcodecs  # type: ignore[import-untyped]
 import numpy as np
@@ -24,9 +24,9 @@ from tensors import NAMES, Array
 from zarr.codecs import BloscCodec, BytesCodec, Crc32cCodec, GzipCodec, ShardingCodec, TransposeCodec, ZstdCodec
 from zarr.codecs import numcodecs as wrapped
 
-Results: TypeAlias = Iterator[tuple[str, bool]]
-Options: TypeAlias = dict[str, Any]
-Subscript: TypeAlias = tuple[Any, ...]
+type Results = Iterator[tuple[str, bool]]
+type Options = dict[str, Any]
+type Subscript = tuple[Any, ...]
 
 BLOSC = "blosclz", "lz4", "lz4hc", "zlib", "zstd"
 

@@ -119,7 +119,7 @@ impl Connection {
     /// Fails if the database cannot be read.
     pub async fn catalog(&self, rights: &Rights) -> Result<(Option<String>, Catalog)> {
         let state = &mut *self.state.lock().await;
-        let catalog = self.view(state).await?.map(|view| view.visible(rights)).unwrap_or_default();
+        let catalog = self.view(state).await?.map_or_default(|view| view.visible(rights));
         Ok((state.database.clone(), catalog))
     }
 

@@ -32,7 +32,7 @@ pub(crate) fn name(ident: &Ident) -> String {
 
 /// Returns the name of a table or column without its qualifier.
 pub(crate) fn last_name(object: &ObjectName) -> String {
-    object.0.last().and_then(|part| part.as_ident()).map(name).unwrap_or_default()
+    object.0.last().and_then(|part| part.as_ident()).map_or_default(name)
 }
 
 /// Returns the name of a table. All tables are in the schema `public`.

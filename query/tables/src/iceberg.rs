@@ -340,7 +340,7 @@ impl IcebergCatalog<'_> {
         table.load_metadata().await?;
         let snapshot = table.metadata().snapshots.last();
         let [files, rows, bytes] =
-            snapshot.map(pyralog_iceberg::Snapshot::totals).unwrap_or_default().map(Some);
+            snapshot.map_or_default(pyralog_iceberg::Snapshot::totals).map(Some);
         *numbers =
             [rows, files, bytes, None, snapshot.map(|it| it.timestamp_ms.saturating_mul(1000))];
         let (source, exported) =

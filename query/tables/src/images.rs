@@ -141,7 +141,7 @@ impl<I: TableImage> Entry<I> {
     }
 
     fn size(&self) -> (usize, usize) {
-        self.image.as_deref().map(I::size).unwrap_or_default()
+        self.image.as_deref().map_or_default(I::size)
     }
 
     fn add_changes<K: Iterator<Item = Result<Bytes>>>(

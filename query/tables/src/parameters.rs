@@ -65,7 +65,7 @@ pub(crate) fn assigned_parameters(sql: &Sql, table: &Table) -> Result<Vec<(usize
             condition = update.selection.as_ref();
         }
     }
-    let alias = Clauses::of(sql).map(|it| it.alias).unwrap_or_default();
+    let alias = Clauses::of(sql).map_or_default(|it| it.alias);
     // The select list of `INSERT … SELECT` has the columns of other tables.
     let is_own = !matches!(sql, Sql::Insert(it) if it.source.as_ref().is_some_and(|it| it.body.as_select().is_some()));
     let own = pairs.iter().map(|it| it.1).filter(|_| is_own).chain(condition);

@@ -179,7 +179,7 @@ impl fmt::Display for TensorType {
         match (self.element, self.shape()) {
             (None, None) => Ok(()),
             (element, shape) => {
-                let shape = shape.as_deref().map(shape_text).unwrap_or_default();
+                let shape = shape.as_deref().map_or_default(shape_text);
                 write!(formatter, "<{}>{shape}", element.map_or("any", Element::name))
             }
         }

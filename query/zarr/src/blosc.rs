@@ -102,7 +102,7 @@ fn decompress(codec: u8, compressed: &[u8], stream: &mut [u8]) -> Option<()> {
     let len = match codec {
         _ if compressed.len() == stream.len() => copy(compressed, stream),
         0 => blosclz(compressed, stream)?,
-        1 => lz4_flex::decompress_into(compressed, stream).ok()?,
+        1 => lz4_flex::block::decompress_into(compressed, stream).ok()?,
         2 => snap::raw::Decoder::new().decompress(compressed, stream).ok()?,
         3 => copy(&read_at_most(ZlibDecoder::new(compressed), stream.len())?, stream),
         4 => zstd::bulk::decompress_to_buffer(compressed, stream).ok()?,

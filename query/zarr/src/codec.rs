@@ -273,7 +273,7 @@ pub(crate) fn read_at_most(reader: impl Read, bytes_max: usize) -> Option<Vec<u8
 fn lz4(bytes: &[u8], bytes_max: usize) -> Option<Vec<u8>> {
     let (len, block) =
         lz4_flex::block::uncompressed_size(bytes).ok().filter(|it| it.0 <= bytes_max)?;
-    lz4_flex::decompress(block, len).ok().filter(|it| it.len() == len)
+    lz4_flex::block::decompress(block, len).ok().filter(|it| it.len() == len)
 }
 
 fn unpack_bits(bytes: &[u8], bytes_max: usize) -> Option<Vec<u8>> {

@@ -212,7 +212,7 @@ impl Certificates {
     /// Returns warnings that the operator should act on soon, one sentence each.
     #[must_use]
     pub fn warnings(&self) -> Vec<String> {
-        self.0.as_ref().map(|watched| watched.state.borrow().warnings()).unwrap_or_default()
+        self.0.as_ref().map_or_default(|watched| watched.state.borrow().warnings())
     }
 }
 

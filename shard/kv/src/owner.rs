@@ -333,7 +333,7 @@ impl SpacePartition {
         for large in self.answers.iter_mut().filter(|it| it.replies.len() > UNSPLIT_BYTES_MAX) {
             self.transfers.keep(large, self.table.random.u32(..), self.table.now());
         }
-        self.answers.drain(..).collect()
+        std::mem::take(&mut self.answers)
     }
 
     /// Returns whether any [published](Self::published) messages are waiting to be forwarded.

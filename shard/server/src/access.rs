@@ -185,7 +185,7 @@ async fn authorize_request(
         }
         _ => {
             let change = audit::AuditedChange::of(shard, visitor, request, payload);
-            Ok(AccessDecision::Execute(change.map(CompletionAction::Record).unwrap_or_default()))
+            Ok(AccessDecision::Execute(change.map_or_default(CompletionAction::Record)))
         }
     }
 }
@@ -316,18 +316,17 @@ async fn list_visible_entries(
         let mut reply = Box::pin(submit_request(&shard, request.clone(), Vec::new())).await.await?;
         let goes_on = match (&mut request, &mut reply.response) {
             (Request::ListLogs(list), Response::ListLogs(page)) => {
-                list.after = page.logs.last().map(|it| it.name.clone()).unwrap_or_default();
+                list.after = page.logs.last().map_or_default(|it| it.name.clone());
                 page.logs.retain(|log| rights.show(Scope::Log, &log.name));
                 page.more && page.logs.is_empty() && !list.after.is_empty()
             }
             (Request::ListCounters(list), Response::ListCounters(page)) => {
-                list.after = page.counters.last().map(|it| it.name.clone()).unwrap_or_default();
+                list.after = page.counters.last().map_or_default(|it| it.name.clone());
                 page.counters.retain(|counter| rights.show(Scope::Counter, &counter.name));
                 page.more && page.counters.is_empty() && !list.after.is_empty()
             }
             (Request::ListLeases(list), Response::ListLeases(page)) => {
-                list.after =
-                    page.leases.last().map(|it| it.fence.lease.clone()).unwrap_or_default();
+                list.after = page.leases.last().map_or_default(|it| it.fence.lease.clone());
                 page.leases
                     .retain(|it| rights.show(Scope::Counter, &lease_resource(&it.fence.lease)));
                 page.more && page.leases.is_empty() && !list.after.is_empty()

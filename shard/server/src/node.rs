@@ -418,7 +418,7 @@ async fn run_node_lifecycle(core: &Core, shard: &Rc<Shard>, reporter: mpsc::Send
         Err(error) => (Err(error), None),
     };
     let failed = outcome.is_err();
-    let is_outdated = outcome.as_ref().map(|it| Arc::clone(&it.is_outdated)).unwrap_or_default();
+    let is_outdated = outcome.as_ref().map_or_default(|it| Arc::clone(&it.is_outdated));
     // An error means that the caller is no longer waiting for startup, and will stop the runtime.
     reporter.send(outcome).ok();
     if failed {

@@ -175,7 +175,7 @@ impl Shard {
             shards: lanes.shards(),
             config: Rc::new(config),
             identity,
-            key: key.map(OnceCell::from).unwrap_or_default(),
+            key: key.map_or_default(OnceCell::from),
             certificates,
             started: time::now(),
             metrics: Metrics::default(),
@@ -525,10 +525,10 @@ impl Shard {
             spaces: self.spaces.stats(),
             ids: self.ids.snapshot(),
             sequencers: self.counters_snapshot(),
-            tier: self.tier.as_ref().map(Tier::stats).unwrap_or_default(),
+            tier: self.tier.as_ref().map_or_default(Tier::stats),
             cluster: self.cluster_snapshot(),
-            cluster_problems: self.cluster().map(|it| it.problems()).unwrap_or_default(),
-            cluster_warnings: self.cluster().map(|it| it.warnings()).unwrap_or_default(),
+            cluster_problems: self.cluster().map_or_default(|it| it.problems()),
+            cluster_warnings: self.cluster().map_or_default(|it| it.warnings()),
             draining: self.phase() >= Phase::Quiesced,
             ..self.metrics.snapshot()
         }

@@ -1,9 +1,9 @@
 module pyralog/operator
 
-go 1.26
+go 1.27.0
 
 require (
-	golang.org/x/sync v0.12.0
+	golang.org/x/sync v0.25.0
 	k8s.io/apimachinery v0.34.3
 	k8s.io/client-go v0.34.3
 )

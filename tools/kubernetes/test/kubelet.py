@@ -48,7 +48,7 @@ class Kubelet:
             worker = self.workers[pod["metadata"]["uid"]] = PodWorker(self, pod)
             background(worker.run)
 
-    def worker(self, name: str) -> "PodWorker":
+    def worker(self, name: str) -> PodWorker:
         return self.workers[self.pods[name]["metadata"]["uid"]]
 
     def secret(self, name: str) -> dict[str, bytes]:

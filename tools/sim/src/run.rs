@@ -359,7 +359,7 @@ impl Run {
 
     fn check_histories(&mut self) -> Outcome {
         for (node, durable, message) in self.sim.panics() {
-            let name = durable.map(|name| format!(" (task {name:?})")).unwrap_or_default();
+            let name = durable.map_or_default(|name| format!(" (task {name:?})"));
             let message = format!("{}{name}: {message}", self.sim.name(node));
             // Servers were added first and clients next, so a node's index modulo the server count identifies its
             // server.
@@ -369,8 +369,7 @@ impl Run {
         let (fault_counts, boots) = (self.fault_counts(), self.boots());
         let histories: Vec<History> =
             self.shared.iter().map(|shared| shared.history.take()).collect();
-        let (mut violations, acked) =
-            self.protocols.as_deref().map(Clients::check).unwrap_or_default();
+        let (mut violations, acked) = self.protocols.as_deref().map_or_default(Clients::check);
         let judge = if self.protocols.is_some() {
             oracle::check_node_properties
         } else {
@@ -419,7 +418,7 @@ impl Run {
             for (step, count) in server.interrupted() {
                 add(format!("interrupted: {step}"), *count);
             }
-            for (what, count) in server.store().map(Store::event_counts).unwrap_or_default() {
+            for (what, count) in server.store().map_or_default(Store::event_counts) {
                 add(format!("store: {what}"), count);
             }
         }

@@ -73,11 +73,11 @@ fn table(output: Output, accounts: &[Account]) -> Result<(), Failure> {
     for account in accounts {
         let (grants, limits) =
             (format_grants(&account.grants, &account.roles), limits(account.quota));
-        let expires = account.expires.map(format_timestamp_seconds).unwrap_or_default();
+        let expires = account.expires.map_or_default(format_timestamp_seconds);
         let mut first = [account.name.clone(), kind(account.kind).to_owned(), expires];
         for line in 0..grants.len().max(limits.len()).max(1) {
             let [name, kind, expires] = std::mem::take(&mut first);
-            let at = |list: &[String]| list.get(line).map(|it| plain(it)).unwrap_or_default();
+            let at = |list: &[String]| list.get(line).map_or_default(|it| plain(it));
             rows.push(vec![name, kind, at(&grants), at(&limits), expires]);
         }
     }

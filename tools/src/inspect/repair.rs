@@ -125,7 +125,7 @@ fn steps(report: &PartitionReport) -> Vec<String> {
     if let MetadataFileState::Unusable(why) = &report.known {
         steps.push(format!("rebuilds the list of damaged ranges: {why}"));
     }
-    let known = report.known.valid_content().map(Vec::as_slice).unwrap_or_default();
+    let known = report.known.valid_content().map_or_default(Vec::as_slice);
     for damage in report.damages().iter().filter(|damage| !known.contains(damage)) {
         let bytes = damage.positions.end.get() - damage.positions.start.get();
         steps.push(format!(

@@ -117,7 +117,7 @@ impl Hub {
 
 fn unavailable(error: reqwest::Error) -> Failure {
     let causes = std::iter::successors(std::error::Error::source(&error), |it| it.source());
-    let cause = causes.last().map(|it| format!(": {it}")).unwrap_or_default();
+    let cause = causes.last().map_or_default(|it| format!(": {it}"));
     let is_refused = matches!(
         error.status(),
         Some(StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN | StatusCode::NOT_FOUND)

@@ -18,7 +18,7 @@ pub(super) fn lines(config: &ServerConfig, server: &Server) -> Vec<String> {
     // If the server has no certificate authority of its own, clients rely on their system trust store.
     let ca =
         certificate.authority.as_deref().map(|file| super::absolute(file).display().to_string());
-    let with = |flag: &str| ca.as_ref().map(|file| format!(" {flag}'{file}'")).unwrap_or_default();
+    let with = |flag: &str| ca.as_ref().map_or_default(|file| format!(" {flag}'{file}'"));
     let tls = if ca.is_some() { with("--ca ") } else { " --set client.tls=true".to_owned() };
     let copy = if ca.is_some() { "; other hosts need a copy of ca.pem" } else { "" };
     let mut lines = vec![

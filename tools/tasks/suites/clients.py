@@ -18,9 +18,9 @@ def programs() -> dict[str, Word]:
 @cache
 def wheel(profile: str = "dev") -> Python:
     """Returns an environment with the Python package, which the tests can import only from its wheel."""
-    frames = "numpy==2.4.6 pandas==3.1.2 polars==2.2.0 pyarrow==27.0.0"
+    frames = "numpy==2.6.0 pandas==3.1.2 polars==2.2.0 pyarrow==27.0.0"
     checkers = "mypy==2.5.0 pytest==9.2.0 pytest-timeout==2.4.0"
-    tools = python("python", f"confluent-kafka==2.16.1 maturin==1.17.0 websockets==17.4 {frames} {checkers}")
+    tools = python("python", f"confluent-kafka==2.16.2 maturin==1.17.3 websockets==17.4 {frames} {checkers}")
     programs_, wheels, config = tools.home / "bin", tools.home / "wheels", PACKAGE / "pyproject.toml"
     env = cargo("wire/python") | {"PATH": tools.env()["PATH"], "MYPY_CACHE_DIR": tools.home / "mypy"}
     run(programs_ / "mypy", "pyralog", "test", ROOT / "perf/python", cwd=PACKAGE, env=env)

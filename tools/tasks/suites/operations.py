@@ -41,7 +41,7 @@ def cluster(previous: str = "") -> None:
     """[SERVER-TO-UPGRADE-FROM] Tests the chart, the operator and the Compose file with a real API server, as root."""
     require("ip", "openssl", "psql")
     packages = "docker-compose=5.5.1", "etcd=3.4.16", "kubernetes-client=1.34.3", "kubernetes-server=1.34.3"
-    tools, server = python("kubernetes", "confluent-kafka==2.16.1"), debug_program()
+    tools, server = python("kubernetes", "confluent-kafka==2.16.2"), debug_program()
     tools.check_types("tools/kubernetes/test")
     path = f"{conda(TOOLS / 'kubernetes-programs', *packages)}:{helm()}:{os.environ['PATH']}"
     # The new network namespace has no route to any other host, and all processes end with the first one.
@@ -57,7 +57,7 @@ def cluster(previous: str = "") -> None:
 @cache
 def monitoring() -> tuple[Python, dict[str, Word]]:
     """Returns the environment of the monitoring scripts, and the variables that add Debian's Prometheus to it."""
-    requirements = "grafana-foundation-sdk==1769699379!11.6.0 pyyaml==6.0.5 types-pyyaml==6.0.12.20261229"
+    requirements = "grafana-foundation-sdk==1769699379!11.6.0 pyyaml==6.0.5 types-pyyaml==6.0.12.20261230"
     tools = python("monitoring", requirements)
     tools.check_types("--follow-untyped-imports", "--allow-untyped-calls", "tools/monitoring")
     return tools, {"PATH": f"{unpacked(TOOLS / 'prometheus', 'prometheus')}/usr/bin:{tools.env()['PATH']}"}

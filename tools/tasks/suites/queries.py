@@ -73,7 +73,7 @@ def judge_iceberg(program: Path, *arguments: str) -> None:
     tools = python("iceberg", f"duckdb==1.5.5 {extensions} pyarrow==27.0.0 pyiceberg==0.12.0")
     tools.check_types("query/iceberg/judge")
     if "s3" in arguments:
-        tools.install("moto[s3,server]==5.2.5")
+        tools.install("moto[s3,server]==5.2.7")
     if "--spark" in arguments:
         tools.install("pyspark==4.1.4")
         jar(tools.home, "org.apache.iceberg:iceberg-spark-runtime-4.1_2.13:1.12.0")

@@ -14,8 +14,8 @@ REPLICATION_MODES = ["direct", "chain", "copysets", "coordinator"]
 
 @cache
 def kafka_tools() -> Python:
-    clients = "aiokafka[lz4,snappy,zstd]==0.14.0 confluent-kafka[avro,json,protobuf,schemaregistry]==2.16.1"
-    tools = python("kafka", f"{clients} pytest==9.0.2")
+    clients = "aiokafka[lz4,snappy,zstd]==0.15.0 confluent-kafka[avro,json,protobuf,schemaregistry]==2.16.2"
+    tools = python("kafka", f"{clients} pytest==9.2.0")
     tools.check_types(KAFKA)
     jars(tools.home / "jars", "wire/kafka/test/pom.xml")
     return tools
@@ -80,8 +80,8 @@ def kafka_quickstarts() -> None:
 @task("pulsar")
 def pulsar() -> None:
     """Migrates topics from a real Pulsar broker, whose download has 330 MB."""
-    clients = "confluent-kafka==2.16.1 pulsar-client==3.13.0"
-    tools = python("pulsar", f"{clients} pyyaml==6.0.5 types-pyyaml==6.0.12.20261229")
+    clients = "confluent-kafka==2.16.2 pulsar-client==3.13.0"
+    tools = python("pulsar", f"{clients} pyyaml==6.0.5 types-pyyaml==6.0.12.20261230")
     tools.check_types("--ignore-missing-imports", "wire/kafka/pulsar")
     broker = jars(tools.home / "jars", "wire/kafka/pulsar/pom.xml")
     tools.run("wire/kafka/pulsar/migration.py", debug_program(), env={"PULSAR_JARS": broker})
@@ -130,8 +130,8 @@ def redis_suite(checkout: str = "", *units: str) -> None:
 
 @cache
 def http_tools() -> Python:
-    telemetry = "opentelemetry-sdk==1.45.2 opentelemetry-exporter-otlp-proto-http==1.45.2"
-    tools = python("http", f"cramjam==2.15.1 msgpack==1.2.4 {telemetry} types-protobuf==7.37.0.20261223")
+    telemetry = "opentelemetry-sdk==1.46.2 opentelemetry-exporter-otlp-proto-http==1.46.2"
+    tools = python("http", f"cramjam==2.16.0 msgpack==1.2.4 {telemetry} types-protobuf==7.37.0.20261227")
     tools.check_types("wire/http/test")
     return tools
 

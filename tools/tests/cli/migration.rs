@@ -235,7 +235,7 @@ fn relay(mut client: TcpStream, broker: &str, empty: &AtomicU32) -> io::Result<(
         broker.write_all(&framed(&request))?;
         let mut response = receive(&mut broker)?;
         let is_fetch = request.starts_with(&[0, 1]);
-        if is_fetch && empty.fetch_update(Relaxed, Relaxed, |it| it.checked_sub(1)).is_ok() {
+        if is_fetch && empty.try_update(Relaxed, Relaxed, |it| it.checked_sub(1)).is_ok() {
             // The aborted transactions and the records follow the offsets of the only partition.
             response.truncate(54 + LOG.len());
             response.extend([0; 8]);

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use pyralog_auth::tls::{Subject, now};
 use rustls::crypto::CryptoProvider;
-use rustls::crypto::ring::{cipher_suite, default_provider};
+use rustls::crypto::ring::{self, cipher_suite};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use rustls::{ClientConfig, ClientConnection, RootCertStore, SupportedCipherSuite};
@@ -66,7 +66,8 @@ fn over_tls(
 ) -> Vec<u8> {
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from_pem_file(data.file("ca.pem")).unwrap()).unwrap();
-    let provider = CryptoProvider { cipher_suites: vec![cipher], ..default_provider() };
+    #[expect(deprecated, reason = "the server also serves clients without ML-KEM")]
+    let provider = CryptoProvider { cipher_suites: vec![cipher], ..ring::default_provider() };
     let builder = ClientConfig::builder_with_provider(Arc::new(provider));
     let builder = builder.with_safe_default_protocol_versions().unwrap();
     let mut config = builder.with_root_certificates(roots).with_no_client_auth();

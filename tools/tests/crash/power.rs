@@ -171,7 +171,7 @@ impl WorkloadWriters {
 
     /// For each writer whose acknowledged records must survive, returns a lower bound on the number of those records.
     fn acknowledged(&self) -> Vec<u64> {
-        self.kept.as_ref().map(|kept| kept.workload.acknowledged()).unwrap_or_default()
+        self.kept.as_ref().map_or_default(|kept| kept.workload.acknowledged())
     }
 
     /// Reads all records. Asserts that every record that must survive is present, and that the other surviving records

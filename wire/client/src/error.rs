@@ -432,5 +432,5 @@ impl ClientError {
 
 /// Returns `prefix` followed by `value`, or an empty string if there is no value.
 fn suffix(prefix: &str, value: Option<impl fmt::Display>) -> String {
-    value.map(|value| format!("{prefix}{value}")).unwrap_or_default()
+    value.map_or_default(|value| format!("{prefix}{value}"))
 }

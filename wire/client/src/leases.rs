@@ -151,7 +151,7 @@ impl Client {
     pub async fn list_leases(&self, prefix: &str) -> Result<Vec<LeaseInfo>, ClientError> {
         let mut leases = Vec::<LeaseInfo>::new();
         loop {
-            let after = leases.last().map(|it| it.fence.lease.clone()).unwrap_or_default();
+            let after = leases.last().map_or_default(|it| it.fence.lease.clone());
             let list = ListLeases { prefix: prefix.to_owned(), after };
             let response = self.call_coordinator(list.into(), &mut false).await?;
             let page = answer!(ListLeases, response, "a page of leases")?;

@@ -236,7 +236,7 @@ impl NearestReplicaCache {
     fn known(&self, log: LogIdentity, partition: PartitionId) -> (Option<u16>, Duration) {
         let logs = self.0.borrow();
         let known = |log: &NearestOfLog| (log.shards.get(&partition).copied(), log.leaders_until);
-        logs.get(&log).map(known).unwrap_or_default()
+        logs.get(&log).map_or_default(known)
     }
 
     fn note(&self, log: LogIdentity, partition: PartitionId, shard: u16) {

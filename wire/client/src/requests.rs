@@ -415,7 +415,7 @@ impl Client {
                 }
                 Err(RequestFailure::Unsent(_)) if is_first => {}
                 Err(RequestFailure::Lost(error)) if may_repeat => {
-                    failure = Some(error).filter(|_| link.is_clustered);
+                    failure = link.is_clustered.then_some(error);
                 }
                 Err(undone) => return Err(undone.into()),
             }

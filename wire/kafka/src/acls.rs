@@ -201,7 +201,7 @@ impl Broker {
     pub(crate) async fn accounts(&self) -> Result<Vec<Account>, KafkaError> {
         let mut accounts: Vec<Account> = Vec::new();
         loop {
-            let after = accounts.last().map(|it| it.name.clone()).unwrap_or_default();
+            let after = accounts.last().map_or_default(|it| it.name.clone());
             let (page, _) = ask!(self, ListAccounts, ListAccounts { after }).map_err(refusal)?;
             accounts.extend(page.accounts);
             if !page.more {

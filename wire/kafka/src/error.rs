@@ -88,7 +88,7 @@ pub(crate) type KafkaError = (i16, String);
 
 /// Converts a result to the `error_code` and `error_message` fields of a response.
 pub(crate) fn to_error_fields(outcome: Result<(), KafkaError>) -> (i16, Option<String>) {
-    outcome.err().map(|(code, text)| (code, Some(text))).unwrap_or_default()
+    outcome.err().map_or_default(|(code, text)| (code, Some(text)))
 }
 
 /// Maps a coordinator's error to its Kafka code.

@@ -139,7 +139,7 @@ pub(crate) async fn produce(
     let mut topics = Vec::new();
     for topic in request.topic_data {
         let log = broker.log(&topic.name, topic.topic_id).await;
-        let rules = log.map(|log| BatchRules::of(broker, log)).unwrap_or_default();
+        let rules = log.map_or_default(|log| BatchRules::of(broker, log));
         let mut partitions = Vec::new();
         for PartitionProduceData { index, records } in topic.partition_data {
             let begun = match (&acks, log, partition(index)) {

@@ -46,7 +46,7 @@ impl Broker {
     pub(crate) async fn all_topics(&self) -> Result<Vec<Topic>, ErrorReply> {
         let mut topics: Vec<Topic> = Vec::new();
         loop {
-            let after = topics.last().map(|topic| topic.name.clone()).unwrap_or_default();
+            let after = topics.last().map_or_default(|topic| topic.name.clone());
             let list = ListLogs { prefix: String::new(), after, limit: LIST_PAGE_LOGS_MAX };
             let (page, _) = ask!(self, ListLogs, list)?;
             topics.extend(page.logs.into_iter().map(|log| Topic {

@@ -3,7 +3,7 @@
 import os
 from collections.abc import Iterable, Sequence
 from contextlib import ExitStack
-from typing import Any, Literal, Self, TypeAlias, TypeVar
+from typing import Any, Literal, Self
 from weakref import ref
 
 from . import _native
@@ -11,9 +11,8 @@ from ._consumer import Consumer, Position, encode_position
 from ._producer import Producer, TransactionalProducer
 from .errors import UsageError
 
-FilePath: TypeAlias = str | os.PathLike[str]
-Compression: TypeAlias = Literal["none", "lz4", "zstd"]
-Child = TypeVar("Child", bound=Producer | TransactionalProducer | Consumer)
+type FilePath = str | os.PathLike[str]
+type Compression = Literal["none", "lz4", "zstd"]
 
 _native.cache_process_id()
 os.register_at_fork(
@@ -31,7 +30,7 @@ def connect(
     ca_file: FilePath | None = None,
     certificate: tuple[FilePath, FilePath] | None = None,
     timeout: float = 30.0,
-) -> "Client":
+) -> Client:
     """Connect to the first server that responds. `addresses` is a list of "host:port", or one comma-separated string.
 
     Log in with `user` and `password`, with a `token`, or with `certificate`, the paths of a client certificate and of
@@ -184,7 +183,7 @@ class Client:
             for child in sorted(children, key=lambda child: not isinstance(child, Consumer)):
                 stack.push(lambda failure, *_, child=child: child.__exit__(failure or kind))
 
-    def _adopt(self, child: Child) -> Child:
+    def _adopt[Child: Producer | TransactionalProducer | Consumer](self, child: Child) -> Child:
         self._children.add(ref(child, self._children.discard))
         return child
 

@@ -3,14 +3,14 @@
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
 from functools import partial
-from typing import Literal, Self, TypeAlias
+from typing import Literal, Self
 
 from . import _native
 from ._native import Record
 from ._resource import Resource
 from .errors import UsageError
 
-Position: TypeAlias = Literal["earliest", "latest"] | int | datetime
+type Position = Literal["earliest", "latest"] | int | datetime
 
 
 class Consumer(Resource):

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Mapping
 from contextlib import closing
 from datetime import UTC, datetime, timedelta
 from decimal import Decimal
-from typing import TYPE_CHECKING, Any, Literal, Self, TypeAlias, TypedDict, Unpack
+from typing import TYPE_CHECKING, Any, Literal, Self, TypedDict, Unpack
 
 from ._client import FilePath
 from ._query import authorization
@@ -16,7 +16,7 @@ from .errors import Error, OutcomeUnknownError, RetriableError, TransactionAbort
 if TYPE_CHECKING:
     import pyarrow
 
-Value: TypeAlias = str | int | float | bool | bytes | Decimal | datetime | list[Any] | dict[str, Any] | None
+type Value = str | int | float | bool | bytes | Decimal | datetime | list[Any] | dict[str, Any] | None
 
 
 class Options(TypedDict, total=False):
@@ -55,13 +55,13 @@ class Database:
         sockets = ["ws" + url.removeprefix("http").rstrip("/") + "/rpc" for url in listed]
         self._endpoints, self._name = Endpoints(sockets, authorization(user, password, token), tls, timeout), name
 
-    def query(self, text: str, *args: Value, **options: Unpack[Options]) -> "pyarrow.Table":
+    def query(self, text: str, *args: Value, **options: Unpack[Options]) -> pyarrow.Table:
         """Run a statement that only reads, and return its result. `args` are the values of $1, $2 and so on."""
         params = {**_statement(text, args, options), "database": self._name, "readOnly": True}
         with closing(Connection(self._endpoints)) as connection:
             return _table(connection, params, RetriableError)
 
-    def execute(self, text: str, *args: Value, **options: Unpack[Options]) -> "pyarrow.Table":
+    def execute(self, text: str, *args: Value, **options: Unpack[Options]) -> pyarrow.Table:
         """Run any statement as a transaction of its own. A change returns the column `count`."""
         params = {**_statement(text, args, options), "database": self._name}
         with closing(Connection(self._endpoints)) as connection:
@@ -77,7 +77,7 @@ class Database:
                 connection.call("graphql.execute", params, RetriableError if read_only else OutcomeUnknownError)
             )
 
-    def transaction(self) -> "Transaction":
+    def transaction(self) -> Transaction:
         """Begin a serializable transaction. As a context manager, it commits unless the block raises an exception."""
         connection = Connection(self._endpoints)
         try:
@@ -96,7 +96,7 @@ class Transaction:
         self._connection: Connection | None = connection
         self._identity = {"transactionId": identity["transactionId"]}
 
-    def execute(self, text: str, *args: Value, **options: Unpack[Options]) -> "pyarrow.Table":
+    def execute(self, text: str, *args: Value, **options: Unpack[Options]) -> pyarrow.Table:
         """Run a statement in the transaction. If the server reports an error, the transaction cannot commit."""
         return _table(self._open(), {**_statement(text, args, options), **self._identity}, TransactionAbortedError)
 
@@ -126,7 +126,7 @@ class Transaction:
         return self._connection
 
 
-def _table(connection: Connection, params: dict[str, Any], lost: type[Error]) -> "pyarrow.Table":
+def _table(connection: Connection, params: dict[str, Any], lost: type[Error]) -> pyarrow.Table:
     import pyarrow.ipc  # This comes first, so that a missing package cannot hide a change.
 
     data = connection.read_arrow(params, lost)

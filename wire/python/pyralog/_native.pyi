@@ -1,5 +1,5 @@
 from collections.abc import Sequence
-from typing import Self, TypeAlias, final
+from typing import Self, final
 
 __all__ = [
     "Client",
@@ -13,8 +13,8 @@ __all__ = [
     "verify_receipt",
 ]
 
-_Data: TypeAlias = bytes | bytearray | str | None
-_Outgoing: TypeAlias = tuple[_Data, _Data, Sequence[tuple[str, _Data]] | None, int | None, int | None]
+type _Data = bytes | bytearray | str | None
+type _Outgoing = tuple[_Data, _Data, Sequence[tuple[str, _Data]] | None, int | None, int | None]
 
 def cache_process_id() -> None: ...
 def forget_process_id() -> None: ...

@@ -2,7 +2,6 @@
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from typing import TypeAlias
 
 from . import _native
 from ._consumer import Consumer
@@ -10,8 +9,8 @@ from ._native import Delivery
 from ._resource import Resource
 from .errors import Error, OutcomeUnknownError, UsageError
 
-Data: TypeAlias = bytes | bytearray | str | None
-Headers: TypeAlias = Mapping[str, Data] | Sequence[tuple[str, Data]]
+type Data = bytes | bytearray | str | None
+type Headers = Mapping[str, Data] | Sequence[tuple[str, Data]]
 
 
 class Producer(Resource):

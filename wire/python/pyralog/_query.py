@@ -8,7 +8,7 @@ import warnings
 from base64 import b64encode
 from contextlib import suppress
 from http.client import HTTPConnection, HTTPException, HTTPResponse, HTTPSConnection
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
 from ._client import FilePath, check_login
@@ -17,7 +17,7 @@ from .errors import AccessError, Error, QueryError, RetriableError, UsageError
 if TYPE_CHECKING:
     import pyarrow
 
-Parameter: TypeAlias = str | int | float | bool | None
+type Parameter = str | int | float | bool | None
 
 _INCOMPLETE = "the result is incomplete: the query failed or exceeded a limit, or the connection was lost"
 
@@ -51,11 +51,11 @@ class QueryClient:
         self._database, self._timeout = database, timeout
         self._headers = {"Content-Type": "application/json", **authorization(user, password, token)}
 
-    def query(self, sql: str, *parameters: Parameter) -> "pyarrow.Table":
+    def query(self, sql: str, *parameters: Parameter) -> pyarrow.Table:
         """Run a query and return its whole result. The parameters are the values of $1, $2 and so on."""
         return self.stream(sql, *parameters).read_all()
 
-    def stream(self, sql: str, *parameters: Parameter) -> "pyarrow.RecordBatchReader":
+    def stream(self, sql: str, *parameters: Parameter) -> pyarrow.RecordBatchReader:
         """Run a query and return an iterator over its record batches. Dropping the iterator cancels the query.
 
         The iterator raises `QueryError` if the result is cut off.

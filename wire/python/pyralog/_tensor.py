@@ -9,7 +9,7 @@ if TYPE_CHECKING:
     import pyarrow
 
 
-def tensor(column: "pyarrow.Array | pyarrow.ChunkedArray", *, allow_copy: bool = True) -> "numpy.typing.NDArray[Any]":
+def tensor(column: pyarrow.Array | pyarrow.ChunkedArray, *, allow_copy: bool = True) -> numpy.typing.NDArray[Any]:
     """Return a read-only array that shares the column's memory, and that other frameworks can import through DLPack.
 
     The column must hold numbers, fixed-size lists of numbers, or `arrow.fixed_shape_tensor` values. The first axis is

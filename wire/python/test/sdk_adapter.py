@@ -8,11 +8,11 @@ from datetime import UTC, datetime, timedelta
 from decimal import Decimal
 from functools import partial
 from itertools import islice
-from typing import Any, TypeAlias
+from typing import Any
 
 import pyralog
 
-Json: TypeAlias = Any
+type Json = Any
 
 KINDS_OF_CODES = {"MemberFenced": "fenced", "UnknownCounter": "notFound"}
 KINDS = {

@@ -26,13 +26,13 @@ def wait_until(condition: Callable[[], object]) -> None:
         threading.Event().wait(0.02)
 
 
-def python(source: str, *arguments: str) -> "subprocess.Popen[str]":
+def python(source: str, *arguments: str) -> subprocess.Popen[str]:
     """Starts a program that has imported `sys` and `pyralog`."""
     command = [sys.executable, "-u", "-c", "import sys, pyralog\n" + textwrap.dedent(source), *arguments]
     return subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
 
 
-def read_line(process: "subprocess.Popen[str]") -> str:
+def read_line(process: subprocess.Popen[str]) -> str:
     assert process.stdout
     return str(process.stdout.readline()).strip()
 
@@ -66,7 +66,7 @@ class Server:
             self.process.wait()
 
     @contextmanager
-    def running(self) -> Iterator["Server"]:
+    def running(self) -> Iterator[Server]:
         try:
             self.start()
             yield self
@@ -92,7 +92,7 @@ class Server:
         return dict(json.loads(self.run(*arguments, "--json")))
 
     @contextmanager
-    def query_server(self, *options: str) -> Iterator[tuple[str, "subprocess.Popen[str]"]]:
+    def query_server(self, *options: str) -> Iterator[tuple[str, subprocess.Popen[str]]]:
         """Runs a query server, and yields its URL and its process."""
         command = [PROGRAM, "sql", "--serve", "--listen", "127.0.0.1:0", *options]
         with subprocess.Popen(command, stdout=subprocess.PIPE, text=True, env=self.environment) as process:

@@ -8,9 +8,9 @@ import subprocess
 import threading
 from contextlib import suppress
 from queue import Empty, Queue
-from typing import Any, TypeAlias
+from typing import Any
 
-Json: TypeAlias = Any
+type Json = Any
 
 # Seconds for one request. An SDK retries for 60 seconds.
 RESPONSE_TIMEOUT = 90.0

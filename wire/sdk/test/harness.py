@@ -79,7 +79,9 @@ def matches(expected: Json, found: Json) -> bool:
     if isinstance(expected, dict):
         return isinstance(found, dict) and all(it in found and matches(expected[it], found[it]) for it in expected)
     if isinstance(expected, list):
-        return isinstance(found, list) and len(found) == len(expected) and all(map(matches, expected, found))
+        return (
+            isinstance(found, list) and len(found) == len(expected) and all(map(matches, expected, found, strict=True))
+        )
     return type(expected) is type(found) and bool(expected == found)
 
 

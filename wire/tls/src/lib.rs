@@ -8,7 +8,6 @@
 pub mod raw_keys;
 
 use libcrux_ml_kem::mlkem768::{self, MlKem768Ciphertext, MlKem768KeyPair, MlKem768PublicKey};
-use rustls::crypto::ring::default_provider;
 use rustls::crypto::ring::kx_group::X25519;
 use rustls::crypto::{
     ActiveKeyExchange, CompletedKeyExchange, CryptoProvider, SharedSecret, SupportedKxGroup,
@@ -21,7 +20,8 @@ const INVALID_SHARE: Error = Error::PeerMisbehaved(PeerMisbehaved::InvalidKeySha
 /// ML-KEM needs no additional round trip.
 #[must_use]
 pub fn provider() -> CryptoProvider {
-    let mut provider = default_provider();
+    #[expect(deprecated, reason = "it lacks only the post-quantum key exchange, which is added")]
+    let mut provider = rustls::crypto::ring::default_provider();
     provider.kx_groups.insert(0, &HybridGroup);
     provider
 }
@@ -95,7 +95,7 @@ impl ActiveKeyExchange for ClientExchange {
 
 fn random<const N: usize>() -> Result<[u8; N], Error> {
     let mut bytes = [0; N];
-    default_provider().secure_random.fill(&mut bytes)?;
+    provider().secure_random.fill(&mut bytes)?;
     Ok(bytes)
 }
 

@@ -6,7 +6,6 @@ use std::sync::Arc;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{AlwaysResolvesClientRawPublicKeys, Resumption};
-use rustls::crypto::ring::default_provider;
 use rustls::crypto::{CryptoProvider, verify_tls13_signature_with_raw_key};
 use rustls::pki_types::{CertificateDer, ServerName, SubjectPublicKeyInfoDer, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
@@ -111,7 +110,7 @@ macro_rules! signature_methods {
             signature: &DigitallySignedStruct,
         ) -> Result<HandshakeSignatureValid, Error> {
             let key = SubjectPublicKeyInfoDer::from(certificate.as_ref());
-            let algorithms = default_provider().signature_verification_algorithms;
+            let algorithms = crate::provider().signature_verification_algorithms;
             verify_tls13_signature_with_raw_key(message, &key, signature, &algorithms)
         }
 

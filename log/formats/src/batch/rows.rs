@@ -94,7 +94,6 @@ impl<'a> Rows<'a> {
     }
 
     /// Iterates over all rows in offset order.
-    #[must_use]
     pub fn iter(&self) -> impl ExactSizeIterator<Item = RecordView<'a>> + use<'a> {
         let rows = *self;
         (0..rows.layout.len).map(move |index| rows.row(index))

@@ -148,7 +148,7 @@ pub(super) fn encode(
     }
     let by_slot = || by_slot.iter().flatten();
     let span = by_slot().map(|entry| entry.value - least).max().unwrap_or(0);
-    let value_bytes = (u64::BITS - span.leading_zeros()).div_ceil(8) as usize;
+    let value_bytes = span.bit_width().div_ceil(8) as usize;
     out.extend_from_slice(&attempt.to_le_bytes());
     out.extend_from_slice(&(value_bytes as u64).to_le_bytes()[..4]);
     out.extend_from_slice(&least.to_le_bytes());

@@ -173,7 +173,7 @@ impl Directory {
         }
         let (directory, trailer) = tail.split_at(tail.len() - TRAILER_BYTES);
         let (mut start, mut total) = (HEADER_BYTES as u64, 0);
-        let parts = directory.chunks_exact(PART_BYTES).map(|bytes| {
+        let parts = directory.as_chunks::<PART_BYTES>().0.iter().map(|bytes| {
             let (len, keys, checksum) = (u32_at(bytes, 0), u32_at(bytes, 4), u64_at(bytes, 8));
             let part = PartitionExtent { start, len, keys, checksum };
             (start, total) = (start + u64::from(len), total + u64::from(keys));

@@ -260,8 +260,8 @@ impl PartitionSimulation {
     }
 
     fn promise(&mut self, level: Durability, end: Offset) {
-        for level in 0..=usize::from(level.code()) {
-            self.acknowledged[level] = self.acknowledged[level].max(end);
+        for acknowledged in &mut self.acknowledged[..=usize::from(level.code())] {
+            *acknowledged = end.max(*acknowledged);
         }
     }
 

@@ -180,7 +180,7 @@ impl PartitionShell {
         checkpoint_now(self, files).await?;
         let forget = |manifest: &mut Manifest| {
             let swap = manifest.swap.take();
-            swap.map(|swap| manifest.forget_replaced(&swap)).unwrap_or_default()
+            swap.map_or_default(|swap| manifest.forget_replaced(&swap))
         };
         files.queue_object_deletion(files.manifest.update(forget).await?);
         Ok(())

@@ -58,10 +58,9 @@ impl Checksums {
     #[must_use]
     pub fn decode(next: Offset, bytes: &[u8]) -> Option<Self> {
         let (digest, records) = bytes.split_first_chunk::<4>()?;
-        let record = |bytes: &[u8]| (Offset::new(u64_at(bytes, 0)), u32_at(bytes, 8));
-        let is_whole = records.len().is_multiple_of(RECORD_BYTES);
-        let records = records.chunks_exact(RECORD_BYTES).map(record).collect();
-        is_whole.then(|| Self { next, digest: u32::from_le_bytes(*digest), records })
+        let (records, []) = records.as_chunks::<RECORD_BYTES>() else { return None };
+        let records = records.iter().map(|it| (Offset::new(u64_at(it, 0)), u32_at(it, 8)));
+        Some(Self { next, digest: u32::from_le_bytes(*digest), records: records.collect() })
     }
 }
 

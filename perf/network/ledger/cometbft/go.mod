@@ -1,6 +1,6 @@
 module pyralog/perf/cometbft
 
-go 1.26.8
+go 1.27.0
 
 require github.com/cometbft/cometbft v1.0.1
 

@@ -51,7 +51,7 @@ pub(crate) fn add_key_filters(plan: Plan) -> Result<Plan> {
             // Each iteration has other keys.
             return Ok(Transformed::new(node, false, TreeNodeRecursion::Jump));
         }
-        let mut keys = node.downcast_ref().map(filterable_keys).unwrap_or_default();
+        let mut keys = node.downcast_ref().map_or_default(filterable_keys);
         keys.truncate(room);
         room -= keys.len();
         let (&[build, probe], false) = (&node.children()[..], keys.is_empty()) else {

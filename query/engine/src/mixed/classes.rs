@@ -73,7 +73,7 @@ impl Classes {
             _ => {
                 let name = field.metadata().get(CLASS).map(String::as_str);
                 let class = TextClass::NAMES.into_iter().find(|it| Some(it.1) == name);
-                class.map(|it| it.0.into()).unwrap_or_default()
+                class.map_or_default(|it| it.0.into())
             }
         }
     }

@@ -154,7 +154,7 @@ impl Phases {
             return fitting;
         }
         // The other joins combine a build row with a whole probe batch, which a scan can make somewhat larger than a full one.
-        transform(fitting, move |it| Ok(it.map(|it| slices(&it, 2 * rows)).unwrap_or_default()))
+        transform(fitting, move |it| Ok(it.map_or_default(|it| slices(&it, 2 * rows))))
     }
 }
 

@@ -234,7 +234,7 @@ impl Binder<'_> {
     fn stored(&self, name: &ObjectName, call: Option<String>) -> Columns {
         let names = self.tables.get(&call.unwrap_or_else(|| dotted(name)));
         let table = name.0.last().and_then(ObjectNamePart::as_ident);
-        table.zip(names).map(|(table, names)| qualified(table, names)).unwrap_or_default()
+        table.zip(names).map_or_default(|(table, names)| qualified(table, names))
     }
 
     /// Binds the columns that a statement writes, and returns those that its expressions can read.

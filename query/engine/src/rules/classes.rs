@@ -60,7 +60,7 @@ impl<'p> Scope<'p> {
                 return self.common_classes(arguments.iter());
             }
             let field = expr.to_field(&self.schema).ok().filter(|_| !passes);
-            field.map(|it| Classes::of(&it.1)).unwrap_or_default()
+            field.map_or_default(|it| Classes::of(&it.1))
         };
         match expr {
             Expr::Alias(alias) => self.classes(&alias.expr),
@@ -148,8 +148,8 @@ impl<'p> Scope<'p> {
                 let select = |parent: Classes, it| Some(parent.field(&name(it)?));
                 arguments[1..].iter().try_fold(self.classes(&arguments[0]), select)
             }
-            "named_struct" => (arguments.chunks_exact(2))
-                .map(|pair| Some(self.classes(&pair[1]).within(&name(&pair[0])?)))
+            "named_struct" => (arguments.as_chunks::<2>().0.iter())
+                .map(|[key, value]| Some(self.classes(value).within(&name(key)?)))
                 .collect(),
             "struct" => (arguments.iter().enumerate())
                 .map(|(index, it)| Some(self.classes(it).within(&format!("c{index}"))))

@@ -22,7 +22,7 @@ pub(super) fn each_select(
         type Break = ();
 
         fn post_visit_query(&mut self, query: &mut Query) -> ControlFlow<()> {
-            let mut order = Some(&mut query.order_by).filter(|_| query.body.as_select().is_some());
+            let mut order = query.body.as_select().is_some().then_some(&mut query.order_by);
             let mut operands = vec![&mut *query.body];
             while let Some(operand) = operands.pop() {
                 match operand {

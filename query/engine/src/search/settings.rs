@@ -36,7 +36,7 @@ impl SearchSettings {
     /// Returns the values of a session.
     #[must_use]
     pub fn of(config: &SessionConfig) -> Self {
-        config.get_extension::<Self>().map(|it| *it).unwrap_or_default()
+        config.get_extension::<Self>().map_or_default(|it| *it)
     }
 
     /// Makes these the values of a session.

@@ -35,7 +35,7 @@ impl Session {
         grouping_sets::check(&mut statement).map_err(crate::error::external)?;
         Box::pin(self.convert_changed_tables(&statement)).await?;
         let is_on_tables = matches!(rewrite, Some(StatementRewrite(Some(_))));
-        let zone = Some(self.time_zone()).filter(|_| !is_on_tables);
+        let zone = (!is_on_tables).then_some(self.time_zone());
         let pitfalls = Pitfalls::of(&mut statement, &self.parameters, zone);
         let spellings = Spellings::of(&mut statement);
         let defaults = Defaults::of(&statement);

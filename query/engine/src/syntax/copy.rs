@@ -53,7 +53,7 @@ fn clauses(options: &[TokenWithSpan]) -> Result<Vec<TokenWithSpan>, Failure> {
         depth == 0 && it.token == Token::Comma
     };
     for option in options.split(is_separator) {
-        let name = option.first().map(|it| it.to_string().to_lowercase()).unwrap_or_default();
+        let name = option.first().map_or_default(|it| it.to_string().to_lowercase());
         let values: Vec<_> = option.iter().skip(1).map(|it| it.token.clone()).collect();
         let word = Token::make_keyword;
         match (&*name, &values[..], OPTIONS.iter().find(|it| it.0 == name)) {

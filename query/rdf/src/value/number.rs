@@ -75,7 +75,7 @@ impl Number {
         if let "float" | "double" = datatype {
             // Rust also accepts words such as `infinity`.
             let is_number = unsigned.starts_with(|it: char| it.is_ascii_digit() || it == '.');
-            let text = Some(text).filter(|_| is_number || unsigned == "INF" || text == "NaN")?;
+            let text = (is_number || unsigned == "INF" || text == "NaN").then_some(text)?;
             let is_float = datatype == "float";
             return if is_float {
                 text.parse().ok().map(Self::Float)

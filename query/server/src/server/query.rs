@@ -146,7 +146,7 @@ impl Query {
             parameters = bind(statement)?;
         }
         // The queries of a WebSocket connection run concurrently.
-        let session = session.map(ConnectionSession::with_own_warnings).unwrap_or_default();
+        let session = session.map_or_default(ConnectionSession::with_own_warnings);
         Ok(Self { sql, statement, command, parameters, system: None, session, cancel_key: None })
     }
 

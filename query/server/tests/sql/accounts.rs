@@ -59,7 +59,7 @@ pub(crate) fn basic(who: Who) -> Option<String> {
 }
 
 pub(crate) fn header(who: Who) -> String {
-    basic(who).map(|value| format!("Authorization: {value}\r\n")).unwrap_or_default()
+    basic(who).map_or_default(|value| format!("Authorization: {value}\r\n"))
 }
 
 fn variables(folder: &Path, who: Who) -> Vec<(&'static str, PathBuf)> {
@@ -608,7 +608,7 @@ fn other_machines_need_tls_and_an_account() {
     let postgres = program.postgres();
     let mut roots = rustls::RootCertStore::empty();
     roots.add(made.cert.der().clone()).unwrap();
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(pyralog_tls::provider());
     let config =
         rustls::ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
     let config = Arc::new(config.unwrap().with_root_certificates(roots).with_no_client_auth());

@@ -28,7 +28,7 @@ impl Connection {
     /// Fails if the database cannot be read.
     pub async fn modules(&self) -> Result<Arc<Modules>> {
         let view = self.view(&mut *self.state.lock().await).await?;
-        Ok(view.map(|it| Arc::clone(&it.transaction.catalog.modules)).unwrap_or_default())
+        Ok(view.map_or_default(|it| Arc::clone(&it.transaction.catalog.modules)))
     }
 
     pub(super) async fn module_command(

@@ -514,8 +514,7 @@ impl View {
         // Today's grants apply, and only to the same rows.
         let grants = current
             .filter(|it| it.primary().id == table.primary().id)
-            .map(|it| it.grants.clone())
-            .unwrap_or_default();
+            .map_or_default(|it| it.grants.clone());
         self.database.authorize(
             rights,
             &Table { grants, ..(*table).clone() },

@@ -163,8 +163,7 @@ impl Connection {
             })))));
         }
         let Some(targets) = targets(sql) else { return Ok(None) };
-        let catalog =
-            self.view(state).await?.map(|view| view.transaction.catalog).unwrap_or_default();
+        let catalog = self.view(state).await?.map_or_default(|view| view.transaction.catalog);
         let is_known =
             |it: &ObjectName| table_name(it).is_ok_and(|it| catalog.tables.contains_key(&it));
         for name in targets.iter().filter(|it| session.is_temporary(it)) {
@@ -287,7 +286,7 @@ impl Connection {
             Sql::Analyze(analyze) => {
                 let table = view
                     .transaction
-                    .table(&analyze.table_name.as_ref().map(last_name).unwrap_or_default())?;
+                    .table(&analyze.table_name.as_ref().map_or_default(last_name))?;
                 database.authorize(rights, &table, &[Privilege::Select])?;
                 for index in &table.search_indexes {
                     SearchFiles::build(&database, &table, index).await?;

@@ -195,8 +195,7 @@ impl Rewriter<'_> {
             TableFactor::Derived { alias, .. } => (String::new(), alias.clone(), None),
             _ => return Ok(None),
         };
-        let arguments =
-            arguments.filter(|_| table == GRAPH_PATTERN).map(|it| it.args).unwrap_or_default();
+        let arguments = arguments.filter(|_| table == GRAPH_PATTERN).map_or_default(|it| it.args);
         match (&arguments.iter().map(expression).collect::<Result<Vec<_>>>()?[..], alias) {
             ([Expr::Identifier(graph)], Some(alias)) => {
                 *relation = self.edge_rows(&name(graph), alias)?;

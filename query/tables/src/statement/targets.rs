@@ -12,7 +12,7 @@ impl Statement {
     /// Returns the existing tables whose rows or definitions the statement changes.
     pub(crate) fn changed_tables(&self) -> Vec<&ObjectName> {
         let Self::Command(command) = self else {
-            return self.standard().map(changed_tables).unwrap_or_default();
+            return self.standard().map_or_default(changed_tables);
         };
         match &**command {
             Command::Copy(CopyFrom { table, .. })

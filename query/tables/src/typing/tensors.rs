@@ -414,7 +414,7 @@ impl Typer<'_> {
         let constant =
             |it: &Expr| if let Some(ScalarValue::Int64(it)) = it.as_literal() { *it } else { None };
         let known: Vec<_> = integers.iter().map(constant).collect();
-        let result = operation.result_type(&types, Some(&known[..]).filter(|_| rank == 0))?;
+        let result = operation.result_type(&types, (rank == 0).then_some(&known[..]))?;
         let arguments = Arguments { tensors, integers: self.integers(name, integers, rank)? };
         Ok(self.map_rows(name, result, arguments, move |tensors, integers, memory| {
             operation.apply(tensors, integers, |bytes| Ok(memory.try_grow(bytes)?))

@@ -1,6 +1,6 @@
 module pyralog/replication/network/tunnel/judge
 
-go 1.26.0
+go 1.27.0
 
 require golang.zx2c4.com/wireguard v0.0.0-20261024220952-b3bc704ef0ee
 

@@ -377,7 +377,7 @@ impl ClassicGroup {
             self.leader.clone_from(first);
         }
         let protocol = member.protocols.iter().find(|protocol| self.all_members_support(protocol));
-        self.protocol = protocol.map(|protocol| protocol.name.clone()).unwrap_or_default();
+        self.protocol = protocol.map_or_default(|protocol| protocol.name.clone());
         self.respond_to_all(now, responses, Self::join_view);
     }
 
@@ -436,7 +436,7 @@ impl Member {
     /// Returns the member's metadata for an assignment protocol.
     pub(super) fn metadata(&self, protocol: &str) -> Bytes {
         let known = self.protocols.iter().find(|known| known.name == protocol);
-        known.map(|known| known.metadata.clone()).unwrap_or_default()
+        known.map_or_default(|known| known.metadata.clone())
     }
 }
 

@@ -364,7 +364,7 @@ impl ServerAssignedGroup {
         let most = votes.into_iter().max_by_key(|(_, count)| *count);
         self.assignor = match self.kind {
             GroupKind::Share => Assignor::Everything,
-            _ => most.map(|(assignor, _)| assignor).unwrap_or_default(),
+            _ => most.map_or_default(|(assignor, _)| assignor),
         };
         // Sorting by instance id keeps a static member in the same position when it rejoins.
         let mut members: Vec<_> = self.members.iter_mut().collect();

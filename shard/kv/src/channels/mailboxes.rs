@@ -117,7 +117,7 @@ impl Mailboxes {
     pub(super) fn remove(&mut self, client: u64) -> Names {
         self.take_mail(client);
         self.interrupt(client);
-        self.all.remove(&client).map(|mailbox| mailbox.names).unwrap_or_default()
+        self.all.remove(&client).map_or_default(|mailbox| mailbox.names)
     }
 
     /// Registers a request that waits for messages in a client's mailbox. If an earlier request was already waiting,

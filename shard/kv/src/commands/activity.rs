@@ -176,7 +176,7 @@ fn slow_log(call: &mut CommandContext<'_>, words: Args<'_>) -> CommandResult {
 fn report(call: &mut CommandContext<'_>, _: Args<'_>) -> CommandResult {
     let Activity { commands, errors, .. } = &*call.activity;
     let [keys, items, prefixes] = call.channels.tracking_counts();
-    let [scripts, script_bytes] = call.scripts.as_ref().map(|it| it.counts()).unwrap_or_default();
+    let [scripts, script_bytes] = call.scripts.as_ref().map_or_default(|it| it.counts());
     let gauges = [
         ("tracking_total_keys", keys),
         ("tracking_total_items", items),

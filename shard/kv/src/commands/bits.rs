@@ -134,7 +134,7 @@ fn position(call: &mut CommandContext<'_>, words: Args<'_>) -> CommandResult {
     let end = last.map_or(len, |last| len.min(resolve(last) + 1));
     let bits = resolve(first).min(end) * unit..end * unit;
     // Without an end index, the string counts as padded with zeros.
-    let padding = Some(bits.end).filter(|_| !wanted && last.is_none() && !bits.is_empty());
+    let padding = (!wanted && last.is_none() && !bits.is_empty()).then_some(bits.end);
     let [head, mut bytes, tail] = split_at_bytes(bits);
     let byte = bytes.find(|at| text[*at] != if wanted { 0 } else { 0xFF });
     let mut candidates = head.chain(byte.map_or(0..0, |at| 8 * at..8 * at + 8)).chain(tail);

@@ -236,7 +236,7 @@ impl Table {
     /// Applies an element whose name is still the whole record key.
     fn load_element(&mut self, loading: &mut LoadState, element: StoredElement<'_>) -> Option<()> {
         let (id, name) = element.name.strip_prefix(ELEMENT)?.split_first_chunk()?;
-        let id = Some(u64::from_be_bytes(*id)).filter(|_| element.expiry <= FIELD_EXPIRY_MAX)?;
+        let id = (element.expiry <= FIELD_EXPIRY_MAX).then_some(u64::from_be_bytes(*id))?;
         let element = StoredElement { name, ..element };
         let mut deferred = loading.deferred.remove(&id).unwrap_or_default();
         let log = &mut self.journal.elements(&[], id);

@@ -267,7 +267,7 @@ impl Disk {
 
     /// Returns the path with which a file was opened, or an empty path if the handle is closed.
     pub(crate) fn path_of(&self, handle: Handle) -> PathBuf {
-        self.handles.get(&handle).map(|open| open.path.clone()).unwrap_or_default()
+        self.handles.get(&handle).map_or_default(|open| open.path.clone())
     }
 
     /// Returns the inode number of a file, which is unique on this disk.

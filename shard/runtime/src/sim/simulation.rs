@@ -80,7 +80,7 @@ impl Simulation {
     #[must_use]
     pub fn take_trace(&self) -> Vec<TraceEvent> {
         let mut trace = self.state.trace.borrow_mut();
-        trace.as_mut().map(std::mem::take).unwrap_or_default()
+        trace.as_mut().map_or_default(std::mem::take)
     }
 
     /// Returns the hash of all events so far, including scheduling, time and device operations. Notes are excluded.

@@ -481,7 +481,7 @@ impl SimulationState {
             drop(future);
             drop(installed);
             let entry = self.tasks.borrow_mut().remove(&number);
-            for waker in entry.map(|entry| entry.awaiters).unwrap_or_default() {
+            for waker in entry.map_or_default(|entry| entry.awaiters) {
                 waker.wake();
             }
         } else {

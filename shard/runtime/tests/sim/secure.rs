@@ -352,13 +352,17 @@ impl TlsClient {
     async fn connect(ip: IpAddr) -> (Self, Stream) {
         let made = rcgen::generate_simple_self_signed(["server".to_owned()]).unwrap();
         let key = PrivateKeyDer::Pkcs8(made.signing_key.serialize_der().into());
-        let config = ServerConfig::builder().with_no_client_auth();
+        let provider = Arc::new(pyralog_tls::provider());
+        let config = ServerConfig::builder_with_provider(Arc::clone(&provider));
+        let config = config.with_safe_default_protocol_versions().unwrap().with_no_client_auth();
         let config = config.with_single_cert(vec![made.cert.der().clone()], key).unwrap();
         let (client, server) = pair(ip).await;
         let serving = spawn(server.accept_tls(Arc::new(config), Duration::from_mins(1)));
         let mut roots = RootCertStore::empty();
         roots.add(made.cert.der().clone()).unwrap();
-        let config = ClientConfig::builder().with_root_certificates(roots).with_no_client_auth();
+        let config =
+            ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
+        let config = config.unwrap().with_root_certificates(roots).with_no_client_auth();
         let mut tls =
             ClientConnection::new(Arc::new(config), "server".try_into().unwrap()).unwrap();
         tls.set_buffer_limit(None);

@@ -228,7 +228,7 @@ pub(super) fn record_denial(
     error: &ErrorReply,
 ) {
     if error.is(ErrorCode::Denied) && !shard.catalog.borrow().accounts().has_no_users() {
-        write_denial(shard, visitor, Some(kind.name()).filter(|_| kind != Kind::WhoAmI), error);
+        write_denial(shard, visitor, (kind != Kind::WhoAmI).then_some(kind.name()), error);
     }
 }
 

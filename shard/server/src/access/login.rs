@@ -113,7 +113,7 @@ pub(super) async fn step(
 
 impl<'a> LoginAttempt<'a> {
     fn new(shard: &'a Rc<Shard>, principal: &'a Principal, name: &'a str) -> Self {
-        let address = principal.peer.map(|peer| peer.ip().to_string()).unwrap_or_default();
+        let address = principal.peer.map_or_default(|peer| peer.ip().to_string());
         let drawn = shard.access.logins.fingerprint(address.as_bytes(), name.as_bytes());
         let slot = u16::from_le_bytes([drawn.as_bytes()[0], drawn.as_bytes()[1]]) % LOGIN_SLOTS;
         Self { shard, principal, name, slot, deadline: time::now() + LOGIN_WAIT }

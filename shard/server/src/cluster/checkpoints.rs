@@ -126,7 +126,7 @@ impl CheckpointReplicator {
         stated: Option<&Stated>,
     ) -> LocalBoxFuture<'static, (NodeId, Option<Stated>)> {
         let (shard, PartitionKey { log, partition }) = (Rc::clone(&self.shard), self.key);
-        let checkpoint = stated.map(Stated::encode).unwrap_or_default();
+        let checkpoint = stated.map_or_default(Stated::encode);
         let keep = KeepCheckpoint { log, partition, epoch: self.epoch, checkpoint };
         Box::pin(async move {
             let links = shard.links.as_ref().expect("the node belongs to a cluster");

@@ -74,7 +74,7 @@ pub(crate) fn of_this_node(
         let Some(listener) = listener else { return Vec::new() };
         let host = reachable_host(listener.ip(), shard.config.advertised.as_deref(), node_host);
         let ports = if core_ports.is_empty() { &[listener.port()] } else { core_ports };
-        host.map(|host| on_host(&host, ports.iter().copied())).unwrap_or_default()
+        host.map_or_default(|host| on_host(&host, ports.iter().copied()))
     };
     let kafka = match shard.config.kafka.as_ref().and_then(|kafka| kafka.advertised.as_ref()) {
         Some((host, port)) if ports.for_kafka.is_empty() => on_host(host, [*port]),
@@ -132,7 +132,7 @@ impl Cluster {
             let members: Vec<NodeId> =
                 self.shard.directory().members().by_slot().iter().map(|it| it.0).collect();
             let view = members.iter().map(|node| {
-                let addresses = known.get(node).map(|it| it.1.clone()).unwrap_or_default();
+                let addresses = known.get(node).map_or_default(|it| it.1.clone());
                 let mut member =
                     MemberEndpoints { addresses, health: self.health(*node), lost_at: None };
                 if !member.is_alive() {

@@ -330,7 +330,7 @@ impl Cluster {
                 let nodes = {
                     let members = self.shard.directory().members();
                     let of_it = members.copysets().find(|(group, _)| *group == copyset.id);
-                    of_it.map(|(_, nodes)| nodes.clone()).unwrap_or_default()
+                    of_it.map_or_default(|(_, nodes)| nodes.clone())
                 };
                 let wanted = placement::voters_of(&self.shard.directory().members(), &nodes);
                 is_settled &= self.reconcile_group_voters(&copyset.group, nodes, wanted).await;

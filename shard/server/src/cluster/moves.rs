@@ -104,7 +104,7 @@ impl Cluster {
             )));
         }
         let copyset = members.copysets().find(|(group, _)| *group == current.group);
-        let copyset = copyset.map(|(_, nodes)| nodes.clone()).unwrap_or_default();
+        let copyset = copyset.map_or_default(|(_, nodes)| nodes.clone());
         // A copyset may have too few nodes to replace one that retires. It then grows, as it does for a lost node.
         let is_retiring =
             current.order.iter().any(|it| !to.contains(it) && !members.is_active(*it));

@@ -223,7 +223,7 @@ impl Cluster {
         PartitionReplicas {
             partition: key.partition,
             group: place.map_or(0, |place| place.group.get()),
-            epoch: leadership.map(|it| it.epoch).unwrap_or_default(),
+            epoch: leadership.map_or_default(|it| it.epoch),
             leader: leader.map(NodeId::get),
             quorum: members.placement_of(key.log).map_or(1, |place| place.writes),
             replicas,

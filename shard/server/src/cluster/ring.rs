@@ -28,7 +28,7 @@ impl Cluster {
                 Liveness::Suspect => GossipState::Suspect,
                 Liveness::Down => GossipState::Down,
             },
-            load: gossip.load(node).map(gauges).unwrap_or_default(),
+            load: gossip.load(node).map_or_default(gauges),
         };
         let catalog = self.shard.catalog.borrow();
         let logs = || catalog.iter().filter(|log| !is_internal(&log.name));

@@ -126,7 +126,7 @@ impl Core for KafkaCore {
     }
 
     fn brokers(&self) -> Vec<BrokerInfo> {
-        self.view.as_ref().map(BrokerView::brokers).unwrap_or_default()
+        self.view.as_ref().map_or_default(BrokerView::brokers)
     }
 
     fn node_of(&self, broker: i32) -> Option<u64> {

@@ -46,7 +46,7 @@ pub(super) async fn page(
             page.accounts.get(entries - 1).map(ChangeAccount::name)
         }
         CatalogSection::Counters => {
-            let counters = cluster.map(|it| it.counters_after(after, entries)).unwrap_or_default();
+            let counters = cluster.map_or_default(|it| it.counters_after(after, entries));
             let exported = counters.into_iter().map(|(name, reserved)| ExportedCounter {
                 name,
                 config: config_of(reserved.mode),
@@ -70,6 +70,6 @@ fn log(shard: &Shard, entry: &LogEntry, pending: &[ReplicaCount]) -> ExportedLog
         space: shard.catalog.borrow().space(id).copied(),
         replicas,
         quorum,
-        unavailable: shard.cluster().map(|it| it.without_live_replica(entry)).unwrap_or_default(),
+        unavailable: shard.cluster().map_or_default(|it| it.without_live_replica(entry)),
     }
 }

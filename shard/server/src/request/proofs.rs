@@ -90,7 +90,7 @@ pub(super) async fn checkpoint(
         checkpoint,
         hashed: status.hashed,
         lag_records: status.lag_records,
-        fault: status.fault.map(|fault| fault.to_string()).unwrap_or_default(),
+        fault: status.fault.map_or_default(|fault| fault.to_string()),
     }))
 }
 
@@ -189,7 +189,7 @@ pub(super) async fn keep_checkpoint(
 }
 
 fn encode(stated: Option<&Stated>) -> Vec<u8> {
-    stated.map(Stated::encode).unwrap_or_default()
+    stated.map_or_default(Stated::encode)
 }
 
 /// Returns this node's signing key to a node that has just joined. Only nodes may request it, over encrypted

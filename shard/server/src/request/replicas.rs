@@ -139,7 +139,7 @@ async fn read_sessions(
 pub(crate) fn other_replica_nodes(shard: &Shard, key: PartitionKey) -> Vec<NodeId> {
     let Some(directory) = &shard.directory else { return Vec::new() };
     let members = directory.members();
-    let mut nodes = members.partition(key).map(|place| place.order.clone()).unwrap_or_default();
+    let mut nodes = members.partition(key).map_or_default(|place| place.order.clone());
     nodes.sort_unstable();
     let after = nodes.partition_point(|node| *node <= directory.local_node);
     nodes.rotate_left(after);

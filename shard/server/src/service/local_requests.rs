@@ -65,7 +65,7 @@ pub(crate) async fn submit_request_for(
     payload: Vec<u8>,
 ) -> ResponseFuture {
     let change = AuditedChange::of(shard, client, &request, &payload);
-    let on_completion = change.map(CompletionAction::Record).unwrap_or_default();
+    let on_completion = change.map_or_default(CompletionAction::Record);
     submit(shard, None, on_completion, request, payload).await
 }
 

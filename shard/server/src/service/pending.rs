@@ -224,7 +224,7 @@ impl PendingRequest {
         if let CompletionAction::DeliverWatched(key) = self.on_completion {
             let log = self.shard.access.waiting_reads.remove(key);
             self.is_answered = log.is_none();
-            self.on_completion = log.map(CompletionAction::Deliver).unwrap_or_default();
+            self.on_completion = log.map_or_default(CompletionAction::Deliver);
         }
     }
 

@@ -21,7 +21,7 @@ fn write(client: &Client, numbers: Range<u32>) {
         value.chunks_mut(4).for_each(|word| word.copy_from_slice(&number.to_le_bytes()));
         // Pseudo-random content keeps the value from being compressed.
         let mut state = u64::from(number) + 1;
-        for word in value[4..].chunks_exact_mut(4) {
+        for word in value[4..].as_chunks_mut::<4>().0 {
             state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
             word.copy_from_slice(&state.to_be_bytes()[..4]);
         }

@@ -209,7 +209,7 @@ fn access_denial(peer: &mut Peer, request: &Request) -> Option<ErrorReply> {
 
 fn passes_http(server: &Server, path: &str, login: Option<&str>) -> bool {
     let mut stream = TcpStream::connect(server.addresses().http.unwrap()).unwrap();
-    let login = login.map(|login| format!("Authorization: Basic {login}\r\n")).unwrap_or_default();
+    let login = login.map_or_default(|login| format!("Authorization: Basic {login}\r\n"));
     let rest = "Host: localhost\r\nConnection: close\r\nContent-Type: application/json\r\nContent-Length: 2\r\n\r\n{}";
     stream.write_all(format!("{path} HTTP/1.1\r\n{login}{rest}").as_bytes()).unwrap();
     let mut status = [0; 12];

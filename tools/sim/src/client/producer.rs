@@ -152,7 +152,7 @@ impl SentRecord {
                 let outcome = if error.is_outcome_unknown() {
                     Outcome::Unknown
                 } else {
-                    Outcome::Refused(error.reply().map(refusal).unwrap_or_default())
+                    Outcome::Refused(error.reply().map_or_default(refusal))
                 };
                 let place = place(log, self.delivery.partition());
                 journal.record_failed_delivery(self.id, place, self.made, outcome);

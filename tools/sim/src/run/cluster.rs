@@ -405,7 +405,7 @@ async fn move_leaders_and_drain(shared: &Shared, client: &SimClient, mut rng: Rn
             what => {
                 let partition = u32::try_from(rng.below(plan.config.partitions.into()));
                 let partition = partition.expect("a partition");
-                let to = Some(node).filter(|_| what % 2 == 0);
+                let to = (what % 2 == 0).then_some(node);
                 client.move_leader(&plan.name, partition, to).await.ok();
             }
         }

@@ -67,11 +67,7 @@ impl Server {
                 shutdown_grace: Duration::from_millis(500),
                 ..ServerLimits::default()
             },
-            ..self
-                .protocols
-                .as_ref()
-                .map(|plan| plan.listeners(self.address().ip()))
-                .unwrap_or_default()
+            ..self.protocols.as_ref().map_or_default(|plan| plan.listeners(self.address().ip()))
         }
     }
 }

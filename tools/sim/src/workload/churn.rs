@@ -67,13 +67,13 @@ fn changes(shared: &Shared, plan: &LogPlan, rng: &mut Rng) -> LogChanges {
     let in_memory = plan_in_memory(plan);
     if in_memory || rng.below(2) == 0 {
         return LogChanges {
-            durability: Some(Durability::Synced).filter(|_| !in_memory),
-            ttl_ms: Some(rng.below(5_000)).filter(|_| in_memory),
+            durability: (!in_memory).then_some(Durability::Synced),
+            ttl_ms: in_memory.then_some(rng.below(5_000)),
             ..LogChanges::default()
         };
     }
     let drawn = random_lifecycle(shared, rng);
-    let tier = Some(drawn.retention).filter(|_| shared.store);
+    let tier = shared.store.then_some(drawn.retention);
     LogChanges {
         is_tiered: tier.map(|_| drawn.is_tiered),
         local_retention_ms: tier.map(|local| local.local_age_ms),
@@ -81,8 +81,7 @@ fn changes(shared: &Shared, plan: &LogPlan, rng: &mut Rng) -> LogChanges {
         segment_age_ms: Some(drawn.segment_age_ms),
         retention_ms: Some(drawn.retention.age_ms),
         retention_bytes: Some(drawn.retention.bytes),
-        compaction: Some(drawn.compaction.is_on)
-            .filter(|_| plan.config.integrity == Integrity::None),
+        compaction: (plan.config.integrity == Integrity::None).then_some(drawn.compaction.is_on),
         compaction_lag_ms: Some(drawn.compaction.lag_ms),
         tombstone_ms: Some(drawn.compaction.tombstone_ms),
         ..LogChanges::default()

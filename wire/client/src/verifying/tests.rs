@@ -98,7 +98,7 @@ impl Server {
     fn tell(&mut self, ask: &Ask) -> Told {
         let (word, told) = match *ask {
             Ask::Checkpoint => {
-                let bytes = self.stated.as_ref().map(Stated::encode).unwrap_or_default();
+                let bytes = self.stated.as_ref().map_or_default(Stated::encode);
                 ("checkpoint", Some(Told::Checkpoint(bytes, self.fault.clone())))
             }
             Ask::Record { offset, size } => ("record", self.prove(offset, size)),

@@ -205,8 +205,8 @@ impl<'r> Upload<'r> {
                 .map_or(BATCH_BYTES_MAX, |bytes| bytes.min(BATCH_BYTES_MAX)),
         };
         let digest = digest.map(|digest| {
-            let key_field = key_field.as_ref().map(KeyPath::to_string).unwrap_or_default();
-            let condition = expected_end.map(|end| end.get().to_string()).unwrap_or_default();
+            let key_field = key_field.as_ref().map_or_default(KeyPath::to_string);
+            let condition = expected_end.map_or_default(|end| end.get().to_string());
             let parts = [&records.rights.account, &key_field, &condition];
             parts.iter().fold(digest, |digest, part| digest.with(part.as_bytes()))
         });

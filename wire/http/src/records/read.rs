@@ -276,7 +276,7 @@ impl<'s> Reader<'s> {
             return member.next(&self.partitions, places);
         }
         let places: Vec<String> = places.iter().map(|place| place.get().to_string()).collect();
-        let only = self.only.map(|partition| format!("{partition}:")).unwrap_or_default();
+        let only = self.only.map_or_default(|partition| format!("{partition}:"));
         format!("next:{}:{only}{}", self.log.id.get(), places.join(","))
     }
 

@@ -87,7 +87,7 @@ impl RedisConnection {
         };
         let (space, mut activity) =
             (self.space.clone().map(|(space, _)| space), Activity::default());
-        let mut config = space.as_ref().map(|it| it.config).unwrap_or_default();
+        let mut config = space.as_ref().map_or_default(|it| it.config);
         let mut policy = config::policy(config.evict).to_owned();
         if space.is_some() {
             self.query_all_partitions(&[b"activity"])

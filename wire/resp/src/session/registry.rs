@@ -317,8 +317,7 @@ impl ClientInfo {
     /// Appends the line of `CLIENT LIST`. Client libraries require the fields for all of Redis's buffers, so most are 0.
     pub(super) fn write(&self, text: &mut String, now: Duration) {
         let Self { id, name, library_name, library_version, command, .. } = self;
-        let [addr, laddr] =
-            self.addresses.map(|both| both.map(|it| it.to_string())).unwrap_or_default();
+        let [addr, laddr] = self.addresses.map_or_default(|both| both.map(|it| it.to_string()));
         let [age, idle] =
             [self.connected, self.active].map(|time| now.saturating_sub(time).as_secs());
         let flags = [

@@ -57,7 +57,7 @@ impl RedisConnection {
             }
             self.core.sleep(RETRY_BACKOFF).await;
         }
-        let why = created.err().map(|error| error.message).unwrap_or_default();
+        let why = created.err().map_or_default(|error| error.message);
         refuse(format_args!(
             "database {database} has no key-value space ({why}): run `pyralog kv create NAME --database {database}`"
         ))

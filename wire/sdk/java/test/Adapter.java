@@ -162,20 +162,18 @@ final class Adapter {
             text("client") + " " + text("log"), key -> client.producer(text("log")));
     var sent =
         items(request.get("records"))
-            .map(
-                record -> {
-                  var headers =
-                      items(record.get("headers"))
-                          .map(it -> new Header(it.get("name").asText(), bytes(it.get("value"))));
-                  Integer partition =
-                      record.has("partition") ? record.get("partition").asInt() : null;
-                  return producer.send(
-                      new NewRecord(
-                          bytes(record.get("key")),
-                          bytes(record.get("value")),
-                          headers.toList(),
-                          partition));
-                });
+            .map(record -> {
+              var headers =
+                  items(record.get("headers"))
+                      .map(it -> new Header(it.get("name").asText(), bytes(it.get("value"))));
+              Integer partition = record.has("partition") ? record.get("partition").asInt() : null;
+              return producer.send(
+                  new NewRecord(
+                      bytes(record.get("key")),
+                      bytes(record.get("value")),
+                      headers.toList(),
+                      partition));
+            });
     return sent.toList().stream().map(location -> encode(location.join())).toList();
   }
 
@@ -243,11 +241,8 @@ final class Adapter {
   private static List<Object> cells(List<FieldVector> columns, int row) {
     return columns.stream()
         .<Object>map(column -> column.getObject(row))
-        .map(
-            it ->
-                it instanceof Text || it instanceof Long || it instanceof Integer
-                    ? it.toString()
-                    : it)
+        .map(it ->
+            it instanceof Text || it instanceof Long || it instanceof Integer ? it.toString() : it)
         .toList();
   }
 
@@ -266,12 +261,11 @@ final class Adapter {
 
   private static List<ObjectNode> encodeAll(List<StoredRecord> records) {
     return records.stream()
-        .map(
-            it ->
-                encode(it.location())
-                    .put("key", it.key())
-                    .put("value", it.value())
-                    .putPOJO("headers", it.headers()))
+        .map(it ->
+            encode(it.location())
+                .put("key", it.key())
+                .put("value", it.value())
+                .putPOJO("headers", it.headers()))
         .toList();
   }
 

@@ -91,7 +91,7 @@ async fn check_omitted(
         let is_outside = !options.table_partition_cols.is_empty() && !path.contains('/');
         if url.contains(&file.location, is_flat) && !is_outside {
             (has_files, has_format) = (true, has_format || is_of_format);
-            other = other.or(Some(name).filter(|_| !is_wanted && pattern.is_none()));
+            other = other.or((!is_wanted && pattern.is_none()).then_some(name));
         } else if is_wanted && pattern.is_some_and(|it| it.as_str().contains('/')) {
             return exec_err!(
                 "an external table cannot read {name}, because its pattern spans directories\nquery the pattern as a path in single quotes"

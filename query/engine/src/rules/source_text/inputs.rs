@@ -191,7 +191,7 @@ impl<'t> Inputs<'t> {
         let arguments = match &mut call {
             _ if is_distinct(value) => return Ok(None),
             Expr::ScalarFunction(it) => &mut it.args[..],
-            other => call_parts(other).map(|it| it.1).unwrap_or_default(),
+            other => call_parts(other).map_or_default(|it| it.1),
         };
         for argument in arguments {
             if let Some(text) = self.text(argument, Purpose::Json)? {

@@ -20,7 +20,7 @@ impl Session {
 
     fn temporary_tables(&self) -> Tables {
         let schema = self.context.catalog(CATALOG).and_then(|it| it.schema(SCHEMA));
-        Tables(schema.map(|it| it.table_names()).unwrap_or_default())
+        Tables(schema.map_or_default(|it| it.table_names()))
     }
 
     /// Gives each name of a temporary table the spelling with which it was created.

@@ -28,7 +28,7 @@ struct PinnedCertificate {
 /// Returns the fingerprint of a listener's certificate. If its file is unreadable, no certificate has the result.
 pub(in crate::server) fn fingerprint(certificate: &Certificate) -> String {
     let text = std::fs::read(&certificate.file).unwrap_or_default();
-    CertificateDer::from_pem_slice(without_bom(&text)).map(|it| hash(&it)).unwrap_or_default()
+    CertificateDer::from_pem_slice(without_bom(&text)).map_or_default(|it| hash(&it))
 }
 
 fn hash(certificate: &CertificateDer<'_>) -> String {

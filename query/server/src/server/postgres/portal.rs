@@ -216,7 +216,7 @@ impl Connection {
                     return self.send(|out| message(out, b's', |_| ())).await;
                 }
                 let mut complete =
-                    Fields(portal.result.as_ref().map(|it| it.unsent.clone()).unwrap_or_default());
+                    Fields(portal.result.as_ref().map_or_default(|it| it.unsent.clone()));
                 complete.take(5).and_then(|_| complete.text())?
             }
             Command::Query => match self.send_rows(portal, rows_max).await? {

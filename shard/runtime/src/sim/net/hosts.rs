@@ -127,7 +127,7 @@ impl Hosts {
 
     /// Closes a listener and returns the connections that were not accepted.
     pub(super) fn unbind(&mut self, id: ListenerId) -> VecDeque<StreamId> {
-        self.listeners.remove(&id).map(|listener| listener.waiting).unwrap_or_default()
+        self.listeners.remove(&id).map_or_default(|listener| listener.waiting)
     }
 
     /// Closes all listeners of a host. Their waiting connections end together with the host's other connections.

@@ -37,7 +37,7 @@ fn a_deletion_gets_the_reserve_and_not_who_waits_for_space() {
             };
             assert_eq!(full.code(), Some(ErrorCode::NoSpace), "{full}");
             let others = spawn(async move {
-                for number in 0.. {
+                for number in 0..u32::MAX {
                     time::sleep(Duration::from_millis(100)).await;
                     // An error means that the disk has no free space.
                     DirectFile::create_new(format!("/data/{number}"), 8 << 20).await.ok();

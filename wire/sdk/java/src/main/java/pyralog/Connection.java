@@ -181,11 +181,10 @@ final class Connection implements WebSocket.Listener {
   /** Queues a message, because a WebSocket accepts only one at a time. */
   private synchronized void send(String text) {
     lastSend = lastSend.thenCompose(ready -> ready.sendText(text, true));
-    lastSend.exceptionally(
-        error -> {
-          close(error.toString());
-          return null;
-        });
+    lastSend.exceptionally(error -> {
+      close(error.toString());
+      return null;
+    });
   }
 
   private void watch() {
@@ -249,12 +248,11 @@ final class Connection implements WebSocket.Listener {
       }
     }
     if (call == null || !call.response.complete(new Response(result, stream))) {
-      RELEASES.forEach(
-          (name, method) -> {
-            if (result.has(name)) {
-              sendNotification(method, Json.object().set(name, result.get(name)));
-            }
-          });
+      RELEASES.forEach((name, method) -> {
+        if (result.has(name)) {
+          sendNotification(method, Json.object().set(name, result.get(name)));
+        }
+      });
     }
   }
 }

@@ -79,15 +79,14 @@ public final class GroupConsumer implements AutoCloseable {
   }
 
   private Member join() {
-    return transport.withConnection(
-        connection ->
-            new Member(
-                connection,
-                connection
-                    .call("group.join", joinParams, Kind.UNAVAILABLE)
-                    .result()
-                    .path("memberId")
-                    .asText()));
+    return transport.withConnection(connection ->
+        new Member(
+            connection,
+            connection
+                .call("group.join", joinParams, Kind.UNAVAILABLE)
+                .result()
+                .path("memberId")
+                .asText()));
   }
 
   private JsonNode call(String method, ObjectNode params) {

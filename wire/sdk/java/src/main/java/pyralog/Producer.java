@@ -157,15 +157,14 @@ public final class Producer implements AutoCloseable {
     var isInDoubt = new AtomicBoolean();
     try {
       JsonNode result =
-          transport.withConnection(
-              connection -> {
-                try {
-                  return connection.call("producer.send", params, Kind.UNAVAILABLE).result();
-                } catch (PyralogException error) {
-                  isInDoubt.compareAndSet(false, error.kind() == Kind.UNAVAILABLE);
-                  throw error;
-                }
-              });
+          transport.withConnection(connection -> {
+            try {
+              return connection.call("producer.send", params, Kind.UNAVAILABLE).result();
+            } catch (PyralogException error) {
+              isInDoubt.compareAndSet(false, error.kind() == Kind.UNAVAILABLE);
+              throw error;
+            }
+          });
       params.put("partitions", result.path("partitions").asInt());
       return Json.list(result.path("locations"), Location::decode);
     } catch (PyralogException error) {
