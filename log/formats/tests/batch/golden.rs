@@ -91,7 +91,9 @@ fn load(name: &str) -> Vec<u8> {
 
 #[test]
 fn golden_batches_are_built_byte_for_byte() {
-    for (name, bytes, ..) in cases() {
+    // A compressor's output changes between its releases, so the compressed files are only read.
+    let is_compressed = |name| matches!(name, "batch_lz4" | "batch_zstd");
+    for (name, bytes, ..) in cases().into_iter().filter(|case| !is_compressed(case.0)) {
         if std::env::var_os("UPDATE_GOLDEN").is_some() {
             std::fs::write(path(name), to_hex(&bytes)).unwrap();
         }
