@@ -69,7 +69,9 @@ class TestBinary:
     def passes(self, env: dict[str, str]) -> bool:
         """Runs the tests as Cargo would. Prints one line, and all output after a failure."""
         began = time.monotonic()
-        env = env | {"CARGO_MANIFEST_DIR": str(self.directory)}
+        # Cargo itself must not get the variable: ring's build script watches it, so most crates would be built again.
+        if self.command[0] != "cargo":
+            env = env | {"CARGO_MANIFEST_DIR": str(self.directory)}
         result = subprocess.run(
             self.command, cwd=self.directory, env=env, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, check=False
         )
