@@ -22,7 +22,7 @@ import pgvector.psycopg2
 import psycopg
 import psycopg2
 import sqlalchemy
-from django.db.backends.postgresql.introspection import DatabaseIntrospection  # type: ignore[import-untyped]
+from django.db.backends.postgresql.base import DatabaseWrapper  # type: ignore[import-untyped]
 from dml import Result
 from expressions import cases, execute
 from pgvector import HalfVector, Vector
@@ -138,7 +138,7 @@ def with_sqlalchemy(system: System) -> Iterator[object]:
 
 def with_django(system: System) -> Iterator[object]:
     with system.connect() as connection:
-        introspection = DatabaseIntrospection(None)
+        introspection = DatabaseWrapper.introspection_class(None)
         constraints = introspection.get_constraints(psycopg.ClientCursor(connection), "with_psycopg")
         yield repr([constraints[it] for it in ("psycopg_v", "psycopg_h")])
 

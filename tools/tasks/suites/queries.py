@@ -117,7 +117,7 @@ def actors(*arguments: str) -> None:
     run(examples / "idle", "100000")
 
 
-@task("console", gate="'charted|stays text|account'")
+@task("console", gate="'charted|stays text|their lag|account'")
 def console(pattern: str = ".") -> None:
     """[PATTERN] Type-checks the console's scripts, and tests its pages in Chromium."""
     require("chromium")
