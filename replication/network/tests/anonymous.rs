@@ -1,7 +1,5 @@
 //! Tests `pyralog network anonymous` with a real server, gateways and curl.
 
-#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
-
 use std::fs;
 
 use pyralog_network_testing::shell::{Shell, code_blocks};

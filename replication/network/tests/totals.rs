@@ -1,7 +1,5 @@
 //! Tests `pyralog network totals` with a real server.
 
-#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
-
 use std::fs;
 
 use pyralog_network_testing::Server;

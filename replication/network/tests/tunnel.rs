@@ -1,7 +1,5 @@
 //! Tests `pyralog network tunnel` between two network namespaces of its own. It needs root, iproute2 and curl.
 
-#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
-
 use std::fs;
 
 use pyralog_network_testing::shell::{Shell, code_blocks};

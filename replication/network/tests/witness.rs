@@ -1,7 +1,5 @@
 //! Tests `pyralog network witness` with a real server, which forks its history by restoring a copy of its files.
 
-#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
-
 use pyralog_network_testing::shell::{Shell, code_blocks};
 use pyralog_network_testing::{Running, Server, eventually};
 

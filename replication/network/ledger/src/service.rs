@@ -146,7 +146,7 @@ impl Service {
         recovery.abstain_until = arguments.abstain_until;
         let (own, ids) = (recovery.state.member(self.key()).cloned(), recovery.logs);
         let follow = |lane: Lane| {
-            let cursor = own.as_ref().map(|it| it.cursors[lane as usize]).unwrap_or_default();
+            let cursor = own.as_ref().map_or_default(|it| it.cursors[lane as usize]);
             storage::follow(logs, lane, cursor.offset_in(ids[lane as usize]))
         };
         let lanes = [follow(Lane::Records).await?, follow(Lane::Actions).await?];

@@ -74,7 +74,7 @@ impl Progress {
             }
             return;
         };
-        let hint = failure.advice().map(|hint| format!("; {hint}")).unwrap_or_default();
+        let hint = failure.advice().map_or_default(|hint| format!("; {hint}"));
         let text = failure.message().chars().chain(hint.chars()).filter(|it| !it.is_control());
         let text: String = text.take(PROBLEM_CHARS_MAX).collect();
         if self.problems.get(activity) != Some(&text) {

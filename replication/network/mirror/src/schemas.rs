@@ -146,7 +146,7 @@ impl Registry {
     fn apply(&mut self, row: &RecordView<'_>) {
         let Some(key) = row.key else { return };
         let parse = |bytes| serde_json::from_slice::<Value>(bytes).unwrap_or_default();
-        let value = row.value.map(parse).unwrap_or_default();
+        let value = row.value.map_or_default(parse);
         // The registry ignores an id that exceeds 32 bits.
         let number = |name: &str| value[name].as_u64().filter(|it| u32::try_from(*it).is_ok());
         self.highest_id = self.highest_id.max(number("id").or(number("highestId")).unwrap_or(0));

@@ -75,7 +75,7 @@ fn write(
     bytes: &[u8],
     rename: impl FnOnce(NamedTempFile) -> io::Result<File>,
 ) -> Result<(), Failure> {
-    let directory = path.parent().filter(|it| *it != "").unwrap_or(Path::new("."));
+    let directory = path.parent().filter(|it| !it.is_empty()).unwrap_or(Path::new("."));
     let written = NamedTempFile::new_in(directory).and_then(|mut file| {
         file.write_all(bytes)?;
         file.as_file().sync_all()?;

@@ -74,7 +74,7 @@ impl Declaration {
     pub(crate) fn resume(&self, partition: u32, after: Option<&Commitment>) -> (Chain, u64) {
         let material = [&self.secret.0[..], &partition.to_le_bytes()].concat();
         let salt = blake3::derive_key("pyralog-totals-1 salt", &material);
-        let chain = Chain::new(after.map(|it| it.digest).unwrap_or_default(), &salt);
+        let chain = Chain::new(after.map_or_default(|it| it.digest), &salt);
         (chain, after.map_or(self.start(partition), Commitment::end))
     }
 

@@ -1,7 +1,5 @@
 //! Tests `pyralog network mirror` and `pyralog network crdt` with real servers.
 
-#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
-
 mod following;
 #[cfg(feature = "crdt")]
 mod multi_writer;

@@ -104,7 +104,7 @@ pub(crate) async fn audit(arguments: AuditArgs) -> Result<(), Failure> {
         match audit_log(&client, &witnessed, log, &arguments).await {
             Err(failure) if failure.status() == Status::VerificationFailed => {
                 alarms += 1;
-                let hint = failure.advice().map(|hint| format!("; {hint}")).unwrap_or_default();
+                let hint = failure.advice().map_or_default(|hint| format!("; {hint}"));
                 print(plain(&format!("{log}: ALARM: {}{hint}", failure.message())))?;
             }
             audited => audited.map_err(|it| it.with_context(log))?,
