@@ -218,6 +218,9 @@ impl<'a> Recovery<'a> {
         let remote = self.manifest.remote.first().map(|remote| remote.base);
         let begin = [known, damaged, first, remote].into_iter().flatten().min().unwrap_or_default();
         let low = self.manifest.low;
+        // A replica stores its commit point before it deletes records, so a later start means that files were lost.
+        let is_lost = self.manifest.replica.as_ref().is_some_and(|it| it.committed < begin);
+        let begin = if is_lost { low } else { begin };
         let covering = first.filter(|first| *first <= low);
         self.end = if begin < low { covering.unwrap_or(low) } else { begin };
         if let Some(first) = first {

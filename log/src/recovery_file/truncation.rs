@@ -43,11 +43,16 @@ impl Recovery<'_> {
             (self.checkpoint, self.sessions) = (None, read_sessions(self.dir, cut.at).await?);
             self.transactions = Transactions::default();
         }
-        let before = self.corrupt_ranges.len();
-        // This also drops a corrupt range that spans the truncation point. The part before that point is detected again
-        // later.
-        self.corrupt_ranges.retain(|damage| !is_empty && damage.offsets.end < cut.at);
-        if self.corrupt_ranges.len() < before {
+        let before = self.corrupt_ranges.clone();
+        // If a corrupt range reaches the truncation point, the scan of its file detects the part before that point again.
+        // A range without a file is shortened instead, because nothing else shows that its records have existed.
+        self.corrupt_ranges.retain_mut(|damage| {
+            let has_file = self.segments.iter().any(|found| found.base == damage.segment);
+            let stays = damage.offsets.end < cut.at || !has_file && damage.offsets.start < cut.at;
+            damage.offsets.end = damage.offsets.end.min(cut.at);
+            stays && !is_empty
+        });
+        if self.corrupt_ranges != before {
             let damages = encode_damages(&self.corrupt_ranges);
             file::write_small_atomic(self.dir.join(CORRUPT_RANGES_NAME), damages).await?;
         }

@@ -192,6 +192,30 @@ fn a_cut_may_be_broken_off_at_any_call() {
     }
 }
 
+#[test]
+fn a_cut_keeps_the_lost_first_segment_on_record() {
+    on_core(async |bench: PartitionFixture| {
+        let old = Leader::default().next(0, 15);
+        for (at, has_checkpoint) in [(4, true), (9, true), (4, false), (12, false)] {
+            let bench = bench.in_subdirectory(&format!("{at}-{has_checkpoint}"), |_| {});
+            let partition = bench.open().await.0.follow(old.epoch(), &old.history()).await.unwrap();
+            old.send(&partition, old.end()).await;
+            partition.close().await;
+            let first = bench.dir().join(crate::segment::segment_name(Offset::ZERO));
+            segment_file::remove_if_exists(&first).await.unwrap();
+            if !has_checkpoint {
+                forget_checkpoint(&bench).await;
+            }
+            let new = old.next(at, 0);
+            let partition = bench.open().await.0.follow(new.epoch(), &new.history()).await.unwrap();
+            let Watermarks { low, end, .. } = partition.watermarks();
+            assert_eq!((low.get(), end.get()), (0, at));
+            assert_eq!(partition.damaged_ranges(), [Offset::ZERO..Offset::new(at.min(9))]);
+            partition.close().await;
+        }
+    });
+}
+
 /// Records a pending truncation in the manifest of a closed partition, as if the truncation had been interrupted at its
 /// start.
 async fn record_pending_truncation(bench: &PartitionFixture, at: u64, incarnation: Incarnation) {
