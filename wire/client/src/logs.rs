@@ -157,7 +157,7 @@ impl Client {
     /// Atomically applies `changes` to a log and replaces its properties, if they still equal `previous`.
     ///
     /// # Errors
-    /// Fails like [`Self::allow_large_records`], or with [`ErrorCode::Busy`] if the log has other properties.
+    /// Fails like [`Self::allow_large_records`], or with `Busy` if the log has other properties.
     pub async fn configure_log(
         &self,
         log: &str,

@@ -3,7 +3,7 @@
 //! Each core runs two tasks. One rolls segments and removes the oldest ones, which is quick. The other compacts. They
 //! are separate because a compaction run may take hours, and retention must free disk space meanwhile. Each task
 //! processes one partition at a time, so the background load does not grow with the number of partitions. All record
-//! I/O is throttled by the core's [`BackgroundRateLimiter`]. After each round the tasks sleep for
+//! I/O is throttled by the core's `BackgroundRateLimiter`. After each round the tasks sleep for
 //! `housekeeping.interval`, or until a log is altered.
 
 use std::cell::RefCell;
