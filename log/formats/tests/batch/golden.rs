@@ -91,9 +91,8 @@ fn load(name: &str) -> Vec<u8> {
 
 #[test]
 fn golden_batches_are_built_byte_for_byte() {
-    // A compressor's output changes between its releases, so the compressed files are only read.
-    let is_compressed = |name| matches!(name, "batch_lz4" | "batch_zstd");
-    for (name, bytes, ..) in cases().into_iter().filter(|case| !is_compressed(case.0)) {
+    // lz4_flex chooses other matches than the version that wrote the released file, so that file is only read.
+    for (name, bytes, ..) in cases().into_iter().filter(|case| case.0 != "batch_lz4") {
         if std::env::var_os("UPDATE_GOLDEN").is_some() {
             std::fs::write(path(name), to_hex(&bytes)).unwrap();
         }
