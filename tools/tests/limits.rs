@@ -162,7 +162,7 @@ const SECTIONS: [Section; 9] = [
     (
         "Server",
         &[
-            ("Cores", "shard", "SHARDS_MAX"),
+            ("Cores", "cluster", "SHARDS_MAX"),
             ("Age of unsynced records, below `synced`", "log", "UNSYNCED_AGE_MAX"),
             ("Damaged ranges listed for a partition", "log", "DAMAGES_MAX"),
             ("Time that a stop waits for clients, by default", "shard", "SHUTDOWN_GRACE"),
@@ -271,7 +271,7 @@ const GRAPHQL: [(&str, usize, &str); 13] = [
 /// The name, value, unit and reason of a limit.
 type Row = (&'static str, u64, &'static str, &'static str);
 
-fn exported() -> [(&'static str, Vec<Row>); 18] {
+fn exported() -> [(&'static str, Vec<Row>); 19] {
     let own = |limits: Vec<pyralog_runtime::limits::Limit>| {
         limits.iter().map(|limit| (limit.name, limit.value, limit.unit, limit.why)).collect()
     };
@@ -293,6 +293,7 @@ fn exported() -> [(&'static str, Vec<Row>); 18] {
         ("resp", rows(pyralog_resp::limits::limits())),
         ("replication", rows(pyralog_replication::limits::limits())),
         ("links", rows(pyralog_links::limits::limits())),
+        ("cluster", rows(pyralog_cluster::limits::limits())),
         ("kv", rows(pyralog_kv::limits::limits())),
         ("auth", rows(pyralog_auth::limits::limits())),
         ("catalog", rows(pyralog_catalog::limits::limits())),

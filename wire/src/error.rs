@@ -4,12 +4,11 @@
 //! the error and decide whether to retry even if it does not recognize the code.
 
 use core::fmt;
-
 use pyralog_formats::ids::{Epoch, Offset};
 use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::frame::FrameError;
-use crate::limits::MESSAGE_BYTES_MAX;
+use crate::limits::{BUSY_RETRY, MESSAGE_BYTES_MAX};
 
 /// The way in which a client may retry a request after an error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -473,6 +472,14 @@ pub struct ErrorReply {
     pub message: String,
     /// Machine-readable values that accompany the error.
     pub detail: ErrorDetail,
+}
+
+/// Returns a `Busy` error with a retry delay.
+#[must_use]
+pub fn busy(reason: &str) -> ErrorReply {
+    let ms = u64::try_from(BUSY_RETRY.as_millis()).unwrap_or(u64::MAX);
+    ErrorReply::new(ErrorCode::Busy, format!("{reason}: try again in {ms} ms"))
+        .with_detail(ErrorDetail::RetryAfter { ms })
 }
 
 impl ErrorReply {

@@ -3,6 +3,8 @@
 //! A number received from a peer is checked against one of these limits before it is used as a size.
 
 pub use pyralog_formats::limits::{BATCH_BYTES_MAX, Limit};
+use std::time::Duration;
+
 use pyralog_formats::limits::{COMPARED, declare_limits};
 
 /// Oldest protocol version that this build supports.
@@ -13,6 +15,9 @@ pub const PROTOCOL_VERSION_MAX: u16 = 4;
 pub const LARGE_RECORDS_VERSION: u16 = 3;
 /// Oldest protocol version whose clients follow the partitioner that a log names.
 pub const PARTITIONER_VERSION: u16 = 4;
+
+/// The retry delay that a `Busy` response suggests to the client: a few group commits.
+pub const BUSY_RETRY: Duration = Duration::from_millis(20);
 
 const HEADER_LEN: u32 = 32;
 

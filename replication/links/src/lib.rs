@@ -39,6 +39,8 @@ use pyralog_runtime::channel::{Event, FairLock, Listener};
 use pyralog_runtime::net::{NodeIdentity, PeerKey};
 use pyralog_runtime::spawn;
 use pyralog_runtime::time::{self, Monotonic};
+use pyralog_wire::ErrorCode;
+use pyralog_wire::error::busy;
 use pyralog_wire::message::{ClusterHealth, Ping};
 use pyralog_wire::{ErrorReply, Kind, Request, Response};
 
@@ -114,6 +116,21 @@ impl fmt::Display for LinkError {
         match self {
             Self::Unreachable(problem) | Self::Lost(problem) => formatter.write_str(problem),
             Self::Refused(error) => error.fmt(formatter),
+        }
+    }
+}
+
+/// Converts the failure of a forwarded request into the error for its client.
+impl From<LinkError> for ErrorReply {
+    fn from(error: LinkError) -> Self {
+        match error {
+            LinkError::Unreachable(problem) => busy(&problem),
+            LinkError::Lost(problem) => Self::new(ErrorCode::DeadlineExceeded, problem),
+            // This node was removed, or the other node does not know it yet. The client can use another node.
+            LinkError::Refused(error) if error.is(ErrorCode::NodesOnly) => {
+                ErrorCode::NotOwner.into()
+            }
+            LinkError::Refused(error) => error,
         }
     }
 }

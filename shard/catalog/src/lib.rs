@@ -24,10 +24,12 @@ use crate::limits::{CATALOG_BYTES_MAX, LOGS_MAX, PARTITIONS_TOTAL_MAX};
 
 pub mod limits;
 mod properties;
+pub mod replies;
 mod size;
 mod snapshot;
 mod spaces;
 mod stored;
+pub mod stripes;
 
 pub use pyralog_auth::Accounts;
 pub use stored::{MalformedCommand, decode, encode};

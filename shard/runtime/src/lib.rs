@@ -28,6 +28,7 @@
 pub mod buffer;
 pub mod channel;
 pub mod file;
+pub mod lifecycle;
 pub mod limits;
 pub mod memory;
 pub mod mesh;

@@ -1,300 +1,220 @@
-//! A node's role in its cluster: the global Raft group, which runs on core 0, and the Raft groups and the leadership of
-//! every core's partitions.
-//!
-//! | replicated state | Raft group | effect |
-//! |---|---|---|
-//! | logs, members, partition placement | the global group: [`state_machine::GlobalStateMachine`] | applied on every core, like a catalog change on a standalone server |
-//! | reserved numbers of counters | the global group | the group's leader issues the numbers: [`sequences`] |
-//! | the leader of each epoch | the partition's group: [`partition_groups`] | sent to every core: [`directory`]; the owning core leads: [`leading`] |
-//!
-//! The Raft leader of a partition chooses the partition's leader ([`coordinator`]). The leader of the global Raft group
-//! chooses that group's voters and places logs ([`members`]). A node that is unfit to lead hands over its leadership
-//! ([`health`]). [`copysets`] imports the stored leaders of a cluster of release 0.2. A standalone node runs none of this.
+//! The server's side of the [interface to its cluster](pyralog_cluster::server).
 
-mod checkpoints;
-mod coordinator;
-mod copysets;
-mod directory;
-mod disk;
-pub(crate) mod endpoints;
-mod global_state;
-mod gossip;
-mod health;
-mod isolated;
-mod leading;
-mod logs_of_stripes;
-mod members;
-mod moves;
-mod obelisks;
-mod objects;
-mod partition_groups;
-pub(crate) mod raft_logs;
-mod replica_counts;
-mod requests;
-pub(crate) mod restored;
-mod retirement;
-mod ring;
-mod rollback;
-mod seeds;
-mod sequences;
-mod state_machine;
-mod view;
-
-use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
+use std::cell::RefCell;
 use std::rc::{Rc, Weak};
 
-use futures_util::future::{LocalBoxFuture, select};
-use pyralog_links::{Health, Links};
-use pyralog_replication::gossip::Gossip;
-use pyralog_replication::ids::{GroupId, NodeId};
-use pyralog_replication::raft::{Group, Host, Timing, Transport, Unreachable};
-use pyralog_runtime::buffer::Slice;
-use pyralog_runtime::channel::{Event, FairLock};
-use pyralog_runtime::{spawn, time};
-use pyralog_wire::ErrorReply;
-use pyralog_wire::message::Consensus;
+use futures_util::future::LocalBoxFuture;
+use pyralog_cluster::change::ChangePart;
+use pyralog_cluster::message::{CoreRequest, CoreResponse};
+use pyralog_cluster::server::{
+    ClusterEvent, CoreServer, CoreState, NodeAddresses, NodeInventory, NodeServer, Reply,
+    ResponseFromCore,
+};
+use pyralog_cluster::{ClusterCore, Controller, MemberSettings};
+use pyralog_links::{LocalNode, MemberProcess};
+use pyralog_log::ids::{LogId, PartitionId};
+use pyralog_replication::ids::{NodeId, PartitionKey};
+use pyralog_replication::members::Members;
+use pyralog_wire::message::{
+    NodeStats, PartitionEpoch, ReplicaDescription, ReplicaStatus, SealedReplica,
+};
+use pyralog_wire::{ErrorReply, Request, Response};
 
-use crate::catalog::Catalog;
-use crate::config::DataConfig;
-use crate::data_dir::membership::{self, BootstrapInfo};
-use crate::limits::CALL_WAIT;
-use crate::service::busy;
-use crate::shard::{Phase, Shard};
+use crate::catalog::changes::apply::{CatalogReplicas, record};
+use crate::catalog::replies::refusal;
+use crate::catalog::{Applied, Catalog};
+use crate::data_dir::{OBELISK_DIR, membership};
+use crate::partitions::{disk_space, recycle_directory};
+use crate::request;
+use crate::service::RequestTarget;
+use crate::service::local_requests::submit_request;
+use crate::shard::message::{ShardRequest, ShardResponse};
+use crate::shard::{CoreContext, Phase, Shard};
 
-pub(crate) use checkpoints::spawn_tree_copy;
-use copysets::Copyset;
-pub(crate) use copysets::ImportedPartition;
-pub(crate) use directory::{Directory, LeadershipUpdates, ServingNode};
-pub(crate) use global_state::GlobalState;
-pub(crate) use leading::LeaderEpoch;
-pub(crate) use objects::key_of;
-pub(crate) use partition_groups::PartitionGroups;
-pub(crate) use requests::answer;
-use rollback::DiskClocks;
-pub(crate) use rollback::OUTDATED;
-pub(crate) use view::HealthView;
-
-/// The global Raft group and the health of a node. Owned by core 0.
-pub(crate) struct Cluster {
-    shard: Rc<Shard>,
-    links: Links,
-    host: Host,
-    /// The bootstrap information that the node had before it contacted other members.
-    first: RefCell<BootstrapInfo>,
-    /// The members that were found at a seed address, each with that address. The seed address overrides the address
-    /// that the cluster has committed for the member.
-    moved: RefCell<BTreeMap<NodeId, String>>,
-    global: Group<state_machine::GlobalStateMachine>,
-    machine: Rc<state_machine::GlobalStateMachine>,
-    copysets: RefCell<BTreeMap<GroupId, Rc<Copyset>>>,
-    disk: RefCell<disk::DiskHealth>,
-    assessment: RefCell<health::HealthAssessment>,
-    /// The liveness and the load of the members. It is advisory, and only reports may read it.
-    gossip: RefCell<Gossip>,
-    /// Serializes changes that depend on partition placement, so that each one sees the result of the previous one.
-    placement_lock: FairLock,
-    /// Notified when there is a change to the cluster state that this node's decisions depend on.
-    changed: Event,
-    clocks: RefCell<DiskClocks>,
-    /// The members that have reported, since this process started, the value that they have seen of this node's disk
-    /// clock.
-    witnesses: RefCell<BTreeSet<NodeId>>,
-    /// Whether this node must stop, either because the other members have removed it or because its data directory is
-    /// an old copy.
-    must_stop: Cell<bool>,
-    /// Whether a core has failed to write its Raft log.
-    has_failed_log: Cell<bool>,
+/// Creates a core's part of the cluster.
+pub(crate) fn join(
+    core: &CoreContext,
+    shard: &Weak<Shard>,
+    member: MemberProcess,
+    has_store: bool,
+) -> Rc<ClusterCore> {
+    let config = &core.config;
+    let data = config.data.path().expect("membership is stored in the data directory");
+    let settings = MemberSettings {
+        name: config.node_name.clone(),
+        cluster_id: core.identity.cluster_id,
+        stores_records: config.role.stores_records(),
+        has_store,
+        ids_not_before_unix_ms: config.ids.not_before_unix_ms,
+        data: data.to_owned(),
+        recycle: recycle_directory(data),
+        counters: data.join(OBELISK_DIR),
+    };
+    let local = LocalNode {
+        owner_of: |request, shards| RequestTarget::of(request).owner(shards),
+        node: NodeId::new(core.identity.node_id),
+        cluster: core.identity.cluster_id,
+        member,
+        shard: core.index,
+    };
+    let state = CoreState {
+        shards: core.shards,
+        lifecycle: Rc::clone(&core.lifecycle),
+        catalog: Rc::clone(&core.catalog),
+        server: shard.clone(),
+    };
+    Rc::new(ClusterCore::new(state, config.cluster.clone(), settings, local))
 }
 
-fn no_coordinator() -> ErrorReply {
-    busy("the partition has no coordinator at the moment")
+/// Opens the controller on shard 0, if the node belongs to a cluster.
+pub(crate) async fn open_controller(shard: &Rc<Shard>) -> Result<Option<Rc<Controller>>, String> {
+    let (Some(cluster), Some(data)) = (&shard.core.cluster, shard.core.config.data.path()) else {
+        return Ok(None);
+    };
+    let first = membership::read(data).map_err(|error| error.to_string())?;
+    let replicas = RefCell::new(Some(CatalogReplicas::new(shard)));
+    let server = Rc::new(AllCores { shard: Rc::clone(shard), replicas });
+    cluster.open_controller(server, first).await.map(Some)
 }
 
-impl fmt::Debug for Cluster {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.debug_struct("Cluster").field("node", &self.host.node).finish_non_exhaustive()
+impl CoreServer for Shard {
+    fn notify(&self, event: ClusterEvent) {
+        match event {
+            ClusterEvent::LeaderChanged(key) => self.partitions.leader_changed(key),
+            ClusterEvent::ObjectsChanged { key, is_first } => {
+                self.partitions.objects_changed(key, is_first);
+            }
+            ClusterEvent::HealthChanged { returned, concerns_standby } => {
+                self.partitions.health_changed(&returned, concerns_standby);
+            }
+            ClusterEvent::MembersChanged => self.partitions.retry_followers(),
+            ClusterEvent::Isolated => self.kafka.isolated.notify_all(),
+        }
+    }
+
+    fn seal(
+        &self,
+        partitions: Vec<PartitionEpoch>,
+    ) -> LocalBoxFuture<'_, Vec<Result<SealedReplica, ErrorReply>>> {
+        Box::pin(request::replicas::seal(&self.partitions, partitions))
+    }
+
+    fn set_issuer(&self, node: Option<NodeId>) -> LocalBoxFuture<'_, ()> {
+        Box::pin(self.counters.set_issuer(node))
+    }
+
+    fn post(&self, to: usize, request: CoreRequest) -> ResponseFromCore {
+        let response = self.core.lanes.call_reliably(to, ShardRequest::Cluster(request));
+        Box::pin(async { cluster_response(response.await.ok()?) })
+    }
+
+    fn call(&self, to: usize, request: CoreRequest) -> LocalBoxFuture<'_, Option<CoreResponse>> {
+        let response = self.core.lanes.call(to, ShardRequest::Cluster(request));
+        Box::pin(async { cluster_response(response.await?) })
+    }
+
+    fn has_full_lane(&self) -> bool {
+        self.core.lanes.is_full()
     }
 }
 
-/// The Raft transport over the links between nodes.
-struct LinkTransport(Links, Weak<Shard>);
+fn cluster_response(response: ShardResponse) -> Option<CoreResponse> {
+    let ShardResponse::Cluster(response) = response else { return None };
+    Some(response)
+}
 
-impl Transport for LinkTransport {
-    fn call(
-        &self,
-        to: NodeId,
-        group: GroupId,
-        message: Vec<u8>,
-    ) -> LocalBoxFuture<'static, Result<Vec<u8>, Unreachable>> {
-        let links = self.0.clone();
-        let is_muted = self.1.upgrade().is_some_and(|shard| {
-            let view = shard.directory().view();
-            !view.is_confirmed || view.must_not_lead
-        });
+/// The whole node, as shard 0 reaches it.
+///
+/// During startup, changes take effect only on shard 0. The other cores receive the whole state once all known commands
+/// are applied, and they open their partitions only after that.
+struct AllCores {
+    shard: Rc<Shard>,
+    /// Taken while a change is being applied.
+    replicas: RefCell<Option<CatalogReplicas>>,
+}
+
+impl NodeServer for AllCores {
+    fn apply(&self, parts: Vec<ChangePart>) -> Reply<'_, Option<Applied>> {
         Box::pin(async move {
-            if is_muted {
-                return Err(Unreachable("this node is starting, or on standby".to_owned()));
+            if self.shard.core.phase() == Phase::Booting {
+                let mut recorded = record(&self.shard, &parts).map_err(|error| refusal(&error))?;
+                return Ok(recorded.applied.pop());
             }
-            let range = 0..message.len();
-            let payload = vec![Slice::of_shared(Rc::new(message), range)];
-            let reply = links.call(to, Consensus { group: group.get() }.into(), payload).await;
-            let reply = reply.map_err(|error| Unreachable(error.to_string()))?;
-            Ok(reply.payload.to_vec())
+            let mut replicas = self.replicas.take().expect("changes are applied one at a time");
+            let outcome = replicas.apply(parts).await;
+            self.replicas.replace(Some(replicas));
+            outcome
         })
     }
-}
 
-impl Cluster {
-    /// Opens the global Raft group, without starting any task. Afterwards this core's catalog and `Directory` (its view
-    /// of the cluster) reflect the last change that the node knows to be committed.
-    ///
-    /// # Errors
-    /// Returns a one-sentence message if the stored state cannot be used.
-    pub(crate) async fn open(shard: &Rc<Shard>, links: &Links) -> Result<Rc<Self>, String> {
-        let DataConfig::Dir(data) = &shard.config.data else {
-            return Err("a cluster node needs a data directory for its records".to_owned());
-        };
-        let first = membership::read(data).map_err(|error| error.to_string())?;
-        let clocks = DiskClocks::load(&membership::folder(data).join(rollback::FILE)).await;
-        let clocks = clocks.map_err(|error| error.to_string())?;
-        let store = raft_logs::open(data, shard.index).await?;
-        raft_logs::distribute(data, &store, shard.shards).await?;
-        let config = &shard.config.cluster;
-        let host = Host {
-            node: shard.directory().local_node,
-            store,
-            transport: Rc::new(LinkTransport(links.clone(), Rc::downgrade(shard))),
-            timing: Timing {
-                heartbeat: config.beat,
-                election_timeout: config.silence,
-                ..Timing::default()
-            },
-        };
-        let changed = Event::new();
-        let machine = Rc::new(state_machine::GlobalStateMachine::new(shard, &changed));
-        let global = Group::open(GroupId::GLOBAL, &host, Rc::clone(&machine)).await;
-        let cluster = Rc::new(Self {
-            shard: Rc::clone(shard),
-            links: links.clone(),
-            host,
-            first: RefCell::new(first),
-            moved: RefCell::default(),
-            global: global.map_err(|error| error.to_string())?,
-            machine,
-            copysets: RefCell::default(),
-            disk: RefCell::new(disk::DiskHealth::new(config.silence)),
-            assessment: RefCell::default(),
-            gossip: RefCell::new(gossip::new(shard)),
-            placement_lock: FairLock::default(),
-            changed,
-            clocks: RefCell::new(clocks),
-            witnesses: RefCell::default(),
-            must_stop: Cell::new(false),
-            has_failed_log: Cell::new(false),
+    fn restore(&self, catalog: Catalog, members: Members) -> LocalBoxFuture<'_, ()> {
+        Box::pin(async move {
+            let core = &self.shard.core;
+            if core.phase() == Phase::Booting {
+                core.catalog.replace(catalog);
+                return core.member().directory.replace_members(members);
+            }
+            let mut replicas = self.replicas.take().expect("changes are applied one at a time");
+            replicas.adopt(catalog, members).await;
+            self.replicas.replace(Some(replicas));
+        })
+    }
+
+    fn submit(&self, request: Request) -> Reply<'_, Response> {
+        Box::pin(async {
+            Ok(submit_request(&self.shard, request, Vec::new()).await.await?.response)
+        })
+    }
+
+    fn progress(&self, log: LogId) -> Reply<'_, Vec<(PartitionId, Vec<ReplicaStatus>)>> {
+        let cores = self.shard.call_all_shards(ShardRequest::Progress(log), |it| match it {
+            ShardResponse::Progress(partitions) => Some(partitions),
+            _ => None,
         });
-        if cluster.is_outdated() { Err(OUTDATED.to_owned()) } else { Ok(cluster) }
+        Box::pin(async { Ok(cores.await?.concat()) })
     }
 
-    /// Returns the leader of the global Raft group, if one is known and can accept changes.
-    pub(crate) fn leader(&self) -> Option<NodeId> {
-        let status = self.global.status();
-        let is_ready = status.is_leader || status.leader != Some(self.host.node);
-        let view = self.shard.directory().view();
-        let is_fit =
-            |node: &NodeId| !view.standby.contains(node) && !view.unreachable.contains(node);
-        status.leader.filter(|node| is_ready && view.has_quorum() && is_fit(node))
+    fn describe_replica(&self, key: PartitionKey) -> Reply<'_, Option<ReplicaDescription>> {
+        let cores = self.shard.call_all_shards(ShardRequest::Replica(key), |it| match it {
+            ShardResponse::Replica(replica) => Some(replica),
+            _ => None,
+        });
+        Box::pin(async { Ok(cores.await?.into_iter().flatten().next()) })
     }
 
-    /// Waits until `is_so` returns true. Gives up after a timeout. Also gives up when the node is stopping, because a
-    /// stopping node receives no updates from other nodes.
-    async fn until(&self, is_so: impl Fn() -> bool) {
-        let deadline = time::now() + CALL_WAIT;
-        while time::now() < deadline {
-            let woken = select(self.changed.listen(), self.shard.phase_changed());
-            if is_so() || self.shard.phase() >= Phase::Quiesced {
-                return;
-            }
-            time::timeout_at(deadline, woken).await.ok(); // On timeout, the caller continues without waiting.
+    fn stats(&self) -> Reply<'_, NodeStats> {
+        Box::pin(request::node::stats(&self.shard))
+    }
+
+    fn inventory(&self) -> Reply<'_, NodeInventory> {
+        Box::pin(async {
+            let cores = request::node::snapshots(&self.shard).await?;
+            Ok(NodeInventory {
+                partitions: cores.iter().flat_map(|it| &it.partitions).map(|it| it.log).collect(),
+                issues_ids: cores.iter().all(|it| it.ids.problem.is_empty()),
+                ids_mark_unix_ms: cores
+                    .iter()
+                    .map(|it| it.ids.high_water_unix_ms)
+                    .max()
+                    .unwrap_or(0),
+            })
+        })
+    }
+
+    fn addresses(&self) -> NodeAddresses {
+        let listening = self.shard.listening.borrow().clone();
+        NodeAddresses {
+            for_nodes: listening.node_address,
+            for_clients: listening.for_clients,
+            endpoints: listening.endpoints,
         }
     }
 
-    /// Returns whether this node bootstraps the cluster with its existing logs.
-    pub(crate) fn is_bootstrapping(&self) -> bool {
-        self.machine.is_new() && self.first.borrow().members.is_empty()
+    fn is_disk_full(&self) -> LocalBoxFuture<'_, bool> {
+        Box::pin(disk_space::is_exhausted(&self.shard.partitions))
     }
 
-    /// Starts the node's cluster tasks. `logs` is the standalone catalog if the node
-    /// [bootstraps](Self::is_bootstrapping) the cluster.
-    pub(crate) fn run(self: &Rc<Self>, logs: Option<Catalog>) {
-        self.broadcast_member_addresses();
-        self.global.run();
-        let tasks: [LocalBoxFuture<'static, ()>; _] = [
-            Box::pin(Rc::clone(self).join(logs)),
-            Box::pin(Rc::clone(self).search_seeds()),
-            Box::pin(Rc::clone(self).discover_unknown_members()),
-            Box::pin(Rc::clone(self).track_members()),
-            Box::pin(Rc::clone(self).watch_health()),
-            Box::pin(Rc::clone(self).probe_disk()),
-            Box::pin(Rc::clone(self).reconcile_voters()),
-            Box::pin(Rc::clone(self).grow_logs()),
-            Box::pin(Rc::clone(self).switch_to_partition_groups()),
-            Box::pin(Rc::clone(self).publish_global_leader()),
-            Box::pin(Rc::clone(self).commit_id_marks()),
-            Box::pin(Rc::clone(self).renew_id_leases()),
-            Box::pin(Rc::clone(self).drive_gossip()),
-            Box::pin(Rc::clone(self).sample_load()),
-        ];
-        spawn(Rc::clone(self).track_endpoints()).detach(); // Ends with the core.
-        spawn(Rc::clone(self).replicate_restored_logs()).detach(); // Ends with the core.
-        for task in tasks {
-            spawn(task).detach(); // Ends with the core.
-        }
-    }
-
-    /// Reacts to changes of the members and their health. Updates the addresses of the links and opens copysets. If the
-    /// process of the global Raft group's leader has exited, triggers an election.
-    async fn track_members(self: Rc<Self>) {
-        let mut known = None;
-        loop {
-            let wakes = [self.changed.listen(), self.links.health_changed()];
-            let addresses = self.addresses();
-            let health: Vec<_> =
-                addresses.iter().map(|address| self.links.health(address.node)).collect();
-            // The calls below make every partition that this node leads contact its replicas. Call them only when the
-            // members' addresses or health change, not on every epoch change.
-            let now = Some((addresses, health));
-            if known != now {
-                self.broadcast_member_addresses();
-                self.shard.call_replicas_again();
-                known = now;
-            }
-            self.update_copysets().await;
-            self.persist_member_addresses().await;
-            let others: Vec<NodeId> =
-                self.shard.directory().members().by_slot().iter().map(|(node, _)| *node).collect();
-            for node in others {
-                if self.links.health(node) == Health::Gone && !self.shard.directory().is_standby() {
-                    self.global.report_dead_node(node);
-                }
-            }
-            futures_util::future::select_all(wakes).await;
-        }
-    }
-
-    /// Records that a core cannot write its Raft log, which makes this node unfit to lead.
-    pub(crate) fn note_log_failure(&self) {
-        self.has_failed_log.set(true);
-    }
-
-    /// Stops the Raft groups, so that the other nodes elect new leaders immediately.
-    pub(crate) async fn stop(&self) {
-        let copysets: Vec<_> = self.copysets.borrow().values().cloned().collect();
-        for copyset in copysets {
-            copyset.group.stop().await;
-        }
-        self.global.stop().await;
-        self.host.store.close().await;
+    fn id_lease_problem(&self) -> Option<String> {
+        self.shard.ids.lease_problem()
     }
 }

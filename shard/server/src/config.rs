@@ -14,9 +14,9 @@ use std::time::Duration;
 
 use pyralog_auth::tls::TlsConfig;
 use pyralog_http::HttpConfig;
-use pyralog_log::limits::TIER_CACHE_BYTES_DEFAULT;
-use pyralog_log::limits::{COMPACTION_DIRTY_PERCENT_DEFAULT, COMPACTION_MEMORY_BYTES_DEFAULT};
-use pyralog_replication::members::NodeLimits;
+use pyralog_log::limits::{
+    COMPACTION_DIRTY_PERCENT_DEFAULT, COMPACTION_MEMORY_BYTES_DEFAULT, TIER_CACHE_BYTES_DEFAULT,
+};
 use pyralog_seq::pharaoh::{Role, SlotSet};
 use pyralog_store::StoreConfig;
 use pyralog_wire::{LogConfig, limits as wire};
@@ -25,6 +25,7 @@ use crate::encryption::EncryptionConfig;
 use crate::limits;
 
 pub use kafka::KafkaConfig;
+pub use pyralog_cluster::ClusterConfig;
 pub use redis::RedisConfig;
 
 /// The complete configuration of a server.
@@ -82,33 +83,6 @@ pub struct ServerConfig {
     pub encryption: EncryptionConfig,
     /// The default configuration of new logs.
     pub log_defaults: LogConfig,
-}
-
-/// The settings for communication between the nodes of a cluster. A standalone node does not use them.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ClusterConfig {
-    /// The address on which all shards listen for other nodes. As with [`ServerConfig::listen`], shard `i` also listens
-    /// on this port plus `1 + i`.
-    pub listen: SocketAddr,
-    /// The host advertised to other nodes. `None` advertises the address of `listen`.
-    pub advertised: Option<String>,
-    /// Addresses, as host and port, at which to look for members that have moved.
-    pub seeds: Vec<String>,
-    /// The node's failure domain, such as a shared power supply or switch. Replicas are spread over racks.
-    pub rack: String,
-    /// Whether this node, as a coordinator, returns leaderships to their preferred nodes.
-    pub balances_leaders: bool,
-    /// The duration of the leases on id slots that this node, as the cluster's leader, grants to obelisk nodes.
-    pub id_lease: Duration,
-    /// The interval between heartbeats.
-    pub beat: Duration,
-    /// The time without a response after which a node counts as unresponsive, and other nodes take over its leadership.
-    pub silence: Duration,
-    /// The limits on the data that this node accepts from other nodes. They are fixed by its release, except that tests
-    /// may lower them.
-    pub abilities: NodeLimits,
-    /// The feature level that this node announces. It is fixed by its release, except that tests of upgrades lower it.
-    pub feature_level: u32,
 }
 
 /// The schedule and the rate limits of background maintenance on a core's partitions.
@@ -285,26 +259,6 @@ impl Default for ServerConfig {
     }
 }
 
-impl Default for ClusterConfig {
-    fn default() -> Self {
-        Self {
-            listen: SocketAddr::from((Ipv4Addr::LOCALHOST, 7500)),
-            advertised: None,
-            seeds: Vec::new(),
-            rack: String::new(),
-            balances_leaders: true,
-            id_lease: Duration::from_hours(24),
-            beat: limits::BEAT,
-            silence: limits::SILENCE,
-            abilities: NodeLimits {
-                batch_bytes: u32::try_from(wire::BATCH_BYTES_MAX).unwrap_or(u32::MAX),
-                partitions: wire::PARTITIONS_MAX,
-            },
-            feature_level: crate::data_dir::membership::FEATURE_LEVEL,
-        }
-    }
-}
-
 impl Default for HousekeepingConfig {
     fn default() -> Self {
         Self {
@@ -381,17 +335,6 @@ impl ServerConfig {
         match self.data {
             DataConfig::Dir(_) => self.memory.memory_log_bytes_max,
             DataConfig::MemoryOnly { max_memory } => max_memory,
-        }
-    }
-}
-
-impl ClusterConfig {
-    /// Returns the host and port advertised to other nodes.
-    #[must_use]
-    pub fn address(&self) -> String {
-        match &self.advertised {
-            Some(host) => format!("{host}:{}", self.listen.port()),
-            None => self.listen.to_string(),
         }
     }
 }

@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::rc::Rc;
 use std::sync::mpsc;
 
 use pyralog_log::batch::{BatchError, BodyKind, Items, SecretKey, has_body};
@@ -31,7 +32,7 @@ use crate::limits::{
 use crate::partitions::OwnedPartition;
 use crate::request::errors::read_error;
 use crate::service::{CoreReply, Outcome, Payload};
-use crate::shard::Shard;
+use crate::shard::CoreContext;
 
 /// The settings `encryption.*`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -49,8 +50,9 @@ pub struct EncryptionConfig {
 type MasterKeyResult = Result<SecretKey, String>;
 
 /// A core's cache of recently read master keys, so that it does not read a key once per partition.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct MasterKeyCache {
+    core: Rc<CoreContext>,
     known: RefCell<BTreeMap<String, (Monotonic, MasterKeyResult)>>,
     reading: FairLock,
 }
@@ -123,9 +125,14 @@ fn run(program: &Path, name: &str) -> Result<Vec<u8>, String> {
     }
 }
 
-impl Shard {
+impl MasterKeyCache {
+    pub(crate) fn new(core: &Rc<CoreContext>) -> Self {
+        Self { core: Rc::clone(core), known: RefCell::default(), reading: FairLock::default() }
+    }
+
     async fn read_master(&self, name: &str) -> Result<SecretKey, String> {
-        let (config, name) = (self.config.encryption.clone(), name.to_owned());
+        let config = self.core.config.encryption.clone();
+        let name = name.to_owned();
         spawn_blocking(move || config.master(&name)).await.map_err(|error| error.to_string())?
     }
 
@@ -134,10 +141,10 @@ impl Shard {
     /// # Errors
     /// Fails if the master key is missing, or is not the one that wrapped the log's key.
     pub(crate) async fn key_of(&self, log: LogId) -> Result<Option<SecretKey>, String> {
-        let Some(wrapped) = self.catalog.borrow().key(log).cloned() else { return Ok(None) };
-        let _turn = self.masters.reading.take().await;
-        let known = &self.masters.known;
-        self.evict_master_keys();
+        let Some(wrapped) = self.core.catalog.borrow().key(log).cloned() else { return Ok(None) };
+        let _turn = self.reading.take().await;
+        let known = &self.known;
+        self.evict_expired();
         let kept = known.borrow().get(&wrapped.master).map(|(_, master)| master.clone());
         let master = if let Some(master) = kept {
             master
@@ -156,11 +163,8 @@ impl Shard {
     }
 
     /// Evicts the expired master keys from the cache.
-    pub(crate) fn evict_master_keys(&self) {
-        self.masters
-            .known
-            .borrow_mut()
-            .retain(|_, (read, _)| time::now().since(*read) < MASTER_KEY_KEPT);
+    pub(crate) fn evict_expired(&self) {
+        self.known.borrow_mut().retain(|_, (read, _)| time::now().since(*read) < MASTER_KEY_KEPT);
     }
 
     /// Wraps the key of `log` with a master key. If `log` is `None`, generates a new log key and wraps that.
@@ -184,7 +188,7 @@ impl Shard {
         };
         let bytes =
             self.read_master(master).await.map_err(refused)?.wrap(&key, rng::entropy_bytes());
-        self.masters.known.borrow_mut().remove(master);
+        self.known.borrow_mut().remove(master);
         Ok(WrappedKey { master: master.to_owned(), bytes })
     }
 }

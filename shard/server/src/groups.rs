@@ -356,7 +356,7 @@ fn now() -> Duration {
 /// has members.
 async fn watch(shard: Rc<Shard>, coordinator: Rc<Coordinator>) {
     while let Some(term) = coordinator.term.get() {
-        let (changed, stopping) = (coordinator.changed.listen(), shard.phase_changed());
+        let (changed, stopping) = (coordinator.changed.listen(), shard.lifecycle.changed());
         if !term.is_current(&shard) || shard.phase() >= Phase::Quiesced {
             coordinator.deposed_ms.set(shard.wall().get() / 1000);
             coordinator.unload();

@@ -28,7 +28,6 @@ pub mod config;
 pub mod data_dir;
 pub mod limits;
 pub mod metrics;
-pub mod ownership;
 
 mod access;
 mod cluster;
@@ -53,3 +52,4 @@ pub use data_dir::DataDirError;
 pub use encryption::EncryptionConfig;
 pub use node::server::{Addresses, Server, StartError, StopError, Stopper};
 pub use node::{Node, RemoteStoreFactory, StartedNode};
+pub use pyralog_cluster::ownership;

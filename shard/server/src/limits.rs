@@ -7,13 +7,15 @@ use pyralog_log::limits::{self as log, declare_limits};
 use pyralog_replication::limits as replication;
 use pyralog_wire::limits as wire;
 
+pub use pyralog_cluster::limits::{
+    BEAT, CALL_WAIT, LEADER_LOOK, LEADER_WAIT, OPENING_AT_ONCE, SHARDS_MAX, SILENCE,
+};
+pub use pyralog_wire::limits::BUSY_RETRY;
+
 declare_limits! {
     /// Returns all limits, in the order in which they are printed.
     pub fn limits();
 
-    /// The maximum number of cores in one process. The number of lanes between cores grows quadratically (65 536 for
-    /// 256 cores). A host with more cores should run several nodes.
-    pub const SHARDS_MAX: usize = 256, "cores";
     /// The default connection limit per shard: 1024 receive buffers of 64 KiB use 64 MiB.
     pub const CONNECTIONS_PER_SHARD: usize = 1024, "connections";
     /// The highest configurable connection limit per shard. It equals the default maximum number of file descriptors
@@ -44,8 +46,6 @@ declare_limits! {
     pub const STRIPE_BLOCK_BYTES: usize = 4 << 20, "bytes";
     /// The size below which an append stays in its partition instead of going to a stripe. A reference takes 192 bytes.
     pub const STRIPED_APPEND_BYTES_MIN: usize = 512, "bytes";
-    /// The retry delay that a `Busy` response suggests to the client: a few group commits.
-    pub const BUSY_RETRY: Duration = Duration::from_millis(20), "ms";
     /// The capacity of a lane between two cores: twice the number of requests that a connection's credit allows. All
     /// lanes of 256 cores (256 x 256) together use less than 1 GiB.
     pub const LANE_MESSAGES: usize = 512, "messages";
@@ -58,12 +58,6 @@ declare_limits! {
     /// The number of connections from other nodes that a shard accepts in addition to client connections. This allows a
     /// few from each core of each node.
     pub const NODE_CONNECTIONS_MAX: usize = 4096, "connections";
-    /// The default interval between heartbeats. Six heartbeats fit in the time after which a node counts as
-    /// unresponsive. Heartbeats are most of an idle node's work.
-    pub const BEAT: Duration = Duration::from_millis(150), "ms";
-    /// The default time without a response after which a node counts as unresponsive. It is longer than the pauses that
-    /// a busy host or a neighbour's garbage collection causes.
-    pub const SILENCE: Duration = Duration::from_secs(1), "ms";
     /// The maximum number of administrative requests (create, alter, delete) queued on shard 0.
     pub const ADMIN_WAITING_MAX: usize = 256, "requests";
     /// The maximum number of partitions in one response about log sizes. A single log with more partitions may exceed
@@ -85,8 +79,6 @@ declare_limits! {
     /// delete a placeholder log, which takes a minute at this limit. A backup with a higher id must have been edited by
     /// hand.
     pub const RESTORED_LOG_ID_MAX: u64 = 1 << 20, "id";
-    /// The number of partitions that one core opens concurrently at startup: enough to keep a disk busy with scans.
-    pub const OPENING_AT_ONCE: usize = 8, "partitions";
     /// The maximum number of committed offsets that the HTTP listener tracks to report consumer group lag. Each uses a
     /// few hundred bytes.
     pub const FOLLOWED_POSITIONS_MAX: usize = 100_000, "positions";
@@ -106,8 +98,6 @@ declare_limits! {
     /// A connection is closed if its socket accepts no bytes for this long. A client that is this slow has stopped
     /// reading.
     pub const SEND_STALL_MAX: Duration = Duration::from_mins(1), "ms";
-    /// The time for which a core waits for another core's response to an administrative call.
-    pub const CALL_WAIT: Duration = Duration::from_secs(30), "ms";
     /// The highest node or cluster id. TOML, JSON and spreadsheets represent integers up to 2^53 - 1 exactly.
     pub const NODE_ID_MAX: u64 = (1 << 53) - 1, "id";
     /// The time for which startup waits for a shard to open its partitions. Recovery reads at disk speed, so a day is
@@ -205,11 +195,6 @@ declare_limits! {
     pub const COMPACTION_MEMORY_MIN: u64 = 1 << 20, "bytes";
     /// The maximum size of `node.toml`, which has five short lines.
     pub const NODE_FILE_BYTES_MAX: usize = 4096, "bytes";
-    /// The time for which a request waits for a partition leader or a cluster leader: a few elections, and less than
-    /// the clients' timeout.
-    pub const LEADER_WAIT: Duration = Duration::from_secs(2), "ms";
-    /// The interval at which a waiting request checks for a leader.
-    pub const LEADER_LOOK: Duration = Duration::from_millis(10), "ms";
     /// The number of id slots of each cluster node. This divides the slots equally among 32 nodes, and gives each core
     /// its own slot on most hosts.
     pub const ID_SLOTS_PER_NODE: u16 = 32, "slots";

@@ -5,6 +5,7 @@
 //! [`Node::try_started`] until the node serves, and finally stop the runtime.
 
 pub(crate) mod boot;
+pub(crate) mod endpoints;
 pub(crate) mod server;
 pub(crate) mod stop;
 
@@ -28,18 +29,17 @@ use pyralog_seq::pharaoh::SlotSet;
 use pyralog_store::Store;
 
 use crate::config::{DataConfig, ServerConfig};
-use crate::data_dir::membership;
-use crate::data_dir::node_key;
-use crate::data_dir::{DataDir, DataDirError, ExpectedOwner, NodeIdentityFile, identity_of};
+use crate::data_dir::{
+    DataDir, DataDirError, ExpectedOwner, NodeIdentityFile, identity_of, membership, node_key,
+};
 use crate::limits::{LANE_MESSAGES, MEMORY_ONLY_IO_BYTES, NODE_ID_MAX};
 use crate::node::server::{Addresses, StartError};
 use crate::ownership::CATALOG_SHARD;
 use crate::partitions::tier_owner;
 use crate::protocols::http::Admin;
 use crate::service::threads::ThreadService;
-use crate::shard::inbox;
 use crate::shard::message::Message;
-use crate::shard::{NodeSettings, Phase, Shard};
+use crate::shard::{NodeSettings, Phase, Shard, inbox};
 
 /// The time for which a new member waits to receive the catalog before it reports that it has started. This is long
 /// enough for several elections.
@@ -152,7 +152,7 @@ impl Node {
                 config.check_obelisk_member().map_err(StartError::Config)?;
                 (config.kafka, config.redis) = (None, None);
             }
-            config.ids = first.ids(config.ids);
+            config.ids = membership::ids_of(&first, config.ids);
             config.validate().map_err(StartError::Config)?;
         }
         let mesh = Mesh::new(config.shards, LANE_MESSAGES);
@@ -365,18 +365,18 @@ async fn shard_main(
     reporter: mpsc::Sender<Outcome>,
 ) {
     let (lanes, inbox) = mesh.join(&core);
-    let shard = Rc::new(Shard::new(lanes, node, tier));
+    let shard = Shard::new(lanes, node, tier);
     let _released = ShardCleanupGuard(Rc::clone(&shard));
     let receiving = spawn_durable("inbox", inbox::run(Rc::clone(&shard), inbox));
     let posting = Rc::clone(&shard);
-    spawn(async move { posting.flush_queued_messages().await }).detach(); // Ends with the core.
+    spawn(async move { posting.core.lanes.flush_queued_messages().await }).detach(); // Ends with the core.
     if core.shard == CATALOG_SHARD {
         run_node_lifecycle(&core, &shard, reporter).await;
     } else {
         drop(reporter);
-        shard.reached(Phase::Closed).await;
+        shard.lifecycle.reached(Phase::Closed).await;
     }
-    shard.advance(Phase::Closed);
+    shard.lifecycle.advance(Phase::Closed);
     // An error means that the task was cancelled, which is harmless at this point.
     receiving.await.ok();
 }
@@ -389,11 +389,12 @@ struct ShardCleanupGuard(Rc<Shard>);
 impl Drop for ShardCleanupGuard {
     fn drop(&mut self) {
         let shard = &self.0;
-        drop((shard.operations.take(), shard.connections.take(), shard.changes.take()));
+        shard.operations.clear();
+        drop((shard.connections.take(), shard.changes.take()));
         shard.coordinators.unload();
         shard.spaces.clear();
         shard.partitions.clear();
-        shard.set_cluster(None);
+        shard.cluster.iter().for_each(|cluster| cluster.clear());
     }
 }
 
@@ -425,13 +426,13 @@ async fn run_node_lifecycle(core: &Core, shard: &Rc<Shard>, reporter: mpsc::Send
         core.stopper().stop();
     }
     let removed = async {
-        match shard.cluster() {
+        match shard.controller() {
             Some(cluster) => cluster.until_excluded().await,
             None => pending().await,
         }
     };
     if let Either::Right(_) = select(pin!(core.stopping()), pin!(removed)).await {
-        is_outdated.store(shard.cluster().is_some_and(|it| it.is_outdated()), Ordering::Relaxed);
+        is_outdated.store(shard.controller().is_some_and(|it| it.is_outdated()), Ordering::Relaxed);
         core.stopper().stop();
     }
     stop::stop_node(shard, changes).await;

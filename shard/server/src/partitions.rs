@@ -11,8 +11,10 @@ pub(crate) mod disk_space;
 pub(crate) mod evidence;
 pub(crate) mod growth;
 pub(crate) mod housekeeping;
+mod leading;
 mod leaving;
 mod memory_replicas;
+mod owned;
 mod reopening;
 pub(crate) mod scrubber;
 mod settings;
@@ -20,48 +22,66 @@ pub(crate) mod tier_owner;
 pub(crate) mod tiering;
 mod wire_stats;
 
-use std::cell::{Cell, Ref, RefCell};
+use std::cell::{OnceCell, RefCell};
 use std::collections::BTreeMap;
+use std::fmt::Debug;
 use std::rc::Rc;
 use std::time::Duration;
 
-use futures_util::StreamExt;
-use futures_util::stream;
+use futures_util::{StreamExt, stream};
 use hashbrown::HashMap;
-use pyralog_log::ids::{LogId, Offset, PartitionId};
+use pyralog_log::ids::{LogId, PartitionId};
 use pyralog_log::partition::{
-    AppendError, PartitionConfig, PartitionConfigChanges, Storage, Tiering,
+    AppendError, Completions, PartitionConfig, PartitionConfigChanges, Storage, Tiering,
 };
-use pyralog_log::partition_file::{Partition, RecordCount};
+use pyralog_log::partition_file::Partition;
+use pyralog_log::proof::NodeKey;
+use pyralog_log::rate_limit::BackgroundRateLimiter;
 use pyralog_log::recovery::RecoveryReport;
+use pyralog_log::tier::Tier;
 use pyralog_replication::ids::PartitionKey;
 use pyralog_runtime::channel::{Event, FairLock};
-use pyralog_runtime::time::{self, Monotonic};
-use pyralog_wire::message::{PartitionInfo, PartitionUsage};
-use pyralog_wire::{ErrorCode, ErrorReply, LogConfig, LogStorage};
+use pyralog_wire::{LogConfig, LogStorage};
 
 use crate::catalog::LogEntry;
-use crate::cluster::LeaderEpoch;
+use crate::catalog::stripes::has_stripes;
 use crate::config::DataConfig;
+use crate::encryption::MasterKeyCache;
 use crate::limits::{OPENING_AT_ONCE, TAIL_BYTES_MAX, TAIL_BYTES_MIN};
 use crate::metrics::{Counter, PartitionSnapshot};
 use crate::ownership;
 use crate::partitions::disk_space::DiskSpaceMonitor;
-use crate::partitions::growth::{GrowthRate, GrowthSample};
-use crate::request::replica_reads::ConfirmedWatermark;
 use crate::service::append_queue::AppendQueues;
-use crate::shard::{Shard, shard_number};
-use crate::stripes::{Striping, has_stripes};
-pub(crate) use memory_replicas::{check_first_replicas, require_memory_replicas};
+use crate::shard::CoreContext;
+pub(crate) use leading::LeaderEpoch;
+pub(crate) use owned::OwnedPartition;
+use owned::State;
 use settings::lifecycle_of;
 pub(crate) use settings::{log_directory, partition_config, proofs, recycle_directory};
-use wire_stats::{compaction_info, store_info, tree_info};
 
 type Key = (LogId, PartitionId);
 
-/// The partitions of a core, by log and number.
-#[derive(Debug, Default)]
+/// The receiver of the events of a core's partitions.
+pub(crate) trait PartitionEvents: Completions + Debug {
+    /// Reports that the leadership of a partition may have changed. `newly_led` has just begun an epoch on this core.
+    fn leadership_checked(&self, newly_led: Option<&OwnedPartition>);
+}
+
+/// The partitions of a core, by log and number, with the keys and the background resources that they share.
+#[derive(Debug)]
 pub(crate) struct Partitions {
+    pub(crate) core: Rc<CoreContext>,
+    events: Rc<dyn PartitionEvents>,
+    key: OnceCell<NodeKey>,
+    pub(crate) masters: MasterKeyCache,
+    /// The object store, if the server has one.
+    pub(crate) tier: Option<Tier>,
+    /// The rate limiter for all background reads and writes.
+    pub(crate) limiter: BackgroundRateLimiter,
+    /// Fires when a log is altered, so that housekeeping runs immediately.
+    housekeeping_due: Event,
+    /// Shard 0 only: fires when a deleted log has objects to remove.
+    pub(crate) cleanup_due: Event,
     pub(crate) space: Rc<DiskSpaceMonitor>,
     /// Notified when a reader finds corrupt records of which another replica has a copy.
     pub(crate) corruption_found: Event,
@@ -72,204 +92,59 @@ pub(crate) struct Partitions {
     owned: RefCell<HashMap<Key, Rc<OwnedPartition>>>,
 }
 
-/// A partition that this core owns.
-#[derive(Debug)]
-pub(crate) struct OwnedPartition {
-    log: LogId,
-    partition: PartitionId,
-    name: String,
-    config: Cell<LogConfig>,
-    growth: Cell<GrowthRate>,
-    space: Rc<DiskSpaceMonitor>,
-    state: RefCell<State>,
-    /// The epoch that this node leads, if the log is replicated.
-    leader_epoch: RefCell<Option<LeaderEpoch>>,
-    /// The lock that a fenced append holds from the check of its fence until the partition has accepted it.
-    pub(crate) fencing: FairLock,
-    /// Keeps the messages to the next replica of a chain in order.
-    pub(crate) forwarding: FairLock,
-    /// Present if the partition spreads its batches over stripes.
-    pub(crate) striping: Option<Rc<Striping>>,
-    /// Ensures that only one task at a time closes and reopens the partition.
-    opening: FairLock,
-    /// The earliest time of the next attempt to reopen the partition.
-    reopen_after: Cell<Monotonic>,
-    /// The earliest time of the next attempt to repair the partition, and the backoff that led to it.
-    pub(crate) repair_backoff: Cell<(Monotonic, Duration)>,
-    /// The newest high watermark that the leader has confirmed to this replica, for bounded reads.
-    pub(crate) confirmed: Cell<Option<ConfirmedWatermark>>,
-    /// All replicas are known to be compacted below this offset.
-    compacted_everywhere: Cell<Offset>,
-}
-
-#[derive(Debug, Clone)]
-enum State {
-    Open(Partition),
-    /// The partition could not be opened, for the given reason.
-    Failed(String),
-}
-
-impl OwnedPartition {
-    pub(crate) const fn log(&self) -> LogId {
-        self.log
-    }
-
-    pub(crate) const fn key(&self) -> PartitionKey {
-        PartitionKey { log: self.log, partition: self.partition }
-    }
-
-    /// Samples the amount appended so far, to compute the append rate.
-    pub(crate) fn sample_growth(&self) {
-        self.growth.set(self.growth.get().after(self.appended()));
-    }
-
-    /// Returns the epoch that this node leads, if any.
-    pub(crate) fn led_epoch(&self) -> Ref<'_, Option<LeaderEpoch>> {
-        self.leader_epoch.borrow()
-    }
-
-    /// Replaces the epoch that this node leads. `None` ends its leadership.
-    pub(crate) fn set_led_epoch(&self, reign: Option<LeaderEpoch>) {
-        let before = self.leader_epoch.replace(reign);
-        drop(before);
-    }
-
-    fn appended(&self) -> GrowthSample {
-        let at = time::now();
-        match &*self.state.borrow() {
-            State::Open(partition) => {
-                let stats = partition.stats();
-                GrowthSample { at, records: stats.records, bytes: stats.bytes }
-            }
-            State::Failed(_) => GrowthSample { at, records: 0, bytes: 0 },
-        }
-    }
-
-    /// Returns the partition's size and append rate.
-    pub(crate) async fn usage(&self) -> PartitionUsage {
-        let state = self.state.borrow().clone();
-        let RecordCount { records, is_exact } = match &state {
-            State::Open(partition) => partition.record_count().await,
-            State::Failed(_) => RecordCount::default(),
-        };
-        let snapshot = self.snapshot(0);
-        let (records_per_second, bytes_per_second) = self.growth.get().per_second(self.appended());
-        PartitionUsage {
-            log: self.log,
-            partition: self.partition,
-            records,
-            is_exact,
-            bytes: snapshot.bytes + snapshot.tier.remote_only_bytes,
-            records_per_second,
-            bytes_per_second,
-        }
-    }
-
-    /// Returns the name of the partition's log.
-    pub(crate) fn name(&self) -> &str {
-        &self.name
-    }
-
-    /// Returns the partition's number within its log.
-    pub(crate) const fn number(&self) -> PartitionId {
-        self.partition
-    }
-
-    /// Returns the configuration of the partition's log.
-    pub(crate) fn config(&self) -> LogConfig {
-        self.config.get()
-    }
-
-    /// Returns the open partition, or the error for its requests if it could not be opened.
-    pub(crate) fn partition(&self) -> Result<Partition, ErrorReply> {
-        match &*self.state.borrow() {
-            State::Open(partition) => Ok(partition.clone()),
-            State::Failed(cause) => Err(ErrorReply::new(
-                ErrorCode::StorageFailed,
-                format!(
-                    "the partition could not be opened: {cause}; repair the cause and restart the server"
-                ),
-            )),
-        }
-    }
-
-    /// Returns the reason why the partition accepts no appends, if it has failed.
-    pub(crate) fn failure(&self) -> Option<String> {
-        match &*self.state.borrow() {
-            State::Open(partition) => {
-                let stats = partition.stats();
-                stats.fault.filter(|_| stats.poisoned).map(|fault| fault.to_string())
-            }
-            State::Failed(cause) => Some(cause.clone()),
-        }
-    }
-
-    /// Returns the cause and the remedy if the partition temporarily rejects appends.
-    fn space_problem(&self) -> Option<String> {
-        // The disk space problem is tracked per core, because if one durable partition runs out of space, the next
-        // append to any other is affected too.
-        let has_files = self.config.get().storage == LogStorage::Durable;
-        let is_open = matches!(*self.state.borrow(), State::Open(_));
-        self.space.problem().filter(|_| has_files && is_open).map(str::to_owned)
-    }
-
-    /// Returns the partition's state for clients.
-    pub(crate) fn info(&self, shard: usize) -> PartitionInfo {
-        let snapshot = self.snapshot(shard);
-        PartitionInfo {
-            partition: snapshot.partition,
-            shard: shard_number(shard),
-            failed: snapshot.failed.is_some(),
-            segments: u32::try_from(snapshot.segments).unwrap_or(u32::MAX),
-            low: snapshot.low,
-            high: snapshot.high,
-            end: snapshot.end,
-            bytes: snapshot.bytes,
-            damaged_ranges: u32::try_from(snapshot.corrupt_ranges.len()).unwrap_or(u32::MAX),
-            compaction: compaction_info(&snapshot.compaction),
-            store: store_info(&snapshot.tier),
-            tree: snapshot.tree.as_ref().map(tree_info),
-        }
-    }
-
-    /// Returns the partition's state for metrics and status output.
-    pub(crate) fn snapshot(&self, shard: usize) -> PartitionSnapshot {
-        let empty = PartitionSnapshot {
-            log: self.log,
-            name: self.name.clone(),
-            partition: self.partition,
-            shard,
-            failed: self.failure(),
-            starved: self.space_problem(),
-            ..PartitionSnapshot::default()
-        };
-        let State::Open(partition) = &*self.state.borrow() else { return empty };
-        let (watermarks, stats) = (partition.watermarks(), partition.stats());
-        PartitionSnapshot {
-            low: watermarks.low,
-            high: watermarks.high,
-            end: watermarks.end,
-            // Count only the files of a durable log, because the records that it has in memory are also in its files.
-            bytes: if stats.segments > 0 { stats.file_bytes } else { stats.memory_bytes },
-            segments: stats.segments,
-            sessions: stats.sessions,
-            evicted: stats.evicted_records,
-            removed: stats.removed_records,
-            removed_bytes: stats.removed_bytes,
-            corrupt_ranges: partition
-                .damaged_ranges()
-                .into_iter()
-                .map(|offsets| (offsets.start.get(), offsets.end.get()))
-                .collect(),
-            tier: partition.tier_use(),
-            compaction: partition.compaction_stats(),
-            tree: partition.tree_status(),
-            ..empty
-        }
-    }
-}
-
 impl Partitions {
+    pub(crate) fn new(
+        core: &Rc<CoreContext>,
+        events: Rc<dyn PartitionEvents>,
+        key: Option<NodeKey>,
+        tier: Option<Tier>,
+    ) -> Rc<Self> {
+        Rc::new(Self {
+            core: Rc::clone(core),
+            events,
+            key: key.map_or_default(OnceCell::from),
+            masters: MasterKeyCache::new(core),
+            tier,
+            limiter: BackgroundRateLimiter::new(core.config.housekeeping.io_bytes_per_second),
+            housekeeping_due: Event::new(),
+            cleanup_due: Event::new(),
+            space: Rc::default(),
+            corruption_found: Event::new(),
+            waiting: AppendQueues::default(),
+            opening: FairLock::default(),
+            owned: RefCell::default(),
+        })
+    }
+
+    /// Returns the key with which the node signs checkpoints.
+    ///
+    /// # Panics
+    /// Panics if the core has not booted yet.
+    pub(crate) fn key(&self) -> &NodeKey {
+        self.key.get().expect("a core has the key before it opens partitions")
+    }
+
+    /// Sets the node's signing key, unless it already has one.
+    pub(crate) fn set_signing_key(&self, key: NodeKey) {
+        self.key.get_or_init(|| key);
+    }
+
+    /// Returns the node's signing key, if it had one at startup.
+    pub(crate) fn own_key(&self) -> Option<&NodeKey> {
+        self.key.get()
+    }
+
+    /// Returns the state of all partitions for metrics and status output.
+    pub(crate) fn snapshots(&self) -> Vec<PartitionSnapshot> {
+        let snapshot = |owned: &Rc<OwnedPartition>| PartitionSnapshot {
+            is_led: !self.core.is_replicated(owned.log) || owned.led_epoch().is_some(),
+            is_refilling: self.is_refilling(owned),
+            has_lost_state: self.has_lost_state(owned),
+            ..owned.snapshot(self.core.index)
+        };
+        self.all().iter().map(snapshot).collect()
+    }
+
     pub(crate) fn get(&self, log: LogId, partition: PartitionId) -> Option<Rc<OwnedPartition>> {
         self.owned.borrow().get(&(log, partition)).cloned()
     }
@@ -341,37 +216,37 @@ pub(crate) fn recovery_line(report: &RecoveryReport) -> Option<String> {
     (!parts.is_empty()).then(|| parts.join("; "))
 }
 
-impl Shard {
+impl Partitions {
     /// Opens this core's partitions of the given logs, a few at a time, and skips those that are already open. Returns
     /// one line for each partition that did not open cleanly.
     pub(crate) async fn open_logs(self: &Rc<Self>, logs: &[LogEntry]) -> Vec<String> {
-        let _turn = self.partitions.opening.take().await;
+        let _turn = self.opening.take().await;
         let left_over = self.unassigned_local_partitions(logs).await;
         let mine = logs.iter().flat_map(|entry| {
             (0..entry.config.partitions)
                 .map(PartitionId::new)
                 .filter(|partition| {
-                    ownership::owner(entry.id, *partition, self.shards) == self.index
-                        && self.partitions.get(entry.id, *partition).is_none()
+                    ownership::owner(entry.id, *partition, self.core.shards) == self.core.index
+                        && self.get(entry.id, *partition).is_none()
                         && (self.keeps(entry.id, *partition)
                             || left_over.contains(&(entry.id, *partition)))
                 })
                 .map(move |partition| (entry, partition))
         });
         let mine: Vec<_> = mine.collect();
-        let tail_bytes = self.tail_bytes(self.partitions.len() + mine.len());
+        let tail_bytes = self.tail_bytes(self.len() + mine.len());
         let lines: Vec<Option<String>> = stream::iter(mine)
             .map(|(entry, partition)| self.open_one(entry, partition, tail_bytes))
             .buffered(OPENING_AT_ONCE)
             .collect()
             .await;
-        self.remove_moved_replicas(self.partitions.all());
+        self.remove_moved_replicas(self.all());
         lines.into_iter().flatten().collect()
     }
 
     /// Returns the tail cache size of each partition if the core has `partitions` partitions.
     fn tail_bytes(&self, partitions: usize) -> usize {
-        let share = self.config.memory.tail_bytes / (partitions.max(1) as u64);
+        let share = self.core.config.memory.tail_bytes / (partitions.max(1) as u64);
         usize::try_from(share.clamp(TAIL_BYTES_MIN, TAIL_BYTES_MAX)).unwrap_or(usize::MAX)
     }
 
@@ -381,29 +256,19 @@ impl Shard {
         partition: PartitionId,
         tail_bytes: usize,
     ) -> Option<String> {
-        let striping = has_stripes(&self.catalog.borrow(), entry.id).then(Rc::default);
+        let striping = has_stripes(&self.core.catalog.borrow(), entry.id).then(Rc::default);
         let (state, line) = self.open_files(entry, partition, tail_bytes).await;
-        self.partitions.insert(OwnedPartition {
-            log: entry.id,
-            partition,
-            name: entry.name.clone(),
-            config: Cell::new(entry.config),
-            growth: Cell::new(GrowthRate::new(time::now())),
-            space: Rc::clone(&self.partitions.space),
-            state: RefCell::new(state),
-            leader_epoch: RefCell::default(),
-            fencing: FairLock::default(),
-            forwarding: FairLock::default(),
-            striping,
-            opening: FairLock::default(),
-            reopen_after: Cell::default(),
-            repair_backoff: Cell::default(),
-            confirmed: Cell::default(),
-            compacted_everywhere: Cell::default(),
-        });
-        if let Some(owned) = self.partitions.get(entry.id, partition) {
+        let space = Rc::clone(&self.space);
+        self.insert(OwnedPartition::new(entry, partition, state, space, striping));
+        if let Some(owned) = self.get(entry.id, partition) {
             self.update_leadership(&owned);
-            if self.catalog.borrow().get(entry.id).is_some_and(|now| now.config != entry.config) {
+            if self
+                .core
+                .catalog
+                .borrow()
+                .get(entry.id)
+                .is_some_and(|now| now.config != entry.config)
+            {
                 self.refresh_settings(&owned).await;
             }
         }
@@ -418,14 +283,13 @@ impl Shard {
         tail_bytes: usize,
     ) -> (State, Option<String>) {
         let storage = self.storage(entry, partition);
-        let interval = self.config.checkpoint_interval;
-        let proofs = proofs(&entry.config, self.identity.cluster_id, self.key(), interval);
-        let directory = self.directory.as_ref();
-        let is_replica = directory.is_some_and(|directory| directory.is_replicated(entry.id));
+        let interval = self.core.config.checkpoint_interval;
+        let proofs = proofs(&entry.config, self.core.identity.cluster_id, self.key(), interval);
+        let is_replica = self.core.is_replicated(entry.id);
         let config = partition_config(entry, partition, storage);
         let replica_dir = self.replica_directory(entry, partition);
         let opened = async {
-            let key = self.key_of(entry.id).await?;
+            let key = self.masters.key_of(entry.id).await?;
             let config =
                 PartitionConfig { tail_bytes, proofs, key, is_replica, replica_dir, ..config };
             self.open_checked(config, entry.config.storage).await
@@ -443,9 +307,9 @@ impl Shard {
             }
         };
         match (&line, &state) {
-            (Some(line), State::Failed(_)) => tracing::error!(shard = self.index, "{line}"),
-            (Some(line), State::Open(_)) => tracing::warn!(shard = self.index, "{line}"),
-            (None, _) => tracing::debug!(shard = self.index, "{place} is open"),
+            (Some(line), State::Failed(_)) => tracing::error!(shard = self.core.index, "{line}"),
+            (Some(line), State::Open(_)) => tracing::warn!(shard = self.core.index, "{line}"),
+            (None, _) => tracing::debug!(shard = self.core.index, "{place} is open"),
         }
         (state, line)
     }
@@ -453,12 +317,12 @@ impl Shard {
     /// Returns whether this node stores a partition, as a replica or as the only copy.
     fn keeps(&self, log: LogId, partition: PartitionId) -> bool {
         let key = PartitionKey { log, partition };
-        self.directory.as_ref().is_none_or(|it| it.keeps(log, partition) || it.is_in_epoch(key))
+        self.core.directory().is_none_or(|it| it.keeps(log, partition) || it.is_in_epoch(key))
     }
 
     fn storage(&self, entry: &LogEntry, partition: PartitionId) -> Storage {
         if let (DataConfig::Dir(data), LogStorage::Durable) =
-            (&self.config.data, entry.config.storage)
+            (&self.core.config.data, entry.config.storage)
         {
             let dir = log_directory(data, entry.id).join(partition.to_string());
             return Storage::Durable { dir, recycle: recycle_directory(data) };
@@ -470,16 +334,16 @@ impl Shard {
     /// Adds the results of a recovery to the metrics.
     fn count_recovery(&self, report: &RecoveryReport) {
         if report.truncation.is_some() {
-            self.metrics.add(Counter::TornTails, 1);
+            self.core.metrics.add(Counter::TornTails, 1);
         }
-        self.metrics.add(Counter::DamagedRanges, report.corrupt_ranges.len() as u64);
+        self.core.metrics.add(Counter::DamagedRanges, report.corrupt_ranges.len() as u64);
     }
 
     /// Applies a log's new configuration to its partitions, and tries again to open the partitions that failed to open.
     /// Returns any problems.
     pub(crate) async fn alter_log(self: &Rc<Self>, entry: &LogEntry) -> Vec<String> {
         let mut problems = Vec::new();
-        for owned in self.partitions.of_log(entry.id) {
+        for owned in self.of_log(entry.id) {
             let state = owned.state.borrow().clone();
             if let State::Open(partition) = &state {
                 if let Err(error) = self.apply_settings(&owned, partition, entry).await {
@@ -487,8 +351,8 @@ impl Shard {
                     problems.push(format!("{place}: {error}"));
                 }
             } else {
-                self.partitions.remove(entry.id, owned.partition);
-                let tail_bytes = self.tail_bytes(self.partitions.len() + 1);
+                self.remove(entry.id, owned.partition);
+                let tail_bytes = self.tail_bytes(self.len() + 1);
                 problems.extend(self.open_one(entry, owned.partition, tail_bytes).await);
             }
         }
@@ -521,7 +385,7 @@ impl Shard {
     /// Applies the current settings to a partition that has just been opened, because its log may have been altered in the
     /// meantime. With an outdated retention, it would delete records that the log must keep.
     async fn refresh_settings(&self, owned: &OwnedPartition) {
-        let entry = self.catalog.borrow().get(owned.log).cloned();
+        let entry = self.core.catalog.borrow().get(owned.log).cloned();
         if let (Some(entry), Ok(partition)) = (entry, owned.partition()) {
             // After an error the partition has failed, and is opened again before it is used.
             self.apply_settings(owned, &partition, &entry).await.ok();
@@ -531,7 +395,7 @@ impl Shard {
     /// Deletes this core's partitions of a log. Returns any problems.
     pub(crate) async fn delete_log(&self, entry: &LogEntry) -> Vec<String> {
         let mut problems = Vec::new();
-        for owned in self.partitions.remove_log(entry.id) {
+        for owned in self.remove_log(entry.id) {
             owned.set_led_epoch(None);
             let state = owned.state.borrow().clone();
             if let State::Open(partition) = &state
@@ -542,14 +406,14 @@ impl Shard {
             }
         }
         for problem in &problems {
-            tracing::error!(shard = self.index, "{problem}");
+            tracing::error!(shard = self.core.index, "{problem}");
         }
         problems
     }
 
     /// Syncs and closes all partitions, regardless of their logs' durability levels.
-    pub(crate) async fn close_partitions(&self) {
-        let all = self.partitions.all();
+    pub(crate) async fn close_all(&self) {
+        let all = self.all();
         let closing = stream::iter(all).map(|owned| async move {
             owned.set_led_epoch(None);
             let state = owned.state.borrow().clone();
@@ -580,6 +444,8 @@ const fn tiering(config: &LogConfig) -> Tiering {
 
 #[cfg(test)]
 mod tests {
+    use pyralog_log::ids::Offset;
+
     use super::*;
 
     #[test]

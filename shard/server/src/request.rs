@@ -3,7 +3,8 @@
 
 use std::rc::Rc;
 
-use pyralog_wire::message::SpaceList;
+use pyralog_cluster::Directory;
+use pyralog_wire::message::{ObelisksFound, Pong, SpaceList};
 use pyralog_wire::{ErrorCode, ErrorReply, Request, Response};
 
 use crate::catalog::changes;
@@ -25,7 +26,7 @@ mod keys;
 pub(crate) mod large_records;
 mod logs;
 mod mirror;
-mod node;
+pub(crate) mod node;
 mod proofs;
 pub(crate) mod read_level;
 pub(crate) mod replica_reads;
@@ -35,7 +36,7 @@ mod sequence;
 mod truncate;
 
 pub(crate) use logs::{available_description, describe_local, measure_local};
-pub(crate) use node::{IDS_MARK, stats_local};
+pub(crate) use node::stats_local;
 
 /// Executes a request for a partition of this core.
 pub(crate) async fn execute_partition_request(
@@ -71,12 +72,14 @@ pub(crate) async fn execute_partition_request(
         Request::GetCheckpoint(_) => proofs::checkpoint(pending, owned).await,
         Request::ProveRecord(prove) => proofs::prove_record(pending, owned, prove).await,
         Request::ProveConsistency(prove) => proofs::prove_consistency(pending, owned, prove).await,
-        Request::Scrub(_) => scrub::scrub(pending.shard(), owned).await,
+        Request::Scrub(_) => scrub::scrub(&pending.shard().partitions, owned).await,
         Request::ReadReplica(read) => return replicas::read(pending, owned, read).await,
         Request::ProbeReplica(probe) => {
             replica_reads::probe(pending.shard(), owned, probe.epoch).map(Response::ProbeReplica)
         }
-        Request::FollowLeader(leader) => replicas::follow(pending.shard(), owned, leader).await,
+        Request::FollowLeader(leader) => {
+            replicas::follow(&pending.shard().partitions, owned, leader).await
+        }
         Request::ForwardRecords(forward) => {
             replicas::forward(pending.shard(), owned, forward).await
         }
@@ -97,8 +100,10 @@ pub(crate) fn try_execute_immediately(
 ) -> Option<Result<Response, ErrorReply>> {
     match request {
         Request::Hello(_) => Some(Err(ErrorCode::HandshakeRepeated.into())),
-        Request::Ping(ping) => Some(Ok(shard.pong(ping.token))),
-        Request::RaftBatch(_) => Some(shard.receive_raft_batch(payload)),
+        Request::Ping(ping) => {
+            Some(Ok(Response::Ping(Pong { token: ping.token, server_time: shard.wall() })))
+        }
+        Request::RaftBatch(_) => Some(shard.member().receive_raft_batch(payload)),
         Request::HandOverKey(_) => Some(Ok(proofs::hand_over_key(shard))),
         Request::Metadata(metadata) => Some(Ok(logs::metadata(shard, metadata))),
         Request::ListLogs(list) => Some(Ok(logs::list(shard, list))),
@@ -109,9 +114,12 @@ pub(crate) fn try_execute_immediately(
         Request::DescribeKey(describe) => Some(logs::describe_key(shard, &describe.name)),
         Request::DescribeProperties(describe) => Some(logs::properties(shard, &describe.name)),
         Request::FindReplicas(find) => Some(Ok(logs::find_replicas(shard, *find))),
-        Request::FindObelisks(_) => Some(Ok(shard.find_obelisks())),
-        Request::DealIds(deal) => shard.issue_ids_now(*deal),
-        Request::TakeNumbers(take) => sequence::take_now(shard, take).map(Ok),
+        Request::FindObelisks(_) => {
+            let shards = shard.directory().map_or_default(Directory::obelisk_shards);
+            Some(Ok(Response::FindObelisks(ObelisksFound { shards })))
+        }
+        Request::DealIds(deal) => shard.ids.issue_now(*deal),
+        Request::TakeNumbers(take) => sequence::take_now(&shard.counters, take).map(Ok),
         _ => None,
     }
 }
@@ -125,23 +133,25 @@ pub(crate) async fn execute_node_request(
     match request {
         Request::DescribeLog(describe) => logs::describe(shard, &describe.name, is_from_node).await,
         Request::MeasureLogs(measure) => logs::measure(shard, &measure.names, is_from_node).await,
-        Request::SealPartitions(seal) => Ok(replicas::sealed(shard.seal(seal.partitions).await)),
+        Request::SealPartitions(seal) => {
+            Ok(replicas::sealed(shard.member().seal(seal.partitions).await))
+        }
         request if RequestTarget::of(&request) == RequestTarget::Coordinator => {
             Box::pin(groups::placement::create_logs_and_resubmit(shard, request)).await
         }
         Request::ExportCatalog(export) => export::page(shard, &export).await,
-        Request::Stats(_) => node::stats(shard).await,
+        Request::Stats(_) => node::stats(shard).await.map(Response::Stats),
         Request::Health(_) => node::health(shard).await,
-        Request::DealIds(deal) => shard.issue_ids(deal).await,
-        Request::TakeNumbers(take) => sequence::take(shard, take).await,
+        Request::DealIds(deal) => shard.ids.issue(deal).await,
+        Request::TakeNumbers(take) => sequence::take(&shard.counters, take).await,
         Request::CreateCounter(create) => {
-            shard.create_counter(&create).await.map(Response::CreateCounter)
+            shard.counters.create(&create).await.map(Response::CreateCounter)
         }
         Request::DescribeCounter(describe) => {
-            shard.describe_counter(&describe.name).await.map(Response::DescribeCounter)
+            shard.counters.describe(&describe.name).await.map(Response::DescribeCounter)
         }
         Request::RaiseCounter(raise) => {
-            shard.raise_counter(&raise.name, raise.value).await.map(Response::RaiseCounter)
+            shard.counters.raise(&raise.name, raise.value).await.map(Response::RaiseCounter)
         }
         Request::ListCounters(list) => sequence::page(shard, list).await,
         request => changes::submit(shard, request).await,

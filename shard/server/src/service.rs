@@ -16,62 +16,37 @@
 
 pub(crate) mod append_queue;
 pub(crate) mod local_requests;
-mod nodes;
+
 mod pending;
 pub(crate) mod relay;
+mod router;
 mod target;
 pub(crate) mod threads;
 
 use std::rc::Rc;
 
-use pyralog_links::LinkError;
-use pyralog_log::ids::{LogId, PartitionId};
 use pyralog_log::limits::BATCH_BYTES_MAX;
 use pyralog_log::merkle::NODE_BYTES;
-use pyralog_replication::ids::NodeId;
 use pyralog_runtime::buffer::Slice;
 use pyralog_runtime::{Class, spawn, spawn_into, time};
-use pyralog_seq::pharaoh::Role;
-use pyralog_wire::message::{Append, CopyTree, Fetch, FetchEncrypted, ReadLevel, ReadTree};
-use pyralog_wire::{ErrorCode, ErrorDetail, ErrorReply, Kind, Request, Response};
+use pyralog_wire::message::{Append, CopyTree, Fetch, FetchEncrypted, ReadTree};
+use pyralog_wire::{ErrorCode, ErrorReply, Kind, Request, Response};
 
 use crate::access::{self, Principal};
-use crate::cluster;
 use crate::groups;
-use crate::groups::placement::{home_for, placement};
-use crate::limits::{APPEND_WAIT, BUSY_RETRY, FORWARDED_FETCH_BYTES_MAX, LEADER_LOOK, LEADER_WAIT};
-use crate::ownership::{self, CATALOG_SHARD};
-use crate::partitions::OwnedPartition;
-use crate::request::errors::{unknown_id, unknown_partition};
+use crate::limits::{APPEND_WAIT, FORWARDED_FETCH_BYTES_MAX, LEADER_LOOK, LEADER_WAIT};
 use crate::request::{self, append::DeferredAppend};
 use crate::sequencers::counters;
 use crate::shard::message::{Forward, ForwardedReply, Message};
-use crate::shard::{Phase, Shard};
+use crate::shard::{CoreContext, Phase, Shard};
 use crate::{spaces, stripes};
 
 pub(crate) use pending::{Caller, CallerCapacity, CoreReply, Outcome, Payload, PendingRequest};
+pub(crate) use pyralog_wire::error::busy;
+use router::{RequestRoute, Router};
 pub(crate) use target::RequestTarget;
 
 const IN_FLIGHT_FULL: &str = "the core has reached its limit of in-flight bytes";
-
-/// The routing decision for a request.
-enum RequestRoute {
-    /// This core owns the request's partition and executes the request.
-    Partition(Rc<OwnedPartition>),
-    /// This core executes the request.
-    Local,
-    /// Another core of this node executes the request.
-    OtherCore(usize),
-    /// Another node executes the request.
-    OtherNode(NodeId),
-    /// The given proxy node routes the request, because this node is on standby and its view of the cluster may be
-    /// stale.
-    Proxy(NodeId),
-    /// The request cannot be routed yet, for the given reason.
-    Deferred(&'static str),
-    /// The request is rejected with this error.
-    Rejected(ErrorReply),
-}
 
 /// Returns the maximum payload size, in bytes, of the response when a request is forwarded to another core.
 fn payload_bytes_max(request: &Request) -> u32 {
@@ -92,66 +67,6 @@ fn payload_bytes_max(request: &Request) -> u32 {
 fn is_about_counters(request: &Request) -> bool {
     let is_list = matches!(request, Request::ListCounters(_));
     is_list || matches!(RequestTarget::of(request), RequestTarget::Counter(_))
-}
-
-/// Checks that a node with this role serves requests of this kind.
-fn permit(kind: Kind, role: Role) -> Result<(), ErrorReply> {
-    let text = match kind {
-        Kind::CreateLog
-        | Kind::CreateLogWith
-        | Kind::CreateEncryptedLog
-        | Kind::CreateSpace
-        | Kind::CreateReplicatedSpace
-        | Kind::AlterLog
-        | Kind::ConfigureLog
-        | Kind::AddPartitions
-        | Kind::DeleteLog
-            if !role.stores_records() =>
-        {
-            format!(
-                "a node with the role {role} stores no records: send the request to a pyramid node"
-            )
-        }
-        Kind::DealIds | Kind::CreateCounter | Kind::TakeNumbers | Kind::RaiseCounter
-            if !role.serves_ids() =>
-        {
-            format!(
-                "a node with the role {role} serves no ids or counters: send the request to an \
-                 obelisk node"
-            )
-        }
-        _ => return Ok(()),
-    };
-    Err(ErrorReply::new(ErrorCode::WrongRole, text))
-}
-
-/// Checks that cluster requests go only to cluster members, and that inter-node requests come only from nodes.
-fn permit_in_cluster(kind: Kind, is_member: bool, is_from_node: bool) -> Result<(), ErrorReply> {
-    if kind.is_about_cluster() && !is_member {
-        return Err(ErrorCode::NotClustered.into());
-    }
-    if kind.is_for_nodes() && !is_from_node {
-        return Err(ErrorCode::NodesOnly.into());
-    }
-    Ok(())
-}
-
-/// Returns a `Busy` error with a retry delay.
-pub(crate) fn busy(reason: &str) -> ErrorReply {
-    let ms = u64::try_from(BUSY_RETRY.as_millis()).unwrap_or(u64::MAX);
-    ErrorReply::new(ErrorCode::Busy, format!("{reason}: try again in {ms} ms"))
-        .with_detail(ErrorDetail::RetryAfter { ms })
-}
-
-/// Converts the failure of a forwarded request into the error for its client.
-pub(crate) fn forwarding_error(error: LinkError) -> ErrorReply {
-    match error {
-        LinkError::Unreachable(problem) => busy(&problem),
-        LinkError::Lost(problem) => ErrorReply::new(ErrorCode::DeadlineExceeded, problem),
-        // This node was removed, or the other node does not know it yet. The client can use another node.
-        LinkError::Refused(error) if error.is(ErrorCode::NodesOnly) => ErrorCode::NotOwner.into(),
-        LinkError::Refused(error) => error,
-    }
 }
 
 /// [Authorizes](access) a caller's request and starts it. Resolves when the caller may submit its next request.
@@ -236,7 +151,7 @@ fn start(mut pending: PendingRequest, request: Request, payload: &[u8]) {
         return pending.refuse(busy(IN_FLIGHT_FULL));
     }
     let shard = Rc::clone(pending.shard());
-    match shard.locate(&pending, &request) {
+    match Router::new(&shard.partitions).locate(&pending, &request) {
         RequestRoute::Rejected(error) => pending.refuse(error),
         RequestRoute::Deferred(_) => {
             let waiting = start_later(pending, request, payload.to_vec());
@@ -282,13 +197,13 @@ fn start(mut pending: PendingRequest, request: Request, payload: &[u8]) {
             if let Some(answer) = request::try_execute_immediately(&shard, &request, payload) {
                 return pending.answer(answer.map(CoreReply::from));
             }
-            if is_about_counters(&request) && shard.directory.is_some() {
+            if is_about_counters(&request) && shard.cluster.is_some() {
                 return spawn(counters::execute_on_issuer(pending, request)).detach(); // The task owns the request.
             }
             let (payload, is_from_node) = (payload.to_vec(), pending.is_from_node());
             let task = async move {
                 let answer = if matches!(RequestTarget::of(&request), RequestTarget::Cluster) {
-                    cluster::answer(&shard, request, &payload, is_from_node).await
+                    execute_cluster_request(&shard.core, request, &payload, is_from_node).await
                 } else {
                     let answer = request::execute_node_request(&shard, request, is_from_node).await;
                     answer.map(CoreReply::from)
@@ -298,6 +213,23 @@ fn start(mut pending: PendingRequest, request: Request, payload: &[u8]) {
             spawn(task).detach(); // The task owns the request.
         }
     }
+}
+
+/// Passes a request to the controller.
+async fn execute_cluster_request(
+    core: &CoreContext,
+    request: Request,
+    payload: &[u8],
+    is_from_node: bool,
+) -> Outcome {
+    let controller = core
+        .controller()
+        .ok_or_else(|| busy("the node is not ready to take part in its cluster"))?;
+    let (response, payload) = controller.execute(request, payload, is_from_node).await?;
+    if payload.is_empty() {
+        return Ok(response.into());
+    }
+    Ok(CoreReply { response, payload: Payload::Bytes(vec![payload.into()]), reservation: None })
 }
 
 /// Returns the latency class of the task that executes a request for a partition.
@@ -313,7 +245,9 @@ const fn class_of(request: &Request) -> Class {
 async fn start_later(pending: PendingRequest, request: Request, payload: Vec<u8>) {
     let shard = Rc::clone(pending.shard());
     let deadline = time::now() + LEADER_WAIT;
-    while let RequestRoute::Deferred(reason) = shard.locate(&pending, &request) {
+    while let RequestRoute::Deferred(reason) =
+        Router::new(&shard.partitions).locate(&pending, &request)
+    {
         if time::now() >= deadline || shard.phase() >= Phase::Draining {
             return pending.refuse(busy(reason));
         }
@@ -329,11 +263,11 @@ fn forward(mut pending: PendingRequest, owner: usize, mut request: Request, payl
     }
     let shard = Rc::clone(pending.shard());
     if payload_bytes_max(&request) == 0 {
-        return shard.forward(owner, pending, request, payload);
+        return shard.operations.forward(&shard.core, owner, pending, request, payload);
     }
     let task = async move {
         match reserve_for_forwarding(&mut pending, &mut request).await {
-            Ok(()) => shard.forward(owner, pending, request, payload),
+            Ok(()) => shard.operations.forward(&shard.core, owner, pending, request, payload),
             Err(error) => pending.refuse(error),
         }
     };
@@ -347,7 +281,7 @@ fn forward_to_node(
     mut request: Request,
     payload: Vec<u8>,
 ) {
-    let links = pending.shard().links.clone();
+    let links = pending.shard().core.cluster.as_ref().map(|cluster| cluster.links.clone());
     // A request from another node is not forwarded again, except for `JoinCluster`. That request is exempt because a
     // node that uses it to announce its address may have no direct route to or from the leader.
     let may_go_on = !pending.is_from_node() || matches!(request, Request::JoinCluster(_));
@@ -363,7 +297,7 @@ fn forward_to_node(
             RequestRoute::Proxy(node) => links.call_proxy(node, request, slices(payload)).await,
             _ => unreachable!("only requests for other nodes are forwarded"),
         };
-        pending.relay(outcome.map_err(forwarding_error).and_then(|reply| match &reply.response {
+        pending.relay(outcome.map_err(ErrorReply::from).and_then(|reply| match &reply.response {
             // A node that responds to another node describes only the partitions that it leads, so the description may
             // be incomplete.
             Response::DescribeLog(log) if log.partitions.len() < log.config.partitions as usize => {
@@ -416,92 +350,10 @@ pub(crate) struct OtherCore(pub(crate) usize);
 impl Caller for OtherCore {
     fn answer(&self, shard: &Shard, number: u64, outcome: Outcome) {
         let outcome = outcome.map(|reply| reply.into_sendable(shard));
-        shard.post(self.0, Message::ForwardReply(ForwardedReply { number, outcome }));
+        shard.lanes.post(self.0, Message::ForwardReply(ForwardedReply { number, outcome }));
     }
 
     fn visitor(&self) -> Option<&Rc<Principal>> {
         None
-    }
-}
-
-impl Shard {
-    /// Decides where a request is executed. If this core does not know the log, the request goes to shard 0, because
-    /// the log may have just been created.
-    fn locate(&self, pending: &PendingRequest, request: &Request) -> RequestRoute {
-        let (kind, subject) = (request.kind(), RequestTarget::of(request));
-        let is_member = self.links.is_some();
-        // The counters of a cluster belong to its leader, whatever the roles, so every member accepts requests for them.
-        let is_for_leader = is_member && is_about_counters(request);
-        let permitted = if is_for_leader { Ok(()) } else { permit(kind, self.config.role) };
-        let permitted =
-            permitted.and_then(|()| permit_in_cluster(kind, is_member, pending.is_from_node()));
-        let permitted = permitted.and_then(|()| match kind {
-            Kind::MovePartition | Kind::ListMoves => self.directory().require_members(),
-            Kind::TruncateLog if pending.visitor().is_some() => {
-                stripes::rules::protect(self, &subject)
-            }
-            Kind::CreateReplicatedSpace => crate::partitions::require_memory_replicas(self),
-            _ if matches!(request.level(), ReadLevel::Quorum | ReadLevel::Bounded { .. }) => {
-                self.directory.as_ref().map_or(Ok(()), cluster::Directory::require_members)
-            }
-            _ => Ok(()),
-        });
-        if let Err(error) = permitted {
-            return RequestRoute::Rejected(error);
-        }
-        if subject == RequestTarget::Coordinator {
-            let home = placement(self).map(|it| home_for(it, request));
-            return home.map_or(RequestRoute::Local, |it| self.leader(it.log, it.partition));
-        }
-        let RequestTarget::Partition(log, partition) = subject else {
-            if !pending.is_from_node()
-                && let Some(location) = self.route_when_isolated(request)
-            {
-                return location;
-            }
-            let is_for_leader = is_member && self.needs_current_catalog(request);
-            let owner = subject.owner(self.shards);
-            return match owner.or(is_for_leader.then_some(CATALOG_SHARD)) {
-                Some(owner) if owner != self.index => RequestRoute::OtherCore(owner),
-                _ => self.node_for(request, pending.is_from_node()).unwrap_or(RequestRoute::Local),
-            };
-        };
-        let is_for_this_replica = (request.level().is_for_replicas()
-            || matches!(request, Request::FetchEncrypted(_))
-                && self.is_cut_off_from(log, partition))
-            && self.directory.as_ref().is_some_and(|directory| directory.keeps(log, partition));
-        if kind.is_for_nodes() || is_for_this_replica {
-            self.owner(log, partition)
-        } else {
-            self.leader(log, partition)
-        }
-    }
-
-    /// Returns the location of a partition's leader, which accepts appends and serves reads of the latest records.
-    fn leader(&self, log: LogId, partition: PartitionId) -> RequestRoute {
-        self.route_to_leader(log, partition).unwrap_or_else(|| self.owner(log, partition))
-    }
-
-    /// Returns the core of this node that owns a partition.
-    fn owner(&self, log: LogId, partition: PartitionId) -> RequestRoute {
-        if let Some(owned) = self.partitions.get(log, partition) {
-            return RequestRoute::Partition(owned);
-        }
-        let catalog = self.catalog.borrow();
-        let Some(entry) = catalog.get(log) else {
-            if self.links.is_some() && !catalog.has_allocated_id(log) {
-                return RequestRoute::Deferred("the node does not know this log yet");
-            }
-            return RequestRoute::Rejected(unknown_id(log));
-        };
-        if partition.get() >= entry.config.partitions {
-            return RequestRoute::Rejected(unknown_partition(entry, partition));
-        }
-        match ownership::owner(log, partition, self.shards) {
-            owner if owner == self.index => {
-                RequestRoute::Rejected(busy("the partition is being opened"))
-            }
-            owner => RequestRoute::OtherCore(owner),
-        }
     }
 }

@@ -22,8 +22,7 @@ use pyralog_runtime::{rng, spawn, time};
 use pyralog_wire::message::{AskSpace, SpaceInfo, SpaceStats};
 use pyralog_wire::{ErrorCode, ErrorReply, LogStorage, Response};
 
-use crate::cluster::LeaderEpoch;
-use crate::partitions::OwnedPartition;
+use crate::partitions::{LeaderEpoch, OwnedPartition};
 use crate::request::read_level;
 use crate::service::{CoreReply, Payload, PendingRequest, busy};
 use crate::shard::message::ShardResponse;
@@ -120,7 +119,7 @@ fn table(shard: &Rc<Shard>, owned: &Rc<OwnedPartition>) -> Option<Rc<Table>> {
         PartitionPosition { partition: owned.number().get(), partitions: config.partitions };
     let state = SpacePartition::new(place, is_lasting, (shard.wall(), rng::entropy_u64()), clock);
     // All nodes of a cluster have the same signing key, and signatures are deterministic. This one is never published.
-    let secret = shard.key().sign(b"pyralog key-value hash seed");
+    let secret = shard.partitions.key().sign(b"pyralog key-value hash seed");
     let state = state.with_hash_seed(pyralog_log::layout::u64_at(&secret, 0));
     let (pending, next_ticket, held, start, is_flushed, end) = Default::default();
     let (changed, due, loaded) = (Event::new(), Event::new(), Event::new());
@@ -150,7 +149,9 @@ fn table(shard: &Rc<Shard>, owned: &Rc<OwnedPartition>) -> Option<Rc<Table>> {
 pub(crate) fn tick(shard: &Rc<Shard>) {
     let logs: Vec<_> = shard.catalog.borrow().spaces().map(|space| space.log).collect();
     let owned = logs.into_iter().flat_map(|log| shard.partitions.of_log(log));
-    for owned in owned.filter(|owned| shard.phase() == Phase::Serving && shard.serves(owned)) {
+    for owned in
+        owned.filter(|owned| shard.phase() == Phase::Serving && shard.partitions.serves(owned))
+    {
         table(shard, &owned);
     }
 }
@@ -158,7 +159,7 @@ pub(crate) fn tick(shard: &Rc<Shard>) {
 /// Notes that a client is reading a partition. If the partition belongs to an unreplicated in-memory key-value space,
 /// that space starts logging which keys change.
 pub(crate) fn enable_change_logging(shard: &Rc<Shard>, owned: &Rc<OwnedPartition>) {
-    if shard.serves(owned)
+    if shard.partitions.serves(owned)
         && let Some(table) = table(shard, owned)
     {
         table.owner.borrow_mut().enable_change_tracking();
@@ -252,7 +253,7 @@ impl Table {
             && owned.is_some_and(|owned| {
                 Rc::ptr_eq(&owned, &self.owned)
                     && epoch(&owned) == self.epoch
-                    && shard.serves(&owned)
+                    && shard.partitions.serves(&owned)
             })
     }
 

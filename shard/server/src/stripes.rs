@@ -29,16 +29,13 @@ use std::rc::Rc;
 
 use pyralog_log::ids::{LogId, Offset, PartitionId};
 use pyralog_runtime::channel::FairLock;
-use pyralog_wire::{ErrorCode, ReplicationMode, Request, name};
+use pyralog_wire::{ErrorCode, Request};
 
-use crate::catalog::{Catalog, LogEntry};
+use crate::catalog::stripes::log_of_stripes;
 use crate::partitions::OwnedPartition;
 use crate::service::Outcome;
 use crate::service::local_requests::submit_request;
 use crate::shard::Shard;
-
-/// The property of a log of stripes whose value is the id of the log that owns them. Only the server sets it.
-pub(crate) const OWNER_PROPERTY: &str = "pyralog.stripes.owner";
 
 /// The number of attempts to reach a stripe's leader. A node outside the stripe's copyset tries its replicas in turn.
 const ROUTING_ATTEMPTS: u32 = pyralog_wire::limits::REPLICAS_MAX;
@@ -77,27 +74,6 @@ impl Stripes {
         let first = owned.number().get() * count;
         Some(Self { log: entry.id, partitions: first..first + count })
     }
-}
-
-/// Returns whether a log spreads its batches over stripes. This is fixed when the log is created.
-pub(crate) fn has_stripes(catalog: &Catalog, log: LogId) -> bool {
-    ReplicationMode::of_log(catalog.properties(log)).has_stripes()
-}
-
-/// Returns the internal log with the stripes of a log.
-pub(crate) fn log_of_stripes(catalog: &Catalog, log: LogId) -> Option<&LogEntry> {
-    catalog.by_name(&name::of_stripes(log)).filter(|it| owner_of(catalog, it.id) == Some(log))
-}
-
-/// Returns the log that owns `stripes`, or `None` if `stripes` is any other log.
-pub(crate) fn owner_of(catalog: &Catalog, stripes: LogId) -> Option<LogId> {
-    catalog.property(stripes, OWNER_PROPERTY)?.parse().ok().map(LogId::new)
-}
-
-/// Returns the name by which an operator knows a log. For a log of stripes, that is the name of its owner.
-pub(crate) fn owner_name(catalog: &Catalog, name: String) -> String {
-    let owner = catalog.by_name(&name).and_then(|entry| catalog.get(owner_of(catalog, entry.id)?));
-    owner.map_or(name, |owner| owner.name.clone())
 }
 
 /// Sends a request without a payload to a stripe.

@@ -7,7 +7,7 @@ use crate::tree::{File, cargo_metadata, root, sources};
 
 /// The workspace packages that each package may depend on (the second table of the design document). Development
 /// dependencies are unrestricted, because a test may use anything.
-const ARROWS: [(&str, &[&str]); 38] = [
+const ARROWS: [(&str, &[&str]); 39] = [
     ("pyralog-tls", &[]),
     ("pyralog-runtime", &["pyralog-tls"]),
     ("pyralog-formats", &[]),
@@ -31,6 +31,18 @@ const ARROWS: [(&str, &[&str]); 38] = [
     ("pyralog-auth", &["pyralog-tls", "pyralog-wire", "pyralog-formats"]),
     ("pyralog-catalog", &["pyralog-auth", "pyralog-wire", "pyralog-formats"]),
     ("pyralog-links", &["pyralog-replication", "pyralog-runtime", "pyralog-log", "pyralog-wire"]),
+    (
+        "pyralog-cluster",
+        &[
+            "pyralog-catalog",
+            "pyralog-links",
+            "pyralog-log",
+            "pyralog-replication",
+            "pyralog-runtime",
+            "pyralog-seq",
+            "pyralog-wire",
+        ],
+    ),
     ("pyralog-replication", &["pyralog-runtime", "pyralog-log", "pyralog-seq"]),
     ("pyralog-text", &[]),
     (
@@ -115,6 +127,7 @@ const ARROWS: [(&str, &[&str]); 38] = [
             "pyralog-kv",
             "pyralog-auth",
             "pyralog-catalog",
+            "pyralog-cluster",
             "pyralog-links",
             "pyralog-replication",
         ],

@@ -314,7 +314,7 @@ async fn write_all(shard: Rc<Shard>) {
             && shard.phase() < Phase::Quiesced
         {
             tracing::debug!(%error, "cannot append to the audit log; will retry");
-            time::timeout(AUDIT_RETRY, shard.phase_changed()).await.ok(); // Retry after the backoff, or when the core's lifecycle phase changes.
+            time::timeout(AUDIT_RETRY, shard.lifecycle.changed()).await.ok(); // Retry after the backoff, or when the core's lifecycle phase changes.
             continue;
         }
         for (_, record) in audit.waiting.borrow_mut().drain(..count) {

@@ -22,11 +22,11 @@ use pyralog_wire::{ErrorCode, ErrorDetail, ErrorReply, Request};
 
 use super::Principal;
 use crate::catalog::Accounts;
+use crate::catalog::stripes::owner_of;
 use crate::limits::{QUOTA_BURST, QUOTA_WAIT};
 use crate::metrics::Counter;
 use crate::shard::Shard;
 use crate::shard::message::Message;
-use crate::stripes;
 
 /// A core's usage meters, by user.
 #[derive(Debug, Default)]
@@ -247,7 +247,7 @@ pub(super) fn tick(shard: &Shard) {
         used.push((user.name.clone(), usage));
     }
     for to in (0..shard.shards).filter(|to| *to != shard.index && !used.is_empty()) {
-        shard.post(to, Message::QuotaUsage(used.clone()));
+        shard.lanes.post(to, Message::QuotaUsage(used.clone()));
     }
 }
 
@@ -256,7 +256,7 @@ fn sizes_of_logs(shard: &Shard) -> BTreeMap<String, u64> {
     let mut sizes = BTreeMap::new();
     let catalog = shard.catalog.borrow();
     for owned in shard.partitions.all() {
-        let log = catalog.get(stripes::owner_of(&catalog, owned.log()).unwrap_or(owned.log()));
+        let log = catalog.get(owner_of(&catalog, owned.log()).unwrap_or(owned.log()));
         if let Some(log) = log.filter(|it| !is_internal(&it.name)) {
             let snapshot = owned.snapshot(shard.index);
             *sizes.entry(log.name.clone()).or_default() +=

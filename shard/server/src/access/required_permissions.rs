@@ -21,7 +21,7 @@ use pyralog_wire::rights::{Rights, Scope};
 use pyralog_wire::{ErrorCode, ErrorReply, Request};
 
 use super::Principal;
-use crate::request::errors::unknown_id;
+use crate::catalog::replies::unknown_id;
 use crate::service::busy;
 use crate::shard::Shard;
 
@@ -299,7 +299,7 @@ impl PermissionChecker<'_> {
         let catalog = self.shard.catalog.borrow();
         match catalog.get(log) {
             Some(entry) if self.check_log_visible(&entry.name).is_ok() => judge(&entry.name),
-            None if self.shard.links.is_some() && !catalog.has_allocated_id(log) => {
+            None if self.shard.cluster.is_some() && !catalog.has_allocated_id(log) => {
                 Err(busy("the node does not know this log yet"))
             }
             _ => Err(unknown_id(log)),

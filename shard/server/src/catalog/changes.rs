@@ -7,17 +7,18 @@
 //! | apply | applies the command on all cores | [`apply`] |
 //! | respond | sends the result to the client | this module |
 //!
-//! In a cluster, the global Raft group persists and applies the command ([`crate::cluster`]).
+//! In a cluster, the global Raft group persists and applies the command .
 //!
 //! Every core applies commands in the order of the command log. A change is acknowledged once every core has applied
 //! it. Once a deletion is acknowledged, for example, no core accepts an append to the deleted log.
 
 pub(crate) mod apply;
-pub(crate) mod part;
+
 pub(crate) mod propose;
 
 use std::rc::Rc;
 
+use pyralog_cluster::change::ChangePart;
 use pyralog_runtime::channel::{OnceSender, Receiver, bounded, oneshot};
 use pyralog_runtime::{Task, spawn_durable};
 use pyralog_wire::message::{AccountChanged, Deleted};
@@ -30,7 +31,6 @@ use crate::request::available_description;
 use crate::service::busy;
 use crate::shard::{Phase, Shard};
 use apply::CatalogReplicas;
-use part::ChangePart;
 
 /// A queued catalog change, with the channel for its result.
 #[derive(Debug)]
@@ -85,8 +85,11 @@ impl ChangeExecutor {
     }
 
     async fn execute_change(&mut self, request: &Request) -> Result<Response, ErrorReply> {
-        let applied = match self.shard.cluster() {
-            Some(cluster) => cluster.change_logs(request).await?,
+        let applied = match self.shard.controller() {
+            Some(controller) => {
+                let command = Box::pin(propose::command(&self.shard, request));
+                controller.change_logs(request, command).await?
+            }
             None => self.execute_standalone(request).await?,
         };
         build_change_response(&self.shard, request.kind(), applied).await

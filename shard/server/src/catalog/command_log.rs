@@ -20,12 +20,12 @@ use crate::access::admin::add_admin;
 use crate::catalog::{Catalog, Command, decode, encode};
 use crate::config::DataConfig;
 use crate::ownership::CATALOG_LOG;
-use crate::partitions::deleted_logs;
-use crate::partitions::disk_space;
-use crate::partitions::{log_directory, recovery_line, recycle_directory};
+use crate::partitions::{
+    deleted_logs, disk_space, log_directory, recovery_line, recycle_directory,
+};
 use crate::request::errors::append_error;
 use crate::shard::Shard;
-use crate::shard::in_flight::{PendingOperation, ShardCompletions};
+use crate::shard::in_flight::{PendingOperation, ShardEvents};
 
 /// The bytes per read when the command log is replayed at startup.
 const REPLAY_BYTES: usize = 1 << 20;
@@ -91,9 +91,10 @@ impl CatalogLog {
             tail_bytes: REPLAY_BYTES,
             ..PartitionConfig::new(CATALOG_LOG, PartitionId::ZERO, storage)
         };
-        let (partition, report) = Partition::open(config, Rc::new(ShardCompletions::new(shard)))
-            .await
-            .map_err(|error| format!("the catalog cannot be opened: {error}"))?;
+        let (partition, report) =
+            Partition::open(config, Rc::new(ShardEvents(Rc::downgrade(shard))))
+                .await
+                .map_err(|error| format!("the catalog cannot be opened: {error}"))?;
         reject_corruption(&report)?;
         let replayed = replay(&partition).await?;
         refuse_later_logs(data, &replayed.catalog).await?;
@@ -113,7 +114,8 @@ impl CatalogLog {
                 | Command::CreateSpace(..)
                 | Command::AddPartitions { .. }
         );
-        if let (Some(recycle), Some(partition)) = (disk_space::recycle(shard), &self.partition)
+        if let (Some(recycle), Some(partition)) =
+            (disk_space::recycle(&shard.core), &self.partition)
             && !makes
             && persisted.as_ref().is_err_and(is_full)
             && reserve::release(&recycle).await
@@ -128,11 +130,15 @@ impl CatalogLog {
         let Some(partition) = &self.partition else { return Ok(()) };
         let batch = command_batch(command, shard.wall())?;
         let (sender, receiver) = oneshot();
-        let key = shard.operations.borrow_mut().insert(PendingOperation::Internal(sender));
+        let key = shard.operations.insert(PendingOperation::Internal(sender));
         match partition.append(&batch, Durability::Synced, PendingOperation::ticket(key)) {
             ImmediateAppendResult::Pending => {}
-            ImmediateAppendResult::Done(appended) => shard.complete_append(key, Ok(appended)),
-            ImmediateAppendResult::Refused(error) => shard.complete_append(key, Err(error)),
+            ImmediateAppendResult::Done(appended) => {
+                shard.operations.complete_append(&shard.core, key, Ok(appended));
+            }
+            ImmediateAppendResult::Refused(error) => {
+                shard.operations.complete_append(&shard.core, key, Err(error));
+            }
         }
         match receiver.await {
             Ok(Ok(_)) => Ok(()),
@@ -229,7 +235,9 @@ pub(crate) async fn remove_leftovers(shard: &Shard, catalog: &Catalog) {
         *log != CATALOG_LOG && catalog.has_allocated_id(*log) && catalog.get(*log).is_none()
     };
     for log in logs.into_iter().filter(is_deleted) {
-        match deleted_logs::remove_directory(shard, log, &log_directory(data, log)).await {
+        match deleted_logs::remove_directory(&shard.partitions, log, &log_directory(data, log))
+            .await
+        {
             Ok(()) => {
                 tracing::info!(log = log.get(), "removed the leftover files of a deleted log");
             }

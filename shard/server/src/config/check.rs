@@ -28,7 +28,7 @@ impl ServerConfig {
         within("integrity.checkpoint_interval", interval, 10, 3_600_000, "ms")?;
         self.memory.validate()?;
         self.limits.validate()?;
-        self.cluster.validate(self.shards)?;
+        validate_cluster(&self.cluster, self.shards)?;
         self.tier.as_ref().map_or(Ok(()), TierConfig::validate)?;
         self.encryption.validate()?;
         self.log_defaults.check().map_err(|error| ConfigError {
@@ -177,35 +177,33 @@ impl ServerConfig {
     }
 }
 
-impl ClusterConfig {
-    fn validate(&self, shards: usize) -> Result<(), ConfigError> {
-        let last = u64::from(u16::MAX) - u64::try_from(shards).unwrap_or(u64::MAX);
-        within(
-            "cluster.listen",
-            self.listen.port().into(),
-            0,
-            last,
-            "to have a port for each shard",
-        )?;
-        for (key, text) in
-            [("cluster.rack", Some(&self.rack)), ("cluster.advertised", self.advertised.as_ref())]
-        {
-            let bytes = text.map_or(0, String::len) as u64;
-            within(key, bytes, 0, limits::NODE_NAME_BYTES_MAX as u64, "bytes long")?;
-        }
-        let has_port =
-            |seed: &&String| seed.rsplit_once(':').is_some_and(|it| it.1.parse::<u16>().is_ok());
-        if let Some(seed) = self.seeds.iter().find(|seed| !has_port(seed)) {
-            let problem =
-                "expected a host and the port of cluster.listen, such as node-1:7500".to_owned();
-            return Err(ConfigError { key: "cluster.seeds", value: seed.clone(), problem });
-        }
-        let ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
-        within("cluster.id_lease", ms(self.id_lease), 10_000, DOWN_MS_MAX, "ms")?;
-        within("cluster.beat", ms(self.beat), 1, 60_000, "ms")?;
-        // Several heartbeats may be lost before a node counts as unresponsive.
-        within("cluster.silence", ms(self.silence), 6 * ms(self.beat), 600_000, "ms")
+fn validate_cluster(cluster: &ClusterConfig, shards: usize) -> Result<(), ConfigError> {
+    let last = u64::from(u16::MAX) - u64::try_from(shards).unwrap_or(u64::MAX);
+    within(
+        "cluster.listen",
+        cluster.listen.port().into(),
+        0,
+        last,
+        "to have a port for each shard",
+    )?;
+    for (key, text) in
+        [("cluster.rack", Some(&cluster.rack)), ("cluster.advertised", cluster.advertised.as_ref())]
+    {
+        let bytes = text.map_or(0, String::len) as u64;
+        within(key, bytes, 0, limits::NODE_NAME_BYTES_MAX as u64, "bytes long")?;
     }
+    let has_port =
+        |seed: &&String| seed.rsplit_once(':').is_some_and(|it| it.1.parse::<u16>().is_ok());
+    if let Some(seed) = cluster.seeds.iter().find(|seed| !has_port(seed)) {
+        let problem =
+            "expected a host and the port of cluster.listen, such as node-1:7500".to_owned();
+        return Err(ConfigError { key: "cluster.seeds", value: seed.clone(), problem });
+    }
+    let ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
+    within("cluster.id_lease", ms(cluster.id_lease), 10_000, DOWN_MS_MAX, "ms")?;
+    within("cluster.beat", ms(cluster.beat), 1, 60_000, "ms")?;
+    // Several heartbeats may be lost before a node counts as unresponsive.
+    within("cluster.silence", ms(cluster.silence), 6 * ms(cluster.beat), 600_000, "ms")
 }
 
 impl HousekeepingConfig {

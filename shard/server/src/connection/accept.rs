@@ -6,14 +6,10 @@ use pyralog_runtime::net::{Accepted, Listener, Peers, Shutdown, Stream};
 use pyralog_runtime::{IoErrorKind, spawn, time};
 use pyralog_wire::{Correlation, ErrorCode, ErrorReply, encode_error};
 
-use crate::connection::reader;
-use crate::connection::tls;
-use crate::connection::writer;
-use crate::connection::{Connection, ListenerKind, run_until_interrupted};
+use crate::connection::{Connection, ListenerKind, reader, run_until_interrupted, tls, writer};
 use crate::limits::{ACCEPT_RETRY, LINGER, NODE_CONNECTIONS_MAX, REFUSING_AT_ONCE};
 use crate::metrics::Counter;
-use crate::protocols::kafka;
-use crate::protocols::redis;
+use crate::protocols::{kafka, redis};
 use crate::shard::message::Message;
 use crate::shard::{Phase, Shard};
 
@@ -24,7 +20,7 @@ pub(crate) async fn run(shard: Rc<Shard>, listener: Listener, port: ListenerKind
     }
     let number = listener.local_addr().map_or(0, |address| address.port());
     loop {
-        let changed = shard.phase_changed();
+        let changed = shard.lifecycle.changed();
         if shard.phase() >= Phase::Quiesced {
             return;
         }
@@ -35,7 +31,7 @@ pub(crate) async fn run(shard: Rc<Shard>, listener: Listener, port: ListenerKind
             {
                 let cores_left = shard.shards - 1;
                 match redis::better_core(&shard) {
-                    Some(to) => shard.post(to, Message::RedisClient { accepted, cores_left }),
+                    Some(to) => shard.lanes.post(to, Message::RedisClient { accepted, cores_left }),
                     None => adopt(&shard, accepted, cores_left),
                 }
             }
@@ -53,9 +49,9 @@ pub(crate) async fn run(shard: Rc<Shard>, listener: Listener, port: ListenerKind
 /// the core that owns the data fills up first.
 pub(crate) fn adopt(shard: &Rc<Shard>, accepted: Accepted, cores_left: usize) {
     let is_full = shard.spaces.connections.get() >= shard.config.limits.connections_max;
-    if is_full && cores_left > 0 && !shard.has_full_lane() {
+    if is_full && cores_left > 0 && !shard.lanes.is_full() {
         let message = Message::RedisClient { accepted, cores_left: cores_left - 1 };
-        shard.post((shard.index + 1) % shard.shards, message);
+        shard.lanes.post((shard.index + 1) % shard.shards, message);
     } else if shard.phase() < Phase::Quiesced {
         admit(shard, accepted, ListenerKind::Redis);
     }
@@ -169,7 +165,11 @@ async fn serve(shard: Rc<Shard>, stream: Stream, port: ListenerKind) {
 /// Performs a TLS handshake. The inter-node port always requires one, and other ports perform one only if the client
 /// starts it. Returns `None` if the handshake fails.
 async fn secure(shard: &Rc<Shard>, connection: &Connection, stream: Stream) -> Option<Stream> {
-    let links = shard.links.as_ref().filter(|_links| connection.port() == ListenerKind::Nodes);
+    let links = shard
+        .cluster
+        .as_ref()
+        .map(|it| &it.links)
+        .filter(|_links| connection.port() == ListenerKind::Nodes);
     let Some(links) = links else {
         let stream = run_until_interrupted(
             connection.nudged(),

@@ -188,8 +188,10 @@ impl Reader {
             return None;
         }
         let growth = ReceiveBuffer::growth(len);
-        let taken =
-            self.shard.wait_for(APPEND_WAIT, || self.shard.in_flight.try_take(growth)).await;
+        let taken = self
+            .shard
+            .wait_for(APPEND_WAIT, || self.shard.budgets.in_flight.try_take(growth))
+            .await;
         if let Some(hold) = taken {
             self.buffer.grow(len, hold);
             self.connection.note_grown(true);

@@ -32,7 +32,9 @@ pub(crate) async fn accept(shard: &Shard, stream: Stream, port: ListenerKind) ->
     // Kafka and Redis clients get a longer timeout, because they may connect long before their first request.
     let patience = if port == ListenerKind::Clients { time_max } else { IDLE_MAX };
     let accepting = time::timeout(patience, stream.accept_tls(certificate.rustls(), time_max));
-    let stream = match select(Box::pin(accepting), pin!(shard.reached(Phase::Quiesced))).await {
+    let stream = match select(Box::pin(accepting), pin!(shard.lifecycle.reached(Phase::Quiesced)))
+        .await
+    {
         Either::Left((Ok(accepted), _)) => accepted.map_err(|it| complain(&it.to_string())).ok()?,
         Either::Left((Err(_), _)) | Either::Right(_) => return None,
     };

@@ -21,7 +21,7 @@ pub(crate) async fn run(shard: Rc<Shard>) {
         time::sleep(period).await;
         access::tick(&shard);
         crate::spaces::tick(&shard);
-        shard.evict_master_keys();
+        shard.partitions.masters.evict_expired();
         check_connections(&shard, period);
     }
 }
@@ -29,7 +29,7 @@ pub(crate) async fn run(shard: Rc<Shard>) {
 fn check_connections(shard: &Shard, period: Duration) {
     let now = time::now();
     let limits = &shard.config.limits;
-    if shard.ahead.expire(now) {
+    if shard.budgets.ahead.expire(now) {
         shard.notify_capacity_released();
     }
     // Cancel the requests that threads have dropped, in case a cancellation message did not fit in its lane.

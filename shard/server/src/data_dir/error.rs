@@ -189,10 +189,7 @@ impl fmt::Display for DataDirError {
                     path.join(NODE_FILE).display()
                 )
             }
-            Self::VotesLost { .. } => format!(
-                "{path} is missing, and with it the node's Raft votes: restore it, or remove this \
-                 node (`pyralog cluster remove` on another node) and join with an empty directory"
-            ),
+            Self::VotesLost { path } => pyralog_cluster::raft_logs::votes_lost(path),
             Self::NotMember { .. } => format!(
                 "{path} does not belong to a cluster member: specify a member's data directory, \
                  or create a cluster with `pyralog cluster init`"

@@ -11,22 +11,22 @@
 //! that version, so they cannot serve the replicas as if they were the only copies.
 
 use std::io::ErrorKind;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-use pyralog_links::{MemberProcess, NodeAddress};
-use pyralog_replication::ids::NodeId;
+use pyralog_cluster::bootstrap::{
+    BootstrapInfo, FILE, KnownMember, folder, generate_token, raft_directory, text_of,
+};
+use pyralog_links::MemberProcess;
 use pyralog_replication::limits::COMMAND_BYTES_MAX;
 pub use pyralog_replication::members::FEATURE_LEVEL;
-use pyralog_runtime::IoError;
 use pyralog_runtime::IoErrorKind;
-use pyralog_runtime::file::{blocking, write_small_atomic};
+use pyralog_runtime::file::blocking;
 use pyralog_runtime::net::NodeIdentity;
 use pyralog_runtime::net::PeerKey;
 use pyralog_runtime::{rng, time};
 use pyralog_seq::pharaoh::{Role, SlotSet};
 use pyralog_seq::scarab::Slot;
 use pyralog_wire::message::{ClusterJoined, ClusterNode};
-use serde::{Deserialize, Serialize};
 
 use crate::catalog::Catalog;
 use crate::config::IdsConfig;
@@ -35,87 +35,19 @@ use crate::data_dir::{
 };
 use crate::limits::{FIRST_FILE_BYTES_MAX, ID_SLOTS_PER_NODE, NODE_ID_MAX};
 
-const DIRECTORY: &str = "cluster";
-const FILE: &str = "first.toml";
 const FILE_NEW: &str = "first.toml.new";
 
-/// A node's bootstrap information: what it knows about its cluster before it contacts another member.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-#[expect(clippy::struct_excessive_bools, reason = "the keys of a stored file")]
-pub(crate) struct BootstrapInfo {
-    /// The join token, as last seen by this node. The first node proposes it to the cluster.
-    #[serde(default)]
-    pub(crate) token: String,
-    /// The known members, initially those at the time of joining. The first node starts with none.
-    #[serde(default)]
-    pub(crate) members: Vec<KnownMember>,
-    /// Whether this node founded the cluster. The other nodes sign with its key.
-    #[serde(default)]
-    pub(crate) is_founder: bool,
-    /// The node's index within the cluster, a small number.
-    #[serde(default)]
-    slot: u16,
-    /// An upper bound on the timestamps in the ids that other nodes had issued when this node joined. Some of those ids
-    /// may use this node's id slots.
-    #[serde(default)]
-    ids_after_unix_ms: u64,
-    /// Whether the node has started before. If so, it may have voted, and its Raft state must exist.
-    #[serde(default)]
-    has_started: bool,
-    /// Whether the node was removed from the cluster. A removed node can never start again, because other nodes have
-    /// inherited its id slots.
-    #[serde(default)]
-    pub(crate) was_removed: bool,
-    /// Whether the node joined as an obelisk node. The key is omitted if false, because earlier releases reject it.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) is_obelisk: bool,
-}
-
-impl BootstrapInfo {
-    /// Returns the inter-node port that `node` last listened on, if it is known.
-    pub(crate) fn port_of(&self, node: u64) -> Option<u16> {
-        let member = self.members.iter().find(|member| member.node == node)?;
-        let port = member.address.rsplit_once(':')?.1.parse().ok()?;
-        Some(port).filter(|port| *port != 0)
+/// Returns the node's id settings. The node uses its share of the cluster's id slots, unless `set` lists specific
+/// slots.
+pub(crate) fn ids_of(member: &BootstrapInfo, set: IdsConfig) -> IdsConfig {
+    if set.slots != SlotSet::ALL {
+        return set;
     }
-
-    /// Returns the node's id settings. The node uses its share of the cluster's id slots, unless `set` lists specific
-    /// slots.
-    pub(crate) fn ids(&self, set: IdsConfig) -> IdsConfig {
-        if set.slots != SlotSet::ALL {
-            return set;
-        }
-        let first = self.slot * ID_SLOTS_PER_NODE;
-        IdsConfig {
-            slots: (first..first + ID_SLOTS_PER_NODE).filter_map(Slot::new).collect(),
-            not_before_unix_ms: set.not_before_unix_ms.max(self.ids_after_unix_ms),
-            ..set
-        }
-    }
-}
-
-/// A member of the cluster, as reported to a joining node.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(crate) struct KnownMember {
-    /// The member's node id.
-    pub(crate) node: u64,
-    /// The member's inter-node address.
-    pub(crate) address: String,
-    /// The member's public key, in hexadecimal.
-    pub(crate) key: String,
-}
-
-impl KnownMember {
-    pub(crate) fn of(NodeAddress { node, address, key }: &NodeAddress) -> Self {
-        Self { node: node.get(), address: address.clone(), key: key.to_string() }
-    }
-
-    /// Returns the member's address and key, or `None` if the key is invalid.
-    pub(crate) fn address(&self) -> Option<NodeAddress> {
-        let (node, key) = (NodeId::new(self.node), PeerKey::from_hex(&self.key)?);
-        Some(NodeAddress { node, address: self.address.clone(), key })
+    let first = member.slot * ID_SLOTS_PER_NODE;
+    IdsConfig {
+        slots: (first..first + ID_SLOTS_PER_NODE).filter_map(Slot::new).collect(),
+        not_before_unix_ms: set.not_before_unix_ms.max(member.ids_after_unix_ms),
+        ..set
     }
 }
 
@@ -252,16 +184,6 @@ pub fn token(data: &Path) -> Result<String, DataDirError> {
     }
 }
 
-/// Returns the subdirectory for the files that only cluster members have.
-pub(crate) fn folder(data: &Path) -> PathBuf {
-    data.join(DIRECTORY)
-}
-
-/// Returns the directory of the node's Raft state: the replicated data and its votes.
-pub(crate) fn raft_directory(data: &Path) -> PathBuf {
-    folder(data).join("raft")
-}
-
 /// Prepares the node at `data` to take part in its cluster, and returns its bootstrap information.
 ///
 /// # Errors
@@ -284,23 +206,9 @@ pub(crate) fn prepare_member_start(data: &Path) -> Result<BootstrapInfo, DataDir
     Ok(first)
 }
 
-/// Generates a random join token.
-pub(crate) fn generate_token() -> String {
-    format!("{:016x}{:016x}", rng::entropy_u64(), rng::entropy_u64())
-}
-
 fn generate_identity() -> NodeIdentityFile {
     let id = || rng::entropy_u64() % NODE_ID_MAX + 1;
     NodeIdentityFile { node_id: id(), cluster_id: id(), created_us: time::unix_us() }
-}
-
-/// Saves the bootstrap information of a running node.
-pub(crate) async fn save_bootstrap_info(data: &Path, first: &BootstrapInfo) -> Result<(), IoError> {
-    write_small_atomic(folder(data).join(FILE), text_of(first)).await
-}
-
-fn text_of(first: &BootstrapInfo) -> Vec<u8> {
-    toml::to_string(first).expect("TOML can represent strings and numbers").into_bytes()
 }
 
 fn write(data: &Path, first: &BootstrapInfo) -> Result<(), DataDirError> {
@@ -388,7 +296,7 @@ mod tests {
         let first = read(data.path()).unwrap();
         assert_eq!((first.members[0].node, first.members[0].address.as_str()), (3, "a:7500"));
 
-        let ids = first.ids(IdsConfig::default());
+        let ids = ids_of(&first, IdsConfig::default());
         assert_eq!((ids.slots.to_string().as_str(), ids.not_before_unix_ms), ("64-95", 5));
         prepare_member_start(data.path()).unwrap();
         assert!(prepare_member_start(data.path()).unwrap().has_started);
@@ -396,6 +304,6 @@ mod tests {
         assert!(matches!(prepare_member_start(data.path()), Err(DataDirError::VotesLost { .. })));
 
         let own = IdsConfig { slots: "0-7".parse().unwrap(), ..IdsConfig::default() };
-        assert_eq!(first.ids(own), own);
+        assert_eq!(ids_of(&first, own), own);
     }
 }

@@ -154,7 +154,7 @@ impl LeaseCoordinator {
         // A claim that is added during a sleep of this length cannot expire before the sleep ends.
         let sleep_max = Duration::from_millis(LEASE_TTL_MS_MIN.into());
         while self.term.is_current(&shard) && shard.phase() < Phase::Quiesced {
-            let (stopping, latest) = (shard.phase_changed(), now() + sleep_max);
+            let (stopping, latest) = (shard.lifecycle.changed(), now() + sleep_max);
             let next = self.leases.borrow_mut().expire(lease_time(&shard));
             if self.store(&shard).await.is_err() {
                 break;

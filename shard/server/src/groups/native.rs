@@ -15,8 +15,8 @@ use pyralog_wire::message::{
 use pyralog_wire::{ErrorCode, ErrorReply};
 
 use super::ActiveCoordinator;
+use crate::catalog::replies::{unknown_id, unknown_partition};
 use crate::request::append_in_transaction::check_log;
-use crate::request::errors::{unknown_id, unknown_partition};
 use crate::service::busy;
 
 impl ActiveCoordinator {

@@ -17,7 +17,7 @@ use super::host::LocalHost;
 use crate::partitions::OwnedPartition;
 use crate::service::busy;
 use crate::service::local_requests::submit_request;
-use crate::shard::Shard;
+use crate::shard::{CoreContext, Shard};
 
 /// The first feature level with the coordinators log. The handover to that log cannot be undone, so a cluster with older
 /// stored state starts it only when all members have been upgraded.
@@ -52,7 +52,7 @@ impl Coordinators {
 }
 
 /// Returns the placement of the coordinators, if this core knows the offsets log.
-pub(crate) fn placement(shard: &Shard) -> Option<Placement> {
+pub(crate) fn placement(shard: &CoreContext) -> Option<Placement> {
     let catalog = shard.catalog.borrow();
     let spread = catalog.by_name(COORDINATORS_LOG).map(|log| (log.id, log.config.partitions));
     Some(Placement { offsets: catalog.by_name(POSITIONS_LOG)?.id, spread })
@@ -88,7 +88,7 @@ pub(super) async fn spread_if_due(shard: &Rc<Shard>) {
     let is_missing = shard.catalog.borrow().by_name(COORDINATORS_LOG).is_none();
     let next = &shard.coordinators.next_creation;
     let is_due = is_missing
-        && shard.directory.as_ref().is_some_and(|it| it.members().level() >= SPREAD_FEATURE_LEVEL)
+        && shard.directory().is_some_and(|it| it.members().level() >= SPREAD_FEATURE_LEVEL)
         && next.get().is_none_or(|next| next <= time::now());
     if is_due {
         next.set(Some(time::now() + CREATION_BACKOFF));

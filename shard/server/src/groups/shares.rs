@@ -38,7 +38,7 @@ impl ActiveCoordinator {
 /// Releases expired record locks. Runs for as long as any share group queue is loaded.
 async fn watch(shard: Rc<Shard>, coordinator: Rc<Coordinator>) {
     loop {
-        run_until_interrupted(shard.phase_changed(), time::sleep(LOCK_EXPIRY_INTERVAL)).await;
+        run_until_interrupted(shard.lifecycle.changed(), time::sleep(LOCK_EXPIRY_INTERVAL)).await;
         let known = coordinator.shares.borrow().clone();
         let Some(shares) = known.filter(|_| shard.phase() < Phase::Quiesced) else { break };
         let has_queues = shares.run_maintenance(&coordinator.groups, now()).await;

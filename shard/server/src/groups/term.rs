@@ -13,9 +13,8 @@ use pyralog_wire::message::{Acks, Append, AskCoordinator};
 use pyralog_wire::{ErrorCode, ErrorReply, Request};
 
 use super::placement::placement;
-use crate::cluster::LeaderEpoch;
 use crate::limits::APPEND_WAIT;
-use crate::partitions::OwnedPartition;
+use crate::partitions::{LeaderEpoch, OwnedPartition};
 use crate::service::local_requests::{ResponseFuture, append_here, submit_request};
 use crate::service::{RequestTarget, busy};
 use crate::shard::{Phase, Shard};
@@ -95,7 +94,9 @@ impl CoordinatorTerm {
 
     fn partition(self, shard: &Shard) -> Result<Rc<OwnedPartition>, ErrorReply> {
         let owned = shard.partitions.get(self.home.partition.log, self.home.partition.partition);
-        owned.filter(|owned| self.is_current(shard) && shard.serves(owned)).ok_or_else(deposed)
+        owned
+            .filter(|owned| self.is_current(shard) && shard.partitions.serves(owned))
+            .ok_or_else(deposed)
     }
 }
 

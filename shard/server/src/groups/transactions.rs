@@ -80,7 +80,7 @@ impl ActiveCoordinator {
 /// because slow partitions can stall it, and that must not delay consumer group members.
 async fn watch(shard: Rc<Shard>, coordinator: Rc<Coordinator>) {
     while shard.phase() < Phase::Quiesced {
-        let stopping = shard.phase_changed();
+        let stopping = shard.lifecycle.changed();
         let known = coordinator.transactions.borrow().clone();
         let Some(transactions) = known else { break };
         let Some(wait) = transactions.run_timeouts().await else { break };
@@ -106,10 +106,10 @@ pub(crate) async fn abort_abandoned_transactions(
     for session in partition.open_transactions(before) {
         let end = partition.open_transaction_end(session);
         let broker = server_broker(shard);
-        let is_hanging = shard.serves(owned)
+        let is_hanging = shard.partitions.serves(owned)
             && broker.is_transaction_hanging(session, owned.name(), owned.number()).await;
         let is_unchanged = end.is_some() && end == partition.open_transaction_end(session);
-        if is_hanging && is_unchanged && shard.serves(owned) {
+        if is_hanging && is_unchanged && shard.partitions.serves(owned) {
             let marker = marker(session, 0, Outcome::Aborted, (partition.coordinator_epoch(), now));
             tracing::warn!(log = owned.name(), partition = %owned.number(), "aborting a hanging transaction that no producer will end");
             let append = Append {

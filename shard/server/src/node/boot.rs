@@ -16,39 +16,33 @@ use pyralog_runtime::net::{ListenOptions, Listener};
 use pyralog_runtime::{Task, file, spawn, spawn_blocking};
 use pyralog_wire::message::ShardAddress;
 
-use crate::catalog::Catalog;
-use crate::catalog::changes;
 use crate::catalog::command_log::{self, CatalogLog};
-use crate::cluster::{Cluster, endpoints};
+use crate::catalog::{Catalog, changes};
+use crate::cluster;
 use crate::config::DataConfig;
-use crate::connection::ListenerKind;
-use crate::connection::accept;
-use crate::connection::watchdog;
+use crate::connection::{ListenerKind, accept, watchdog};
 use crate::data_dir::node_key;
 use crate::limits::BOOT_WAIT;
-use crate::node::StartedNode;
 use crate::node::server::{Addresses, StartError};
-use crate::ownership::CATALOG_SHARD;
-use crate::partitions::deleted_logs;
-use crate::partitions::disk_space;
-use crate::partitions::housekeeping;
-use crate::partitions::recycle_directory;
-use crate::partitions::scrubber;
-use crate::partitions::tiering;
+use crate::node::{StartedNode, endpoints};
+use crate::ownership::{CATALOG_SHARD, shard_number};
+use crate::partitions::{
+    deleted_logs, disk_space, housekeeping, recycle_directory, scrubber, tiering,
+};
 use crate::shard::message::{
     AdvertisedAddresses, BootInfo, BootResult, ShardRequest, ShardResponse,
 };
-use crate::shard::{Phase, Shard, shard_number};
+use crate::shard::{Phase, Shard};
 use crate::spaces;
 
 /// Starts the node from shard 0. Resolves when every shard accepts connections. The returned task executes catalog
 /// changes.
 pub(crate) async fn boot_node(shard: &Rc<Shard>) -> Result<(StartedNode, Task<()>), StartError> {
     let address = listen(shard, ListenerKind::Clients, shard.config.listen, true)?;
-    let for_nodes = shard.links.as_ref().map(|links| {
+    let for_nodes = shard.cluster.as_ref().map(|cluster| {
         let mut address = shard.config.cluster.listen;
         if address.port() == 0 {
-            address.set_port(links.port());
+            address.set_port(cluster.links.port());
         }
         listen(shard, ListenerKind::Nodes, address, true)
     });
@@ -66,7 +60,7 @@ pub(crate) async fn boot_node(shard: &Rc<Shard>) -> Result<(StartedNode, Task<()
         open_catalog(shard).await.map_err(StartError::Catalog)?;
     command_log::remove_leftovers(shard, &catalog).await;
     refuse_logs(shard, &catalog).map_err(StartError::Catalog)?;
-    let members = shard.directory.as_ref().map(|directory| directory.members().clone());
+    let members = shard.directory().map(|directory| directory.members().clone());
     let key = signing_key(shard).await;
     let key = key.map_err(|problem| StartError::Shard { shard: 0, problem })?;
     let (public, key) = (key.public(), Box::new(key));
@@ -80,18 +74,18 @@ pub(crate) async fn boot_node(shard: &Rc<Shard>) -> Result<(StartedNode, Task<()
         listen_for_redis: redis,
     };
     let booted = boot_all(shard, order).await?;
-    disk_space::remove_legacy_recycle_dirs(shard).await;
+    disk_space::remove_legacy_recycle_dirs(&shard.core).await;
     // Opening the partitions may have used the disk space reserve. Restore it before appends take the space.
-    shard.keep_reserve().await;
+    shard.partitions.keep_reserve().await;
     let own: Vec<SocketAddr> = booted.iter().filter_map(|booted| booted.address).collect();
     let addresses =
         Addresses { listen: address, shards: own, nodes: for_nodes, http: None, kafka, redis };
     let mut told = listening(shard, &addresses, &booted);
-    told.endpoints = endpoints::of_this_node(shard, &addresses, &told);
+    told.endpoints = endpoints::of_this_node(&shard.config, &addresses, &told);
     let recovery = booted.into_iter().flat_map(|booted| booted.recovery).collect();
     let changes = changes::serve(shard, log);
     for to in 1..shard.shards {
-        if shard.call_shard(to, ShardRequest::Serve(told.clone())).await.is_none() {
+        if shard.lanes.call(to, ShardRequest::Serve(told.clone())).await.is_none() {
             return Err(StartError::Shard {
                 shard: to,
                 problem: "the shard does not respond".into(),
@@ -99,10 +93,10 @@ pub(crate) async fn boot_node(shard: &Rc<Shard>) -> Result<(StartedNode, Task<()
         }
     }
     serve(shard, told);
-    if let Some(cluster) = shard.cluster() {
+    if let Some(cluster) = shard.controller() {
         cluster.run(bootstrap);
     }
-    deleted_logs::start(shard);
+    deleted_logs::start(&shard.partitions);
     let has_accounts = !shard.catalog.borrow().accounts().has_no_users();
     let is_outdated = std::sync::Arc::default();
     Ok((StartedNode { addresses, recovery, key: public, has_accounts, is_outdated }, changes))
@@ -118,26 +112,21 @@ struct OpenedCatalog {
 
 /// Opens the catalog. A cluster member uses the catalog that the global Raft group has committed.
 async fn open_catalog(shard: &Rc<Shard>) -> Result<OpenedCatalog, String> {
-    if let Some(links) = &shard.links {
-        let cluster = Cluster::open(shard, links).await?;
-        let begins = cluster.is_bootstrapping();
-        shard.set_cluster(Some(cluster));
-        if !begins {
-            let catalog = shard.catalog.borrow().clone();
-            return Ok(OpenedCatalog { log: CatalogLog::in_memory(), catalog, bootstrap: None });
-        }
+    if cluster::open_controller(shard).await?.is_some_and(|it| !it.is_bootstrapping()) {
+        let catalog = shard.catalog.borrow().clone();
+        return Ok(OpenedCatalog { log: CatalogLog::in_memory(), catalog, bootstrap: None });
     }
     let (log, replayed) = CatalogLog::open(shard).await?;
-    let bootstrap = shard.links.is_some().then(|| replayed.catalog.clone());
+    let bootstrap = shard.cluster.is_some().then(|| replayed.catalog.clone());
     Ok(OpenedCatalog { log, catalog: replayed.catalog, bootstrap })
 }
 
 /// Returns the node's signing key. A node that has just joined a cluster fetches it from another member and stores it.
 async fn signing_key(shard: &Rc<Shard>) -> Result<NodeKey, String> {
-    if let Some(key) = shard.own_key() {
+    if let Some(key) = shard.partitions.own_key() {
         return Ok(key.clone());
     }
-    let (Some(cluster), DataConfig::Dir(data)) = (shard.cluster(), &shard.config.data) else {
+    let (Some(cluster), DataConfig::Dir(data)) = (shard.controller(), &shard.config.data) else {
         return Err("the node has no signing key".into());
     };
     let key = cluster.fetch_signing_key().await;
@@ -151,7 +140,7 @@ async fn signing_key(shard: &Rc<Shard>) -> Result<NodeKey, String> {
 fn refuse_logs(shard: &Shard, catalog: &Catalog) -> Result<(), String> {
     let (role, logs) = (shard.config.role, catalog.len());
     // The catalog of an obelisk node in a cluster lists logs that other nodes store.
-    if role.stores_records() || logs == 0 || shard.cluster().is_some_and(|it| it.is_obelisk()) {
+    if role.stores_records() || logs == 0 || shard.controller().is_some_and(|it| it.is_obelisk()) {
         return Ok(());
     }
     let plural = if logs == 1 { "log" } else { "logs" };
@@ -169,7 +158,7 @@ async fn boot_all(shard: &Rc<Shard>, order: BootInfo) -> Result<Vec<BootResult>,
             if to == shard.index {
                 return boot_shard(shard, order).await;
             }
-            match shard.call_shard_within(to, ShardRequest::Boot(order), BOOT_WAIT).await {
+            match shard.lanes.call_within(to, ShardRequest::Boot(order), BOOT_WAIT).await {
                 Some(ShardResponse::Booted(outcome)) => outcome,
                 _ => Err("the shard does not respond".into()),
             }
@@ -238,16 +227,16 @@ pub(crate) async fn boot_shard(shard: &Rc<Shard>, order: BootInfo) -> Result<Boo
     let port_for_redis =
         listen_too(ListenerKind::Redis, order.listen_for_redis, redis).map_err(told)?;
     make_folders(shard).await?;
-    shard.set_signing_key(*order.key);
-    shard.open_ids().await;
-    shard.list_counters().await?;
+    shard.partitions.set_signing_key(*order.key);
+    shard.ids.open().await;
+    shard.counters.load_names().await?;
     let logs: Vec<_> = order.catalog.iter().cloned().collect();
     *shard.catalog.borrow_mut() = order.catalog;
-    if let (Some(directory), Some(members)) = (&shard.directory, order.members) {
-        directory.replace_members(members);
+    if let (Some(cluster), Some(members)) = (&shard.cluster, order.members) {
+        cluster.directory.replace_members(members);
+        cluster.open_partition_groups().await?;
     }
-    shard.open_partition_groups().await?;
-    let recovery = shard.open_logs(&logs).await;
+    let recovery = shard.partitions.open_logs(&logs).await;
     tracing::info!(shard = shard.index, %address, partitions = shard.partitions.len(), "ready");
     Ok(BootResult {
         address: Some(address),
@@ -268,17 +257,17 @@ async fn make_folders(shard: &Shard) -> Result<(), String> {
 /// Starts accepting connections, and starts the background tasks.
 pub(crate) fn serve(shard: &Rc<Shard>, listening: AdvertisedAddresses) {
     *shard.listening.borrow_mut() = listening;
-    shard.advance(Phase::Serving);
+    shard.lifecycle.advance(Phase::Serving);
     for (port, listener) in shard.listeners.borrow_mut().drain(..) {
         spawn(accept::run(Rc::clone(shard), listener, port)).detach(); // Ends when the core is quiesced.
     }
     spawn(watchdog::run(Rc::clone(shard))).detach(); // Ends with the core.
-    spawn(disk_space::watch(Rc::clone(shard))).detach(); // Ends when the core is quiesced.
-    spawn(crate::partitions::evidence::keep_evidence(Rc::clone(shard))).detach(); // Ends when the core is quiesced.
+    spawn(disk_space::watch(Rc::clone(&shard.partitions))).detach(); // Ends when the core is quiesced.
+    spawn(crate::partitions::evidence::keep_evidence(Rc::clone(&shard.partitions))).detach(); // Ends when the core is quiesced.
     spaces::tick(shard);
     housekeeping::start(shard);
-    scrubber::start(shard);
-    tiering::start(shard);
+    scrubber::start(&shard.partitions);
+    tiering::start(&shard.partitions);
 }
 
 /// Returns a shard's own address, whose port is above the shared port.

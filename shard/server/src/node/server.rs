@@ -100,7 +100,7 @@ impl fmt::Display for StopError {
             StopCause::Panic(error) => {
                 write!(formatter, "the server stopped because of an internal error: {error}")
             }
-            StopCause::OutdatedDirectory => formatter.write_str(crate::cluster::OUTDATED),
+            StopCause::OutdatedDirectory => formatter.write_str(pyralog_cluster::OUTDATED),
         }
     }
 }

@@ -22,7 +22,7 @@ use crate::shard::{Phase, Shard};
 /// Shuts the node down from shard 0. `changes` is the task that executes catalog changes, if startup got that far.
 pub(crate) async fn stop_node(shard: &Rc<Shard>, changes: Option<Task<()>>) {
     tracing::info!("stopping: draining connections and syncing partitions");
-    if let Some(cluster) = shard.cluster() {
+    if let Some(cluster) = shard.controller() {
         cluster.resign().await;
     }
     quiesce(shard);
@@ -36,18 +36,18 @@ pub(crate) async fn stop_node(shard: &Rc<Shard>, changes: Option<Task<()>>) {
         tracing::warn!("a catalog change is still in progress");
     }
     join(drain(shard), drain_others(shard)).await;
-    if let Some(cluster) = shard.cluster() {
+    if let Some(cluster) = shard.controller() {
         cluster.stop().await;
     }
     join(finish_connections(shard), call_other_shards(shard, || ShardRequest::Close)).await;
-    shard.advance(Phase::Closed);
+    shard.lifecycle.advance(Phase::Closed);
 }
 
 /// Sends a call to all other shards, and waits for their responses for at most [`STOP_WAIT`].
 async fn call_other_shards(shard: &Rc<Shard>, question: impl Fn() -> ShardRequest) {
     let questions = (0..shard.shards).filter(|to| *to != shard.index).map(|to| {
         let question = question();
-        async move { (to, shard.call_shard_within(to, question, STOP_WAIT).await) }
+        async move { (to, shard.lanes.call_within(to, question, STOP_WAIT).await) }
     });
     for (to, answer) in join_all(questions).await {
         if answer.is_none() {
@@ -60,11 +60,11 @@ async fn call_other_shards(shard: &Rc<Shard>, question: impl Fn() -> ShardReques
 async fn drain_others(shard: &Rc<Shard>) {
     let draining = (0..shard.shards).filter(|to| *to != shard.index).map(|to| async move {
         let left =
-            async || match shard.call_shard_within(to, ShardRequest::Snapshot, CALL_WAIT).await {
+            async || match shard.lanes.call_within(to, ShardRequest::Snapshot, CALL_WAIT).await {
                 Some(ShardResponse::Snapshot(snapshot)) => Some(snapshot.unwritten_bytes),
                 _ => None,
             };
-        if !until_drained(shard.call_shard_reliably(to, ShardRequest::Drain), left).await {
+        if !until_drained(shard.lanes.call_reliably(to, ShardRequest::Drain), left).await {
             tracing::error!(
                 shard = to,
                 "a shard is making no progress with its writes during shutdown"
@@ -90,7 +90,7 @@ async fn until_drained(drained: impl Future, left: impl AsyncFn() -> Option<u64>
 
 /// Stops accepting new connections and new requests.
 pub(crate) fn quiesce(shard: &Shard) {
-    shard.advance(Phase::Quiesced);
+    shard.lifecycle.advance(Phase::Quiesced);
     for connection in shard.connections.borrow().iter() {
         connection.drain();
     }
@@ -98,21 +98,23 @@ pub(crate) fn quiesce(shard: &Shard) {
 
 /// Syncs everything to stable storage, and completes every append.
 pub(crate) async fn drain(shard: &Rc<Shard>) {
-    shard.advance(Phase::Draining);
+    shard.lifecycle.advance(Phase::Draining);
     // After a timeout, closing the partitions rejects the remaining appends.
     time::timeout(shard.config.limits.shutdown_grace, shard.partitions.waiting.until_empty())
         .await
         .ok();
-    shard.close_partitions().await;
-    shard.close_counters().await;
-    shard.close_ids().await;
-    shard.close_partition_groups().await;
+    shard.partitions.close_all().await;
+    shard.counters.close_all().await;
+    shard.ids.close().await;
+    if let Some(cluster) = &shard.cluster {
+        cluster.close_partition_groups().await;
+    }
 }
 
 /// Closes this shard's connections and ends the shard.
 pub(crate) async fn close(shard: &Rc<Shard>) {
     finish_connections(shard).await;
-    shard.advance(Phase::Closed);
+    shard.lifecycle.advance(Phase::Closed);
 }
 
 /// Gives clients a bounded time to read their last responses.

@@ -18,8 +18,7 @@ use pyralog_runtime::time;
 use pyralog_wire::message::ReplicaPart;
 
 use super::OwnedPartition;
-use crate::request::replicas::{read_remote_replica, read_replica_request};
-use crate::shard::Shard;
+use crate::partitions::Partitions;
 
 /// The first feature level at which replicas report how far they are compacted. Below it, all tombstones are kept.
 const FEATURE_LEVEL: u32 = 10;
@@ -30,7 +29,7 @@ struct PeerCompaction {
     is_on: bool,
 }
 
-impl Shard {
+impl Partitions {
     /// Returns an offset below which all replicas of a partition are compacted, or `None` if this replica must not
     /// compact now. Queries the others only if this replica has new segments, or has compacted beyond the last result.
     pub(super) async fn compacted_everywhere(
@@ -38,10 +37,10 @@ impl Shard {
         owned: &OwnedPartition,
         partition: &Partition,
     ) -> Option<Offset> {
-        let Some(directory) = &self.directory else { return Some(Offset::MAX) };
+        let Some(directory) = self.core.directory() else { return Some(Offset::MAX) };
         // The only copy of a partition follows the rule too, because it may get replicas during a compaction run.
         let own = partition.compacted_until().await;
-        if !self.is_replicated(owned.log) {
+        if !self.core.is_replicated(owned.log) {
             return Some(own);
         }
         let known = owned.compacted_everywhere.get();
@@ -64,7 +63,8 @@ impl Shard {
 
     /// Returns the partition's epoch, and the other members that have a replica in it or are about to get one.
     fn other_replicas(&self, key: PartitionKey) -> Option<(Epoch, BTreeSet<NodeId>)> {
-        let (directory, members) = (self.directory(), self.directory().members());
+        let directory = &self.core.member().directory;
+        let members = directory.members();
         let leadership = directory.leadership(key)?;
         let current = leadership.quorums.iter().flat_map(|set| &set.replicas);
         let others = current
@@ -79,13 +79,13 @@ impl Shard {
         key: PartitionKey,
         epoch: Epoch,
     ) -> Option<PeerCompaction> {
-        if self.directory().is_unreachable(node) {
+        if self.core.member().directory.is_unreachable(node) {
             return None;
         }
-        let request =
-            read_replica_request(key, ReplicaPart::Compacted, Offset::ZERO..Offset::MAX, 0);
-        let reading = read_remote_replica(self, node, request);
-        let (until, payload) = time::timeout(self.config.cluster.silence, reading).await.ok()??;
+        let all = Offset::ZERO..Offset::MAX;
+        let reading = self.core.member().read_replica(node, key, ReplicaPart::Compacted, all, 0);
+        let (until, payload) =
+            time::timeout(self.core.config.cluster.silence, reading).await.ok()??;
         let (theirs, is_on) = payload.split_first_chunk()?;
         // A later epoch may have replicas that this node does not know.
         (u64::from_le_bytes(*theirs) <= epoch.get())

@@ -20,8 +20,8 @@ use pyralog_runtime::{Class, IoError, file, spawn_into};
 
 use crate::config::DataConfig;
 use crate::limits::{OBJECTS_LATE_MAX, OBJECTS_RETRY_AFTER};
+use crate::partitions::Partitions;
 use crate::partitions::tier_owner::TIER_DIR;
-use crate::shard::Shard;
 
 const ENDING: &str = ".deleted";
 
@@ -30,16 +30,16 @@ fn folder(data: &Path) -> PathBuf {
 }
 
 /// Writes the marker file for a deleted log, if the server has or once had an object store.
-pub(crate) async fn mark_deleted(shard: &Shard, log: LogId) {
-    if let Err(error) = try_mark_deleted(shard, log).await {
+pub(crate) async fn mark_deleted(partitions: &Partitions, log: LogId) {
+    if let Err(error) = try_mark_deleted(partitions, log).await {
         tracing::warn!(log = log.get(), %error, "objects of a deleted log may be left in the object store");
     }
 }
 
-async fn try_mark_deleted(shard: &Shard, log: LogId) -> Result<(), IoError> {
-    let DataConfig::Dir(data) = &shard.config.data else { return Ok(()) };
+async fn try_mark_deleted(partitions: &Partitions, log: LogId) -> Result<(), IoError> {
+    let DataConfig::Dir(data) = &partitions.core.config.data else { return Ok(()) };
     let folder = folder(data);
-    if shard.tier.is_some() {
+    if partitions.tier.is_some() {
         file::create_dir_all(&folder).await?;
     } else if !file::exists(&folder).await? {
         return Ok(()); // The server never had an object store, so the log has no objects.
@@ -50,31 +50,34 @@ async fn try_mark_deleted(shard: &Shard, log: LogId) -> Result<(), IoError> {
 /// Removes the directory that an incomplete log deletion left behind. Writes the log's marker file first, because
 /// objects of the log may also remain in the object store.
 pub(crate) async fn remove_directory(
-    shard: &Shard,
+    partitions: &Partitions,
     log: LogId,
     folder: &Path,
 ) -> Result<(), IoError> {
-    try_mark_deleted(shard, log).await?;
+    try_mark_deleted(partitions, log).await?;
     file::remove_dir_all(folder).await
 }
 
 /// Starts the task that processes the marker files. It runs on shard 0 until the core ends.
-pub(crate) fn start(shard: &Rc<Shard>) {
-    let shard = Rc::clone(shard);
-    spawn_into(Class::Background, async move { run(&shard).await }).detach(); // Ends with the core.
+pub(crate) fn start(partitions: &Rc<Partitions>) {
+    let partitions = Rc::clone(partitions);
+    spawn_into(Class::Background, async move { run(&partitions).await }).detach(); // Ends with the core.
 }
 
-async fn run(shard: &Shard) {
-    let (DataConfig::Dir(data), Some(tier)) = (&shard.config.data, &shard.tier) else { return };
+async fn run(partitions: &Partitions) {
+    let (DataConfig::Dir(data), Some(tier)) = (&partitions.core.config.data, &partitions.tier)
+    else {
+        return;
+    };
     let folder = folder(data);
     if let Err(error) = file::create_dir_all(&folder).await {
         tracing::warn!(%error, "cannot create the tier directory: logs deleted while no object store is configured \
              will leave their objects behind");
     }
-    let pause = OBJECTS_RETRY_AFTER.min(shard.config.housekeeping.interval);
+    let pause = OBJECTS_RETRY_AFTER.min(partitions.core.config.housekeeping.interval);
     let mut work = ObjectCleanup { tier, directory: &folder, empty_since: BTreeMap::new() };
     loop {
-        let left = shard.cleanup_due.listen();
+        let left = partitions.cleanup_due.listen();
         if work.round().await {
             left.await;
         } else {

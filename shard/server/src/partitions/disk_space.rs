@@ -20,11 +20,10 @@ use pyralog_runtime::time::{self, Monotonic};
 use pyralog_runtime::{IoErrorKind, file};
 use pyralog_wire::{ErrorCode, ErrorReply, LogConfig, LogStorage};
 
-use crate::config::DataConfig;
 use crate::ownership::CATALOG_SHARD;
-use crate::partitions::recycle_directory;
+use crate::partitions::{Partitions, recycle_directory};
 use crate::shard::message::ShardRequest;
-use crate::shard::{Phase, Shard};
+use crate::shard::{CoreContext, Phase};
 
 /// The interval at which a core checks whether disk space is available again.
 const CHECK_PERIOD: Duration = Duration::from_secs(1);
@@ -75,55 +74,53 @@ impl DiskSpaceMonitor {
 }
 
 /// Notifies shard 0 when this core's partitions start and stop rejecting appends. Ends when the core is quiesced.
-pub(crate) async fn watch(shard: Rc<Shard>) {
-    while shard.phase() < Phase::Quiesced {
-        let began = shard.partitions.space.began.listen();
-        let changed = shard.phase_changed();
-        let Some((fault, _)) = shard.partitions.space.starved.get() else {
+pub(crate) async fn watch(partitions: Rc<Partitions>) {
+    while partitions.core.phase() < Phase::Quiesced {
+        let began = partitions.space.began.listen();
+        let changed = partitions.core.lifecycle.changed();
+        let Some((fault, _)) = partitions.space.starved.get() else {
             select(began, changed).await;
             continue;
         };
-        report_disk_fault(&shard, Some(fault));
-        while shard.phase() < Phase::Quiesced && !is_over(&shard).await {
+        report_disk_fault(&partitions, Some(fault));
+        while partitions.core.phase() < Phase::Quiesced && !is_over(&partitions).await {
             time::sleep(CHECK_PERIOD).await;
         }
-        shard.partitions.space.starved.set(None);
-        report_disk_fault(&shard, None);
+        partitions.space.starved.set(None);
+        report_disk_fault(&partitions, None);
     }
 }
 
-fn report_disk_fault(shard: &Shard, fault: Option<StorageFault>) {
-    if shard.index == CATALOG_SHARD {
-        shard.partitions.space.update_core_fault(shard.index, fault);
+fn report_disk_fault(partitions: &Partitions, fault: Option<StorageFault>) {
+    if partitions.core.index == CATALOG_SHARD {
+        partitions.space.update_core_fault(partitions.core.index, fault);
     } else {
         // The response carries no information.
-        drop(
-            shard.call_shard_reliably(
-                CATALOG_SHARD,
-                ShardRequest::AppendsRejected(shard.index, fault),
-            ),
-        );
+        drop(partitions.core.lanes.call_reliably(
+            CATALOG_SHARD,
+            ShardRequest::AppendsRejected(partitions.core.index, fault),
+        ));
     }
 }
 
 /// Returns whether the shortage is over: no partition has failed for a while and, if the disk was full, the disk has
 /// free space again.
-async fn is_over(shard: &Shard) -> bool {
-    let Some((fault, last)) = shard.partitions.space.starved.get() else { return true };
+async fn is_over(partitions: &Partitions) -> bool {
+    let Some((fault, last)) = partitions.space.starved.get() else { return true };
     if time::now().since(last) < FAULT_CLEAR_DELAY {
         return false;
     }
-    let Some(recycle) = recycle(shard) else { return true };
+    let Some(recycle) = recycle(&partitions.core) else { return true };
     fault.kind != IoErrorKind::NoSpace || has_room(&recycle).await
 }
 
 /// Returns whether partitions on any core reject appends, or the disk is nearly full. Must be called on shard 0.
-pub(crate) async fn is_exhausted(shard: &Shard) -> bool {
+pub(crate) async fn is_exhausted(partitions: &Partitions) -> bool {
     // The threshold is larger than the disk space reserve. A node releases its reserve when the disk is full, and must
     // not conclude from the released space that the disk is no longer full.
     const FREE_BYTES_MIN: u64 = 2 * RESERVE_BYTES;
-    let Some(recycle) = recycle(shard) else { return false };
-    let is_starved = !shard.partitions.space.cores.borrow().is_empty();
+    let Some(recycle) = recycle(&partitions.core) else { return false };
+    let is_starved = !partitions.space.cores.borrow().is_empty();
     is_starved
         || reserve::space_for_new_partitions(&recycle, FREE_BYTES_MIN)
             .await
@@ -137,27 +134,24 @@ async fn has_room(recycle: &Path) -> bool {
 }
 
 /// Returns the directory of recycled segment files, if the node has a data directory.
-pub(crate) fn recycle(shard: &Shard) -> Option<PathBuf> {
-    match &shard.config.data {
-        DataConfig::Dir(data) => Some(recycle_directory(data)),
-        DataConfig::MemoryOnly { .. } => None,
-    }
+pub(crate) fn recycle(core: &CoreContext) -> Option<PathBuf> {
+    core.config.data.path().map(recycle_directory)
 }
 
-impl Shard {
+impl Partitions {
     /// Maintains the disk space reserve, which lets a node open its partitions and free space on a full disk. Also
     /// deletes recycled files when other programs need their space. Only shard 0 does this, for the whole node.
     pub(crate) async fn keep_reserve(&self) {
-        if self.index != CATALOG_SHARD {
+        if self.core.index != CATALOG_SHARD {
             return;
         }
-        if let Some(recycle) = recycle(self) {
+        if let Some(recycle) = recycle(&self.core) {
             reserve::trim(&recycle).await;
             reserve::ensure_reserve(&recycle).await;
             if !has_room(&recycle).await {
                 // Report the full disk even if no append has failed yet.
                 let fault = StorageFault { kind: IoErrorKind::NoSpace, operation: "reserve" };
-                self.partitions.space.record_disk_fault(fault, time::now());
+                self.space.record_disk_fault(fault, time::now());
             }
         }
     }
@@ -166,8 +160,8 @@ impl Shard {
 /// Removes the per-core recycle directories of earlier releases. Call this only after the node has opened its
 /// partitions. Opening a partition syncs its directory. After that sync, a power failure can no longer undo the move of
 /// a file out of a recycle directory.
-pub(crate) async fn remove_legacy_recycle_dirs(shard: &Shard) {
-    let Some(kept) = recycle(shard) else { return };
+pub(crate) async fn remove_legacy_recycle_dirs(core: &CoreContext) {
+    let Some(kept) = recycle(core) else { return };
     let Some(parent) = kept.parent() else { return };
     for folder in file::list_dir(parent).await.unwrap_or_default() {
         let path = parent.join(&folder.name);
@@ -182,11 +176,11 @@ pub(crate) async fn remove_legacy_recycle_dirs(shard: &Shard) {
 
 /// Rejects new partitions that do not fit on the disk, before they are added to the catalog.
 pub(crate) async fn require(
-    shard: &Shard,
+    core: &CoreContext,
     config: &LogConfig,
     partitions: u32,
 ) -> Result<(), ErrorReply> {
-    let (Some(recycle), LogStorage::Durable) = (recycle(shard), config.storage) else {
+    let (Some(recycle), LogStorage::Durable) = (recycle(core), config.storage) else {
         return Ok(());
     };
     // The catalog also needs disk space for its writes, so it counts as one more partition.

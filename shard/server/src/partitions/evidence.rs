@@ -16,25 +16,23 @@ use pyralog_wire::LogStorage;
 
 use super::leaving::delete_replica;
 use super::{OwnedPartition, log_directory};
-use crate::shard::in_flight::ShardCompletions;
-use crate::shard::{Phase, Shard};
+use crate::partitions::Partitions;
+use crate::shard::Phase;
 
 /// Updates the evidence of all replicas once per `cluster.silence`, with one sync for the core.
-pub(crate) async fn keep_evidence(shard: Rc<Shard>) {
-    let Some(store) = shard.partition_groups.raft_log() else { return };
-    while shard.phase() < Phase::Quiesced {
-        for owned in shard.partitions.all() {
-            shard.update_evidence(&owned).await;
+pub(crate) async fn keep_evidence(partitions: Rc<Partitions>) {
+    let Some(cluster) = &partitions.core.cluster else { return };
+    while partitions.core.phase() < Phase::Quiesced {
+        for owned in partitions.all() {
+            partitions.update_evidence(&owned).await;
             yield_if_needed().await;
         }
-        for (key, _) in store.evidence().into_iter().filter(|it| shard.is_deleted(it.0.log)) {
-            shard.save_evidence(key, None);
-        }
-        time::sleep(shard.config.cluster.silence).await;
+        cluster.prune_evidence();
+        time::sleep(partitions.core.config.cluster.silence).await;
     }
 }
 
-impl Shard {
+impl Partitions {
     /// Returns whether a replica has lost synced state, and has not caught up with a leader since.
     pub(crate) fn has_lost_state(&self, owned: &OwnedPartition) -> bool {
         self.evidence_of(owned.key()).is_some_and(|it| it.condition == ReplicaCondition::Lost)
@@ -60,7 +58,7 @@ impl Shard {
         let key = PartitionKey { log: config.log, partition: config.partition };
         self.check_files(key, storage).await?;
         let opening =
-            Partition::open_in(config, Rc::new(ShardCompletions::new(self)), self.tier.clone());
+            Partition::open_in(config, Rc::clone(&self.events) as Rc<_>, self.tier.clone());
         let (partition, report) = opening.await.map_err(|error| error.to_string())?;
         if let Err(problem) = self.check_recovery(key, &partition, &report).await {
             partition.close().await;
@@ -71,7 +69,8 @@ impl Shard {
 
     /// Records the losses that opening a replica would hide: it creates a new manifest, and extends a shortened segment.
     async fn check_files(&self, key: PartitionKey, storage: LogStorage) -> Result<(), String> {
-        let (Some(evidence), Some(data)) = (self.evidence_of(key), self.config.data.path()) else {
+        let (Some(evidence), Some(data)) = (self.evidence_of(key), self.core.config.data.path())
+        else {
             return Ok(());
         };
         let dir = log_directory(data, key.log).join(key.partition.to_string());
@@ -116,7 +115,7 @@ impl Shard {
         tracing::error!(partition = %key, committed = %evidence.committed, end = %report.end, "the replica has lost state, and counts in no election until it has copied the records of another replica");
         self.sync_evidence().await?;
         // The replica may have forgotten a seal too, and must not help a replaced leader to commit.
-        let epoch = self.directory().leadership(key).map_or(Epoch::ZERO, |it| it.epoch);
+        let epoch = self.core.member().directory.leadership(key).map_or(Epoch::ZERO, |it| it.epoch);
         match partition.seal(epoch).await {
             Ok(()) | Err(ReplicaError::Epoch { .. }) => Ok(()),
             Err(error) => Err(error.to_string()),
@@ -135,7 +134,7 @@ impl Shard {
             && !partition.is_in_memory()
             && !partition.has_epochs()
             && partition.watermarks().end > Offset::ZERO;
-        let Some(data) = self.config.data.path().filter(|_| is_stranded) else { return };
+        let Some(data) = self.core.config.data.path().filter(|_| is_stranded) else { return };
         partition.close().await;
         if let Err(error) = delete_replica(data, owned.log, owned.partition).await {
             tracing::warn!(partition = %owned.key(), %error, "cannot remove a replica that has lost its manifest");
@@ -168,20 +167,18 @@ impl Shard {
     }
 
     fn evidence_of(&self, key: PartitionKey) -> Option<ReplicaEvidence> {
-        self.partition_groups.raft_log()?.evidence_of(key)
+        self.core.cluster.as_ref()?.evidence_of(key)
     }
 
     /// Starts writing the evidence of a replica, if it has changed.
     fn save_evidence(&self, key: PartitionKey, evidence: Option<ReplicaEvidence>) {
-        let store = self.partition_groups.raft_log();
-        if let Some(store) = store.filter(|store| store.evidence_of(key) != evidence) {
-            store.save_evidence(key, evidence);
-            self.partition_groups.request_sync();
+        if let Some(cluster) = &self.core.cluster {
+            cluster.save_evidence(key, evidence);
         }
     }
 
     pub(crate) async fn sync_evidence(&self) -> Result<(), String> {
-        let Some(store) = self.partition_groups.raft_log() else { return Ok(()) };
-        store.flushed().await.map_err(|error| format!("cannot write the Raft log: {error}"))
+        let Some(cluster) = &self.core.cluster else { return Ok(()) };
+        cluster.sync_evidence().await
     }
 }

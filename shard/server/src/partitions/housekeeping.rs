@@ -37,7 +37,7 @@ pub(crate) fn start(shard: &Rc<Shard>) {
 /// Rolls segments and enforces retention on all partitions, round after round.
 async fn run_retention(shard: Rc<Shard>, clock: Rc<RefCell<AgingClock>>) {
     while shard.phase() < Phase::Quiesced {
-        let due = shard.housekeeping_due.listen();
+        let due = shard.partitions.housekeeping_due.listen();
         for (owned, partition) in opened_partitions(&shard) {
             owned.sample_growth();
             let now = clock.borrow_mut().now(shard.wall(), time::now());
@@ -53,7 +53,7 @@ async fn run_retention(shard: Rc<Shard>, clock: Rc<RefCell<AgingClock>>) {
                 return;
             }
         }
-        shard.keep_reserve().await;
+        shard.partitions.keep_reserve().await;
         shard.metrics.add(Counter::HousekeepingRounds, 1);
         wait_for_next_round(&shard, due).await;
     }
@@ -62,7 +62,7 @@ async fn run_retention(shard: Rc<Shard>, clock: Rc<RefCell<AgingClock>>) {
 /// Compacts the partitions of compacted logs.
 async fn compact_all(shard: Rc<Shard>, clock: Rc<RefCell<AgingClock>>) {
     while shard.phase() < Phase::Quiesced {
-        let due = shard.housekeeping_due.listen();
+        let due = shard.partitions.housekeeping_due.listen();
         for (owned, partition) in opened_partitions(&shard) {
             let now = clock.borrow_mut().now(shard.wall(), time::now());
             compact(&shard, &owned, &partition, now).await;
@@ -86,7 +86,7 @@ fn opened_partitions(
 
 /// Resolves when the next round is due, or the core stops.
 async fn wait_for_next_round(shard: &Shard, due: Listener) {
-    let woken = select(due, shard.phase_changed());
+    let woken = select(due, shard.lifecycle.changed());
     // An error means that the interval has elapsed.
     time::timeout(shard.config.housekeeping.interval, woken).await.ok();
 }
@@ -98,8 +98,10 @@ async fn compact(shard: &Shard, owned: &OwnedPartition, partition: &Partition, n
         return;
     }
     // This may close a segment, so it comes first.
-    let dirty_percent = super::settings::prepare_compaction(shard, owned, partition).await;
-    let Some(erasable_end) = shard.compacted_everywhere(owned, partition).await else { return };
+    let dirty_percent = super::settings::prepare_compaction(&shard.core, owned, partition).await;
+    let Some(erasable_end) = shard.partitions.compacted_everywhere(owned, partition).await else {
+        return;
+    };
     let policy = CompactionPolicy {
         now_max: now,
         erasable_end,
@@ -109,7 +111,7 @@ async fn compact(shard: &Shard, owned: &OwnedPartition, partition: &Partition, n
         memory_bytes: usize::try_from(settings.compaction_memory_bytes).unwrap_or(usize::MAX),
     };
     let before = partition.compaction_stats();
-    let outcome = Box::pin(partition.compact(&policy, &shard.limiter)).await;
+    let outcome = Box::pin(partition.compact(&policy, &shard.partitions.limiter)).await;
     let after = partition.compaction_stats();
     let (log, number) = (owned.name(), owned.number().get());
     if after.passes > before.passes {

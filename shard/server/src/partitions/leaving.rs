@@ -20,12 +20,13 @@ use super::{OwnedPartition, log_directory, recycle_directory};
 use crate::catalog::LogEntry;
 use crate::config::DataConfig;
 use crate::ownership;
-use crate::shard::{Phase, Shard};
+use crate::partitions::Partitions;
+use crate::shard::Phase;
 
 /// The suffix of the directory of a replica that is being deleted.
 const DELETED: &str = ".deleted";
 
-impl Shard {
+impl Partitions {
     /// Returns the partitions that have files on this node but are no longer assigned to it. Also completes the
     /// deletions that a crash has interrupted.
     pub(super) async fn unassigned_local_partitions(
@@ -33,17 +34,19 @@ impl Shard {
         logs: &[LogEntry],
     ) -> BTreeSet<(LogId, PartitionId)> {
         let mut found = BTreeSet::new();
-        let (Some(directory), DataConfig::Dir(data)) = (&self.directory, &self.config.data) else {
+        let (Some(directory), DataConfig::Dir(data)) =
+            (self.core.directory(), &self.core.config.data)
+        else {
             return found;
         };
-        let is_start = self.phase() == Phase::Booting;
+        let is_start = self.core.phase() == Phase::Booting;
         for entry in logs.iter().filter(|entry| is_start && directory.is_replicated(entry.id)) {
             // An error means that the log has no directory here.
             let files = file::list_dir(&log_directory(data, entry.id)).await.unwrap_or_default();
             for number in files.iter().filter_map(|it| it.name.strip_suffix(DELETED)?.parse().ok())
             {
                 let number = PartitionId::new(number);
-                if ownership::owner(entry.id, number, self.shards) == self.index
+                if ownership::owner(entry.id, number, self.core.shards) == self.core.index
                     && let Err(error) = delete_renamed(data, entry.id, number).await
                 {
                     tracing::warn!(log = entry.name, partition = %number, %error, "cannot remove the files of a replica that moved to another node");
@@ -69,7 +72,7 @@ impl Shard {
     }
 
     fn has_moved_away(&self, owned: &OwnedPartition) -> bool {
-        let Some(directory) = &self.directory else { return false };
+        let Some(directory) = self.core.directory() else { return false };
         let key = PartitionKey { log: owned.log, partition: owned.partition };
         !directory.keeps(key.log, key.partition)
             && directory.leadership(key).is_some_and(|it| !it.involves(directory.local_node))
@@ -78,53 +81,56 @@ impl Shard {
     /// Opens a replica that an epoch needs although it is not assigned to this node. That happens if a move is
     /// cancelled before this node has learned of the move's epoch.
     pub(crate) fn open_unassigned_replica(self: &Rc<Self>, key: PartitionKey) {
-        let directory = self.directory();
-        if ownership::owner(key.log, key.partition, self.shards) != self.index
+        let directory = &self.core.member().directory;
+        if ownership::owner(key.log, key.partition, self.core.shards) != self.core.index
             || directory.keeps(key.log, key.partition)
             || !directory.is_in_epoch(key)
-            || self.phase() != Phase::Serving
+            || self.core.phase() != Phase::Serving
         {
             return;
         }
-        let shard = Rc::clone(self);
+        let partitions = Rc::clone(self);
         let opening = async move {
-            let entry = shard.catalog.borrow().get(key.log).cloned();
-            shard.open_logs(entry.as_slice()).await;
+            let entry = partitions.core.catalog.borrow().get(key.log).cloned();
+            partitions.open_logs(entry.as_slice()).await;
         };
         spawn_into(Class::Background, opening).detach(); // Ends when the replica is open.
     }
 
     fn remove_moved_replica(self: &Rc<Self>, owned: Rc<OwnedPartition>) {
-        let shard = Rc::clone(self);
+        let partitions = Rc::clone(self);
         let removing = async move {
             let (log, number) = (owned.log, owned.partition);
             let _turn = owned.opening.take().await;
-            let is_there =
-                shard.partitions.get(log, number).is_some_and(|it| Rc::ptr_eq(&it, &owned));
+            let is_there = partitions.get(log, number).is_some_and(|it| Rc::ptr_eq(&it, &owned));
             // An error means that the partition could not be opened. The next start retries.
             let Ok(partition) = owned.partition() else { return };
             // This node's view of the epochs may be older than the replica, for example after a restart. The next
             // epoch triggers another check.
-            let leadership = shard.directory().leadership(PartitionKey { log, partition: number });
+            let leadership = partitions
+                .core
+                .member()
+                .directory
+                .leadership(PartitionKey { log, partition: number });
             let is_stale = leadership.is_none_or(|it| partition.is_beyond(it.epoch));
-            if !is_there || is_stale || !shard.has_moved_away(&owned) {
+            if !is_there || is_stale || !partitions.has_moved_away(&owned) {
                 return;
             }
             partition.close().await;
             let deleting = async {
-                shard.forget_evidence(owned.key()).await?;
-                let Some(data) = shard.config.data.path() else { return Ok(()) };
+                partitions.forget_evidence(owned.key()).await?;
+                let Some(data) = partitions.core.config.data.path() else { return Ok(()) };
                 delete_replica(data, log, number).await.map_err(|error| error.to_string())
             };
             if let Err(error) = deleting.await {
                 tracing::warn!(%log, partition = %number, %error, "cannot remove the files of a replica that moved to another node");
             }
             tracing::info!(%log, partition = %number, "this node no longer has a replica of the partition");
-            shard.partitions.remove(log, number);
-            let entry = shard.catalog.borrow().get(log).cloned();
+            partitions.remove(log, number);
+            let entry = partitions.core.catalog.borrow().get(log).cloned();
             if let Some(entry) = entry {
                 // The replica may have been assigned to this node again in the meantime.
-                shard.open_logs(&[entry]).await;
+                partitions.open_logs(&[entry]).await;
             }
         };
         spawn_into(Class::Background, removing).detach(); // Ends when the files are removed.

@@ -3,47 +3,20 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use pyralog_log::ids::{LogId, PartitionId};
+use pyralog_log::ids::PartitionId;
 use pyralog_replication::ids::PartitionKey;
-use pyralog_wire::{ErrorCode, ErrorReply, LogStorage};
+use pyralog_wire::LogStorage;
 
 use super::{OwnedPartition, log_directory};
 use crate::catalog::LogEntry;
-use crate::shard::Shard;
+use crate::partitions::Partitions;
 
-/// Checks that this node is in a cluster, because only a cluster can have replicas in memory.
-pub(crate) fn require_memory_replicas(shard: &Shard) -> Result<(), ErrorReply> {
-    if shard.directory.is_none() {
-        let text =
-            "a standalone server has no replicas: create a cluster with `pyralog cluster init`";
-        return Err(ErrorReply::new(ErrorCode::InvalidConfig, text));
-    }
-    Ok(())
-}
-
-/// Checks that an existing log may get replicas, if it is in memory and has none yet.
-pub(crate) fn check_first_replicas(shard: &Shard, entry: &LogEntry) -> Result<(), ErrorReply> {
-    if entry.config.storage != LogStorage::Memory || shard.is_replicated(entry.id) {
-        return Ok(());
-    }
-    // The log of an unreplicated in-memory space has no values, so its replicas would start without the keys.
-    if shard.catalog.borrow().space(entry.id).is_some() {
-        let text = "an in-memory space gets replicas only when it is created: use `pyralog kv create --replicas`";
-        return Err(ErrorReply::new(ErrorCode::InvalidConfig, text));
-    }
-    require_memory_replicas(shard)
-}
-
-impl Shard {
-    /// Returns whether a log is replicated.
-    pub(crate) fn is_replicated(&self, log: LogId) -> bool {
-        self.directory.as_ref().is_some_and(|it| it.is_replicated(log))
-    }
-
+impl Partitions {
     /// Returns the memory budget and the time to live of each partition of an in-memory log. The log of a replicated
     /// key-value space has neither, because it holds the keys. The space bounds the log by rewriting it.
     pub(super) fn memory_limits(&self, entry: &LogEntry) -> (u64, Option<Duration>) {
-        if self.is_replicated(entry.id) && self.catalog.borrow().space(entry.id).is_some() {
+        if self.core.is_replicated(entry.id) && self.core.catalog.borrow().space(entry.id).is_some()
+        {
             return (u64::MAX, None);
         }
         let ttl_ms = entry.config.ttl_ms;
@@ -56,8 +29,8 @@ impl Shard {
         entry: &LogEntry,
         number: PartitionId,
     ) -> Option<PathBuf> {
-        let applies = self.directory.is_some() && entry.config.storage == LogStorage::Memory;
-        let data = self.config.data.path().filter(|_| applies)?;
+        let applies = self.core.cluster.is_some() && entry.config.storage == LogStorage::Memory;
+        let data = self.core.config.data.path().filter(|_| applies)?;
         Some(log_directory(data, entry.id).join(number.to_string()))
     }
 
@@ -67,7 +40,7 @@ impl Shard {
         let is_incomplete = owned
             .partition()
             .is_ok_and(|it| it.is_in_memory() && !it.has_all_acknowledged_records());
-        let Some(directory) = self.directory.as_ref().filter(|_| is_incomplete) else {
+        let Some(directory) = self.core.directory().filter(|_| is_incomplete) else {
             return false;
         };
         let key = PartitionKey { log: owned.log, partition: owned.partition };

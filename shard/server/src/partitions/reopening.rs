@@ -13,14 +13,15 @@ use pyralog_runtime::{Class, spawn_into, time};
 use pyralog_wire::{ErrorCode, ErrorReply};
 
 use super::{OwnedPartition, State};
+use crate::partitions::Partitions;
 use crate::service::busy;
-use crate::shard::{Phase, Shard};
+use crate::shard::Phase;
 
 /// The backoff between attempts to reopen a partition. Retrying sooner would be wasteful: each recovery may read a lot
 /// of data, and a full disk needs manual intervention.
 const REOPEN_BACKOFF: Duration = Duration::from_secs(1);
 
-impl Shard {
+impl Partitions {
     /// Returns the open partition of a replica. If the replica has failed, starts reopening it in the background.
     ///
     /// # Errors
@@ -34,8 +35,8 @@ impl Shard {
         {
             return Ok(partition.clone());
         }
-        let is_due = time::now() >= owned.reopen_after.get() && self.phase() < Phase::Quiesced;
-        if let Some(owned) = self.partitions.get(owned.log, owned.partition).filter(|_| is_due)
+        let is_due = time::now() >= owned.reopen_after.get() && self.core.phase() < Phase::Quiesced;
+        if let Some(owned) = self.get(owned.log, owned.partition).filter(|_| is_due)
             && let Some(turn) = owned.opening.try_take()
         {
             owned.reopen_after.set(time::now() + REOPEN_BACKOFF);
@@ -49,9 +50,9 @@ impl Shard {
         if let State::Open(partition) = before {
             partition.close().await;
         }
-        let entry = self.catalog.borrow().get(owned.log).cloned();
+        let entry = self.core.catalog.borrow().get(owned.log).cloned();
         let Some(entry) = entry else { return };
-        let tail_bytes = self.tail_bytes(self.partitions.len());
+        let tail_bytes = self.tail_bytes(self.len());
         let (state, _) = self.open_files(&entry, owned.partition, tail_bytes).await;
         // An error can be ignored: either it is stored as the partition's state, or the partition's log was deleted.
         self.install_partition_state(&owned, state).await.ok();
@@ -74,7 +75,7 @@ impl Shard {
         owned: &OwnedPartition,
         state: State,
     ) -> Result<Partition, ErrorReply> {
-        let current = self.partitions.get(owned.log, owned.partition);
+        let current = self.get(owned.log, owned.partition);
         if current.is_some_and(|current| ptr::eq(Rc::as_ptr(&current), owned)) {
             owned.state.replace(state);
             self.pass_objects_to_partition(owned);
@@ -87,21 +88,5 @@ impl Shard {
             tracing::warn!(log = owned.name, %error, "cannot remove the files of a deleted log");
         }
         Err(ErrorCode::UnknownLog.into())
-    }
-}
-
-impl OwnedPartition {
-    /// Acquires the exclusive right to close and reopen the replica. Returns `Busy` if another task holds it.
-    pub(crate) fn begin_opening(&self) -> Result<FairLockGuard, ErrorReply> {
-        self.opening.try_take().ok_or_else(|| busy("the replica is being opened"))
-    }
-
-    /// If the partition is open but has failed, marks it as not open, with `cause` as the reason why it could not be
-    /// reopened.
-    pub(crate) fn note_failure(&self, cause: &str) {
-        let mut state = self.state.borrow_mut();
-        if matches!(&*state, State::Open(partition) if partition.has_failed()) {
-            *state = State::Failed(cause.to_owned());
-        }
     }
 }

@@ -10,15 +10,16 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use futures_util::future::select;
-use pyralog_log::partition_file::ScrubReport;
+use pyralog_cluster::ClusterCore;
+use pyralog_log::partition_file::{ReplicaReadFn, ScrubReport};
 use pyralog_log::rate_limit::BackgroundRateLimiter;
 use pyralog_log::recovery::CorruptRange;
+use pyralog_replication::ids::PartitionKey;
 use pyralog_runtime::{Class, spawn_into, time};
 
 use crate::metrics::Counter;
-use crate::partitions::OwnedPartition;
-use crate::request::replicas;
-use crate::shard::{Phase, Shard};
+use crate::partitions::{OwnedPartition, Partitions};
+use crate::shard::Phase;
 
 /// The interval at which the repair task checks for corruption that recovery found at startup. Such repairs are not
 /// urgent, and at this rate the checks cost almost nothing.
@@ -27,32 +28,35 @@ const REPAIR_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// short, because the usual cause is a replica that is restarting, and the records may have no other copy.
 const REPAIR_BACKOFF: (Duration, Duration) = (Duration::from_secs(1), Duration::from_mins(1));
 
+/// The number of bytes to request from another replica at a time during a repair. It equals the size of a file read.
+const REPAIR_READ_BYTES: u32 = 1 << 20;
+
 /// Starts the repair task on a cluster member, and the scrub task unless scrubbing is disabled. Both end when the core
 /// is quiesced.
-pub(crate) fn start(shard: &Rc<Shard>) {
-    if shard.links.is_some() {
-        spawn_into(Class::Background, run_repairs(Rc::clone(shard))).detach(); // Ends when the core is quiesced.
+pub(crate) fn start(partitions: &Rc<Partitions>) {
+    if partitions.core.cluster.is_some() {
+        spawn_into(Class::Background, run_repairs(Rc::clone(partitions))).detach(); // Ends when the core is quiesced.
     }
-    let settings = shard.config.housekeeping;
+    let settings = partitions.core.config.housekeeping;
     if settings.scrub_bytes_per_second == 0 {
         return;
     }
-    let (pace, shard) =
-        (BackgroundRateLimiter::new(settings.scrub_bytes_per_second), Rc::clone(shard));
+    let pace = BackgroundRateLimiter::new(settings.scrub_bytes_per_second);
+    let partitions = Rc::clone(partitions);
     spawn_into(Class::Background, async move {
-        while shard.phase() < Phase::Quiesced {
-            let quiet = shard.reached(Phase::Quiesced);
+        while partitions.core.phase() < Phase::Quiesced {
+            let quiet = partitions.core.lifecycle.reached(Phase::Quiesced);
             time::timeout(settings.interval, quiet).await.ok(); // On timeout, the next pass is due.
-            pass(&shard, &pace).await;
+            pass(&partitions, &pace).await;
         }
     })
     .detach(); // Ends when the core is quiesced.
 }
 
 /// Scrubs every partition once.
-async fn pass(shard: &Rc<Shard>, pace: &BackgroundRateLimiter) {
-    for owned in shard.partitions.all() {
-        if shard.phase() >= Phase::Quiesced {
+async fn pass(partitions: &Rc<Partitions>, pace: &BackgroundRateLimiter) {
+    for owned in partitions.all() {
+        if partitions.core.phase() >= Phase::Quiesced {
             return;
         }
         // An error means that the partition could not be opened or is closing. Requests for the partition report that
@@ -60,22 +64,25 @@ async fn pass(shard: &Rc<Shard>, pace: &BackgroundRateLimiter) {
         if let Ok(partition) = owned.partition()
             && let Ok(scrubbed) = partition.scrub(pace).await
         {
-            count(shard, &scrubbed);
-            compare_and_repair(shard, &owned, pace, &scrubbed).await;
+            count(partitions, &scrubbed);
+            compare_and_repair(partitions, &owned, pace, &scrubbed).await;
         }
         pyralog_runtime::yield_if_needed().await;
     }
 }
 
 /// Repairs the corruption that was found at startup or by readers.
-async fn run_repairs(shard: Rc<Shard>) {
-    while shard.phase() < Phase::Quiesced {
-        let woken = select(shard.partitions.corruption_found.listen(), shard.phase_changed());
-        let interval = REPAIR_CHECK_INTERVAL.min(shard.config.housekeeping.interval);
+async fn run_repairs(partitions: Rc<Partitions>) {
+    while partitions.core.phase() < Phase::Quiesced {
+        let woken =
+            select(partitions.corruption_found.listen(), partitions.core.lifecycle.changed());
+        let interval = REPAIR_CHECK_INTERVAL.min(partitions.core.config.housekeeping.interval);
         time::timeout(interval, woken).await.ok(); // On timeout, the next check is due.
-        for owned in shard.partitions.all() {
-            if shard.phase() < Phase::Quiesced && time::now() >= owned.repair_backoff.get().0 {
-                repair_partition(&shard, &owned, &[]).await;
+        for owned in partitions.all() {
+            if partitions.core.phase() < Phase::Quiesced
+                && time::now() >= owned.repair_backoff.get().0
+            {
+                repair_partition(&partitions, &owned, &[]).await;
             }
         }
     }
@@ -83,33 +90,38 @@ async fn run_repairs(shard: Rc<Shard>) {
 
 /// Compares a scrubbed partition with its other replicas, and repairs its corrupt records from them.
 pub(crate) async fn compare_and_repair(
-    shard: &Rc<Shard>,
+    partitions: &Rc<Partitions>,
     owned: &OwnedPartition,
     pace: &BackgroundRateLimiter,
     scrubbed: &ScrubReport,
 ) {
-    repair_partition(shard, owned, &scrubbed.corrupt_ranges).await;
-    if let Err(error) = comparing::compare(shard, owned, pace).await {
+    repair_partition(partitions, owned, &scrubbed.corrupt_ranges).await;
+    if let Err(error) = comparing::compare(&partitions.core, owned, pace).await {
         let (log, number) = (owned.name(), owned.number().get());
         tracing::debug!(log, partition = number, %error, "not all records were compared");
     }
-    repair_partition(shard, owned, &[]).await;
+    repair_partition(partitions, owned, &[]).await;
 }
 
 /// Repairs corrupt records from another replica. Covers the corrupt ranges that the partition already lists, and those
 /// in `found`.
-async fn repair_partition(shard: &Rc<Shard>, owned: &OwnedPartition, found: &[CorruptRange]) {
-    let has_replicas = shard.directory.as_ref().is_some_and(|it| it.is_replicated(owned.log()));
+async fn repair_partition(
+    partitions: &Rc<Partitions>,
+    owned: &OwnedPartition,
+    found: &[CorruptRange],
+) {
     let Ok(partition) = owned.partition() else { return };
-    if !has_replicas || found.is_empty() && partition.damaged_ranges().is_empty() {
+    if !partitions.core.is_replicated(owned.log())
+        || found.is_empty() && partition.damaged_ranges().is_empty()
+    {
         return;
     }
-    let others = replicas::remote_replica_reader(shard, owned);
+    let others = remote_reader(partitions.core.member(), owned.key());
     let backoff = (owned.repair_backoff.get().1 * 2).clamp(REPAIR_BACKOFF.0, REPAIR_BACKOFF.1);
     owned.repair_backoff.set((time::now() + backoff, backoff));
-    match partition.repair_from_replicas(&*others, found, &shard.limiter).await {
+    match partition.repair_from_replicas(&*others, found, &partitions.limiter).await {
         Ok(records) => {
-            shard.metrics.add(Counter::HealedRecords, records);
+            partitions.core.metrics.add(Counter::HealedRecords, records);
             if partition.damaged_ranges().is_empty() {
                 owned.repair_backoff.take(); // New corruption needs no backoff.
             }
@@ -121,8 +133,19 @@ async fn repair_partition(shard: &Rc<Shard>, owned: &OwnedPartition, found: &[Co
     }
 }
 
+/// Returns the callback with which a partition reads from other replicas when its own records are corrupt.
+fn remote_reader(cluster: &Rc<ClusterCore>, key: PartitionKey) -> Box<ReplicaReadFn> {
+    let cluster = Rc::clone(cluster);
+    Box::new(move |from| {
+        let cluster = Rc::clone(&cluster);
+        Box::pin(async move {
+            Some(cluster.read_elsewhere(key, from, REPAIR_READ_BYTES).await?.1.into())
+        })
+    })
+}
+
 /// Adds the results of scrubbing a partition to the metrics.
-pub(crate) fn count(shard: &Shard, scrubbed: &ScrubReport) {
-    shard.metrics.add(Counter::ScrubbedBytes, scrubbed.bytes);
-    shard.metrics.add(Counter::ScrubDamagedRecords, scrubbed.new_records);
+pub(crate) fn count(partitions: &Partitions, scrubbed: &ScrubReport) {
+    partitions.core.metrics.add(Counter::ScrubbedBytes, scrubbed.bytes);
+    partitions.core.metrics.add(Counter::ScrubDamagedRecords, scrubbed.new_records);
 }

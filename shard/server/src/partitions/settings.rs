@@ -14,7 +14,7 @@ use pyralog_wire::{Integrity, LogConfig};
 use super::{OwnedPartition, tiering};
 use crate::catalog::LogEntry;
 use crate::data_dir::RECYCLE_SHARED;
-use crate::shard::Shard;
+use crate::shard::CoreContext;
 
 /// Returns the directory of recycled segment files, which all cores share. Earlier releases had one such directory per
 /// core. The shared directory has the name of the first core's directory, so earlier releases also find its files.
@@ -55,24 +55,24 @@ pub(crate) fn partition_config(
 /// To keep a maximum lag, the time that remains after the minimum lag is split in two. A record stays in the active
 /// segment for at most one half, and then waits at most one half for a run.
 pub(super) async fn prepare_compaction(
-    shard: &Shard,
+    core: &CoreContext,
     owned: &OwnedPartition,
     partition: &Partition,
 ) -> u32 {
-    let property = |name| shard.catalog.borrow().property(owned.log(), name).map(str::to_owned);
+    let property = |name| core.catalog.borrow().property(owned.log(), name).map(str::to_owned);
     if let Some(max_ms) =
         property(LogProperty::COMPACTION_LAG_MAX).and_then(|it| it.parse::<u64>().ok())
     {
         let half =
             Duration::from_millis(max_ms.saturating_sub(owned.config().compaction.lag_ms) / 2);
-        partition.roll_if_older_than(half, shard.wall()).await;
-        if Duration::from_micros(shard.wall().since_us(partition.compaction_stats().ran)) >= half {
+        partition.roll_if_older_than(half, core.wall()).await;
+        if Duration::from_micros(core.wall().since_us(partition.compaction_stats().ran)) >= half {
             return 0;
         }
     }
     let ratio = property(LogProperty::DIRTY_RATIO).and_then(|it| it.parse::<f64>().ok());
     let percent = ratio.and_then(|ratio| (0..=100).rfind(|it| f64::from(*it) <= ratio * 100.0));
-    percent.unwrap_or(shard.config.housekeeping.compaction_dirty_percent)
+    percent.unwrap_or(core.config.housekeeping.compaction_dirty_percent)
 }
 
 /// Returns the proof settings for a log's partitions, if it has proofs. A memory-only server has none.

@@ -122,7 +122,7 @@ impl Core for KafkaCore {
     }
 
     fn replicas_max(&self) -> usize {
-        self.shard.directory.as_ref().map_or(1, |it| it.members().by_slot().len())
+        self.shard.directory().map_or(1, |it| it.members().by_slot().len())
     }
 
     fn brokers(&self) -> Vec<BrokerInfo> {
@@ -281,7 +281,7 @@ async fn throttle(shard: &Shard, visitor: &Principal, request: &[u8]) -> Result<
         if left.is_zero() {
             return Err(format!("the user has exceeded a rate quota for {THROTTLE_MAX:?}"));
         }
-        run_until_interrupted(shard.phase_changed(), time::sleep(debt.min(left))).await;
+        run_until_interrupted(shard.lifecycle.changed(), time::sleep(debt.min(left))).await;
         left = left.saturating_sub(debt);
     }
     Ok(())
@@ -298,7 +298,7 @@ async fn receive(
     // Counts consecutive requests that carry no records and are immediately followed by another pipelined request.
     let mut in_a_row = 0;
     loop {
-        let changed = shard.phase_changed();
+        let changed = shard.lifecycle.changed();
         if shard.phase() >= Phase::Quiesced {
             return Ok(ReceiveEndReason::Quiescing);
         }
@@ -310,7 +310,7 @@ async fn receive(
         throttle(shard, visitor, &request).await?;
         // Wait for the in-flight budget, so that requests in progress have enough memory.
         let held = loop {
-            let take = || shard.in_flight.try_take(request.len() as u64);
+            let take = || shard.budgets.in_flight.try_take(request.len() as u64);
             match shard.wait_for(APPEND_WAIT, take).await {
                 Some(held) => break held,
                 None if shard.phase() >= Phase::Quiesced => return Ok(ReceiveEndReason::Quiescing),

@@ -108,7 +108,7 @@ impl Core for RedisCore {
 
     fn is_cluster_enabled(&self) -> bool {
         let is_set = self.shard.config.redis.is_some_and(|redis| redis.is_cluster_enabled);
-        is_set || self.is_cluster() || self.shard.directory.is_some()
+        is_set || self.is_cluster() || self.shard.cluster.is_some()
     }
 
     fn rights(&self) -> Result<Rc<Rights>, ErrorReply> {
@@ -234,7 +234,7 @@ impl Drop for RedisCore {
 /// Returns whether another core may serve a client who has connected to `port`.
 pub(crate) fn may_move(shard: &Shard, port: u16) -> bool {
     // A connection that waits for room in a lane counts against no limit.
-    !shard.listening.borrow().for_redis.contains(&port) && !shard.has_full_lane()
+    !shard.listening.borrow().for_redis.contains(&port) && !shard.lanes.is_full()
 }
 
 /// Returns the core that should serve a new client, if that is another core.
@@ -350,7 +350,8 @@ async fn serve_commands(
     (mut input, mut socket): (Input, WriteHalf),
     logged_out: impl Future,
 ) {
-    let (mut quiet, mut logged_out) = (pin!(shard.reached(Phase::Quiesced)), pin!(logged_out));
+    let (mut quiet, mut logged_out) =
+        (pin!(shard.lifecycle.reached(Phase::Quiesced)), pin!(logged_out));
     let handle = session.handle();
     let mut killed = pin!(handle.killed());
     while !handle.is_killed() {

@@ -17,9 +17,8 @@ use pyralog_wire::{ErrorCode, ErrorReply};
 
 use super::read_level::unconfirmed_leader;
 use super::{large_records, mirror};
-use crate::cluster::LeaderEpoch;
 use crate::encryption;
-use crate::partitions::OwnedPartition;
+use crate::partitions::{LeaderEpoch, OwnedPartition};
 use crate::protocols::kafka::conversion;
 use crate::sequencers::ids::IdShortage;
 use crate::service::PendingRequest;
@@ -97,7 +96,7 @@ pub(crate) fn submit_batches(
         return Ok(());
     }
     let level = append.durability.unwrap_or(owned.config().durability);
-    let both = owned.partition().and_then(|partition| Ok((partition, shard.record_ids()?)));
+    let both = owned.partition().and_then(|partition| Ok((partition, shard.ids.record_ids()?)));
     let (partition, mut ids) = match both {
         Ok(both) => both,
         Err(error) => {
@@ -106,7 +105,7 @@ pub(crate) fn submit_batches(
         }
     };
     let operation = PendingOperation::Append { pending, level, bytes: payload.len() as u64 };
-    let key = shard.operations.borrow_mut().insert(operation);
+    let key = shard.operations.insert(operation);
     let guard = AbortOnPanic;
     let ticket = PendingOperation::ticket(key);
     let wanted = PartitionAppendRequest {
@@ -121,9 +120,11 @@ pub(crate) fn submit_batches(
     drop(guard);
     match now {
         ImmediateAppendResult::Pending => {}
-        ImmediateAppendResult::Done(appended) => shard.complete_append(key, Ok(appended)),
+        ImmediateAppendResult::Done(appended) => {
+            shard.operations.complete_append(&shard.core, key, Ok(appended));
+        }
         ImmediateAppendResult::Refused(AppendError::Busy) => {
-            let operation = shard.operations.borrow_mut().remove(key);
+            let operation = shard.operations.remove(key);
             if let Some(PendingOperation::Append { pending, .. }) = operation {
                 let reason = match ids.id_shortage() {
                     Some(IdShortage::Persistent(error)) => {
@@ -149,12 +150,14 @@ pub(crate) fn submit_batches(
 fn reject(shard: Rc<Shard>, owned: &OwnedPartition, key: u64, error: AppendError) {
     let is_missing = matches!(error, AppendError::SequenceGap { .. } | AppendError::UnknownSession);
     let leading = owned.led_epoch().as_ref().filter(|_| is_missing).map(LeaderEpoch::leading);
-    let Some(leading) = leading else { return shard.complete_append(key, Err(error)) };
+    let Some(leading) = leading else {
+        return shard.operations.complete_append(&shard.core, key, Err(error));
+    };
     let task = async move {
         if leading.confirm().await {
-            return shard.complete_append(key, Err(error));
+            return shard.operations.complete_append(&shard.core, key, Err(error));
         }
-        let operation = shard.operations.borrow_mut().remove(key);
+        let operation = shard.operations.remove(key);
         if let Some(PendingOperation::Append { pending, .. }) = operation {
             pending.refuse(unconfirmed_leader());
         }
@@ -173,7 +176,7 @@ fn check_batches(shard: &Shard, owned: &OwnedPartition, payload: &[u8]) -> Resul
 
 /// Returns an error if a batch is too large for an older node of the cluster to replicate.
 fn oversized_batch_error(shard: &Shard, payload: &[u8]) -> Option<ErrorReply> {
-    let most = shard.directory.as_ref()?.members().limits().batch_bytes as usize;
+    let most = shard.directory()?.members().limits().batch_bytes as usize;
     if payload.len() <= most {
         return None;
     }

@@ -17,10 +17,9 @@ use pyralog_wire::message::{Acks, Append, AppendFenced, AskLease, Fence, LeaseAc
 use pyralog_wire::{ErrorCode, ErrorReply, Retry};
 
 use super::append::submit_to_partition;
-use crate::cluster::LeaderEpoch;
 use crate::limits::LEADER_WAIT;
 use crate::metrics::Counter;
-use crate::partitions::OwnedPartition;
+use crate::partitions::{LeaderEpoch, OwnedPartition};
 use crate::service::local_requests::submit_request;
 use crate::service::{PendingRequest, busy};
 use crate::shard::Shard;
@@ -61,8 +60,9 @@ async fn check_fence(
     owned: &OwnedPartition,
     Fence { lease, number }: Fence,
 ) -> Result<(), ErrorReply> {
-    let served_epoch =
-        || shard.serves(owned).then(|| owned.led_epoch().as_ref().map(LeaderEpoch::epoch));
+    let served_epoch = || {
+        shard.partitions.serves(owned).then(|| owned.led_epoch().as_ref().map(LeaderEpoch::epoch))
+    };
     let epoch = served_epoch();
     let check = AskLease { name: lease, action: LeaseAction::Check { fence: number } };
     match submit_request(shard, check.into(), Vec::new()).await.await {

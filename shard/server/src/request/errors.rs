@@ -1,10 +1,8 @@
 //! Converts log and catalog errors to protocol errors.
 
-use pyralog_log::ids::{LogId, PartitionId};
 use pyralog_log::partition::{AppendError, ReadError};
 use pyralog_wire::{ErrorCode, ErrorDetail, ErrorReply};
 
-use crate::catalog::{CatalogError, LogEntry};
 use crate::service::busy;
 
 /// Returns the protocol error for an append that was rejected or failed.
@@ -64,45 +62,4 @@ pub(crate) fn read_error(error: &ReadError) -> ErrorReply {
         ReadError::NoKeyIndex => ErrorCode::KeysNotIndexed.into(),
         _ => ErrorReply::new(ErrorCode::ReadFailed, error.to_string()),
     }
-}
-
-/// Returns the protocol error for a rejected catalog change.
-pub(crate) fn refusal(refusal: &CatalogError) -> ErrorReply {
-    let code = match refusal {
-        CatalogError::Name(_) => ErrorCode::InvalidName,
-        CatalogError::Config(_)
-        | CatalogError::Immutable { .. }
-        | CatalogError::Space(_)
-        | CatalogError::FewerPartitions { .. }
-        | CatalogError::WouldSplitKeys { .. }
-        | CatalogError::KeysSplit { .. } => ErrorCode::InvalidConfig,
-        CatalogError::Account(_) => ErrorCode::AccountRefused,
-        CatalogError::NameTaken { .. } => ErrorCode::LogExists,
-        CatalogError::UnknownLog { .. } => ErrorCode::UnknownLog,
-        CatalogError::TooManyLogs
-        | CatalogError::TooManyPartitions { .. }
-        | CatalogError::TooLarge => ErrorCode::TooManyLogs,
-    };
-    ErrorReply::new(code, refusal.to_string())
-}
-
-/// Returns the error for a partition number that the log does not have.
-pub(crate) fn unknown_partition(log: &LogEntry, partition: PartitionId) -> ErrorReply {
-    let (name, last) = (&log.name, log.config.partitions - 1);
-    let text = format!("log {name} has the partitions 0 to {last}, not {partition}");
-    ErrorReply::new(ErrorCode::UnknownPartition, text)
-}
-
-/// Returns the error for an unknown log name.
-pub(crate) fn unknown_log(name: &str) -> ErrorReply {
-    ErrorReply::new(
-        ErrorCode::UnknownLog,
-        format!("there is no log {name}: create it, or list the logs"),
-    )
-}
-
-/// Returns the error for an unknown log id.
-pub(crate) fn unknown_id(log: LogId) -> ErrorReply {
-    let text = format!("no log has id {log}: it was deleted, or never created");
-    ErrorReply::new(ErrorCode::UnknownLog, text)
 }

@@ -2,6 +2,7 @@
 
 use std::rc::Rc;
 
+use pyralog_cluster::restored::{self, ReplicaCount};
 use pyralog_wire::message::{
     CatalogExport, CatalogSection, ChangeAccount, ExportCatalog, ExportedCounter, ExportedLog,
     LogDescription,
@@ -9,7 +10,6 @@ use pyralog_wire::message::{
 use pyralog_wire::{ErrorCode, ErrorReply, Response};
 
 use crate::catalog::LogEntry;
-use crate::cluster::restored::{self, ReplicaCount};
 use crate::sequencers::counters::config_of;
 use crate::shard::Shard;
 
@@ -22,9 +22,12 @@ pub(super) async fn page(
     shard: &Rc<Shard>,
     export: &ExportCatalog,
 ) -> Result<Response, ErrorReply> {
-    let pending = restored::pending(shard).await;
+    let pending = match shard.config.data.path() {
+        Some(data) => restored::pending(data).await,
+        None => Ok(Vec::new()),
+    };
     let pending = pending.map_err(|problem| ErrorReply::new(ErrorCode::StorageFailed, problem))?;
-    let (cluster, catalog, after) = (shard.cluster(), shard.catalog.borrow(), &export.after);
+    let (cluster, catalog, after) = (shard.controller(), shard.catalog.borrow(), &export.after);
     let is_isolated = cluster.as_ref().is_some_and(|cluster| !cluster.has_live_quorum());
     let (mut page, entries) =
         (CatalogExport { is_isolated, ..Default::default() }, PAGE_ENTRIES as usize);
@@ -62,7 +65,7 @@ pub(super) async fn page(
 
 fn log(shard: &Shard, entry: &LogEntry, pending: &[ReplicaCount]) -> ExportedLog {
     let LogEntry { id, name, config, created } = entry.clone();
-    let present = restored::current_replication(shard, id);
+    let present = shard.directory().map_or((1, 1), |it| it.replication(id));
     let wanted = pending.iter().find(|it| it.log == id && it.applied == present.0);
     let (replicas, quorum) = wanted.map_or(present, |it| (it.replicas, it.quorum));
     ExportedLog {
@@ -70,6 +73,6 @@ fn log(shard: &Shard, entry: &LogEntry, pending: &[ReplicaCount]) -> ExportedLog
         space: shard.catalog.borrow().space(id).copied(),
         replicas,
         quorum,
-        unavailable: shard.cluster().map_or_default(|it| it.without_live_replica(entry)),
+        unavailable: shard.controller().map_or_default(|it| it.without_live_replica(entry)),
     }
 }

@@ -22,8 +22,7 @@ use crate::connection::run_until_interrupted;
 use crate::metrics::Counter;
 use crate::partitions::OwnedPartition;
 use crate::request::errors::read_error;
-use crate::request::read_level;
-use crate::request::replicas;
+use crate::request::{read_level, replicas};
 use crate::service::{CoreReply, Outcome, Payload, PendingRequest, busy};
 use crate::stripes;
 
@@ -88,7 +87,9 @@ async fn read_stored(
             return Err(busy("an earlier transaction has not ended on this node yet"));
         }
         // Another replica may have an intact copy of records that are corrupt here.
-        Err(error) => return replicas::fetch_elsewhere(shard, owned, from, hold, &error).await,
+        Err(error) => {
+            return replicas::fetch_elsewhere(&shard.partitions, owned, from, hold, &error).await;
+        }
     };
     let PartitionReadResult { slices, first_offset, next_offset, watermarks, is_ahead, .. } = read;
     let payload = Payload::Slices(slices);
@@ -109,7 +110,10 @@ pub(super) async fn read_encrypted(
 ) -> Outcome {
     // A backup fetch does not specify a read level. A replica that cannot reach a leader serves the fetch from local
     // data, so that the last surviving node can be backed up.
-    let is_cut_off = pending.shard().is_cut_off_from(fetch.log, fetch.partition);
+    let is_cut_off = pending
+        .shard()
+        .directory()
+        .is_some_and(|it| it.is_cut_off_from(fetch.log, fetch.partition));
     let level = if is_cut_off { ReadLevel::Eventual } else { ReadLevel::Committed };
     let mut reply = Box::pin(read(pending, owned, Fetch { level, ..fetch.into() })).await?;
     if let Response::Fetch(fetched) = reply.response {

@@ -9,8 +9,8 @@ use pyralog_wire::message::{
 };
 use pyralog_wire::{ErrorCode, ErrorReply, LogOptions, Request};
 
+use crate::catalog::replies::refusal;
 use crate::catalog::{Catalog, CatalogError};
-use crate::request::errors::refusal;
 use crate::shard::Shard;
 
 /// Checks a request of a native client that supports protocol versions up to `version`.

@@ -15,18 +15,20 @@ use pyralog_wire::message::{
 use pyralog_wire::{ErrorCode, ErrorReply, Response};
 
 use crate::catalog::LogEntry;
+use crate::catalog::replies::unknown_log;
 use crate::limits::{LEADER_LOOK, LEADER_WAIT, PARTITIONS_MEASURED_MAX};
 use crate::ownership;
-use crate::request::errors::unknown_log;
+use crate::ownership::shard_number;
+use crate::partitions::Partitions;
 use crate::service::busy;
+use crate::shard::Shard;
 use crate::shard::message::{ShardRequest, ShardResponse};
-use crate::shard::{Shard, shard_number};
 
 /// Returns the shard that serves each partition of the requested logs.
 pub(super) fn metadata(shard: &Shard, metadata: &Metadata) -> Response {
     let (mut logs, mut unknown) = (Vec::new(), Vec::new());
     let catalog = shard.catalog.borrow();
-    let directory = shard.directory.as_ref();
+    let directory = shard.directory();
     for name in &metadata.names {
         match catalog.by_name(name) {
             Some(entry) => logs.push(match directory {
@@ -43,7 +45,7 @@ pub(super) fn metadata(shard: &Shard, metadata: &Metadata) -> Response {
 /// Returns the shards that hold a replica of a partition, for reads that any replica may serve.
 pub(super) fn find_replicas(shard: &Shard, find: FindReplicas) -> Response {
     let FindReplicas { log, partition } = find;
-    let shards = match &shard.directory {
+    let shards = match shard.directory() {
         Some(directory) => directory.replicas(log, partition),
         None => vec![shard_number(ownership::owner(log, partition, shard.shards))],
     };
@@ -111,7 +113,7 @@ async fn full_description(
         return Ok(description);
     }
     let name = &entry.name;
-    if shard.directory.is_some() {
+    if shard.cluster.is_some() {
         return Err(busy(&format!(
             "a partition of log {name} has no leader that responds (see `pyralog partition list {name}`)"
         )));
@@ -135,7 +137,7 @@ pub(crate) async fn available_description(
     loop {
         let partitions = newest_of_each(collect_partition_infos(shard, entry, is_from_node).await?);
         let is_complete = is_from_node || partitions.len() == entry.config.partitions as usize;
-        let may_elect = shard.directory.as_ref().is_some_and(|it| it.view().has_quorum());
+        let may_elect = shard.directory().is_some_and(|it| it.view().has_quorum());
         if is_complete || !may_elect || time::now() > give_up {
             return Ok(description(entry, partitions));
         }
@@ -155,10 +157,10 @@ async fn collect_partition_infos(
             _ => None,
         });
     let mut partitions = partitions.await?.concat();
-    if !is_from_node {
+    if let Some(cluster) = shard.cluster.as_ref().filter(|_| !is_from_node) {
         let describe = DescribeLog { name: entry.name.clone() };
         // Errors are skipped. An error means that a leader has just failed, and another node is taking over.
-        let others = shard.query_leaders(std::slice::from_ref(entry), describe.into()).await;
+        let others = cluster.query_leaders(std::slice::from_ref(entry), describe.into()).await;
         for answer in others.into_iter().flatten() {
             if let Response::DescribeLog(theirs) = answer {
                 partitions.extend(theirs.partitions);
@@ -187,10 +189,12 @@ fn description(entry: &LogEntry, partitions: Vec<PartitionInfo>) -> LogDescripti
 }
 
 /// Returns the state of a log's partitions on this core.
-pub(crate) fn describe_local(shard: &Shard, log: LogId) -> Vec<PartitionInfo> {
-    let owned = shard.partitions.of_log(log).into_iter().filter(|owned| shard.serves(owned));
-    let number = shard.number();
-    owned.map(|owned| PartitionInfo { shard: number, ..owned.info(shard.index) }).collect()
+pub(crate) fn describe_local(partitions: &Partitions, log: LogId) -> Vec<PartitionInfo> {
+    let owned = partitions.of_log(log).into_iter().filter(|owned| partitions.serves(owned));
+    let number = partitions.core.number();
+    owned
+        .map(|owned| PartitionInfo { shard: number, ..owned.info(partitions.core.index) })
+        .collect()
 }
 
 /// Returns the size and growth rate of the named logs. If they do not all fit in one response, covers only the first
@@ -207,17 +211,15 @@ pub(super) async fn measure(
             _ => None,
         });
     let mut partitions = partitions.await?.concat();
-    let measured: Vec<_> = all.iter().take(names as usize).cloned().collect();
-    let entries: Vec<LogEntry> = {
-        let catalog = shard.catalog.borrow();
-        let asked = logs.iter().filter(|_| !is_from_node);
-        asked.filter_map(|log| catalog.get(*log).cloned()).collect()
-    };
-    let measure = MeasureLogs { names: measured };
-    // After an error, that leader's partitions are unavailable and are omitted.
-    for answer in shard.query_leaders(&entries, measure.into()).await.into_iter().flatten() {
-        if let Response::MeasureLogs(theirs) = answer {
-            partitions.extend(theirs.partitions);
+    if let Some(cluster) = shard.cluster.as_ref().filter(|_| !is_from_node) {
+        let entry = |log: &LogId| shard.catalog.borrow().get(*log).cloned();
+        let entries: Vec<_> = logs.iter().filter_map(entry).collect();
+        let measure = MeasureLogs { names: all.iter().take(names as usize).cloned().collect() };
+        // After an error, that leader's partitions are unavailable and are omitted.
+        for answer in cluster.query_leaders(&entries, measure.into()).await.into_iter().flatten() {
+            if let Response::MeasureLogs(theirs) = answer {
+                partitions.extend(theirs.partitions);
+            }
         }
     }
     partitions.sort_by_key(|usage| (usage.log, usage.partition));
@@ -242,10 +244,13 @@ fn first_logs(shard: &Shard, names: &[String]) -> (u32, BTreeSet<LogId>) {
 }
 
 /// Returns the usage of this core's partitions of the given logs.
-pub(crate) async fn measure_local(shard: &Shard, logs: &BTreeSet<LogId>) -> Vec<PartitionUsage> {
+pub(crate) async fn measure_local(
+    partitions: &Partitions,
+    logs: &BTreeSet<LogId>,
+) -> Vec<PartitionUsage> {
     let mut usages = Vec::new();
-    for owned in shard.partitions.all() {
-        if logs.contains(&owned.log()) && shard.serves(&owned) {
+    for owned in partitions.all() {
+        if logs.contains(&owned.log()) && partitions.serves(&owned) {
             usages.push(owned.usage().await);
         }
     }

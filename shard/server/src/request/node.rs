@@ -3,6 +3,7 @@
 use std::rc::Rc;
 
 use hdrhistogram::Histogram;
+use pyralog_cluster::IDS_MARK;
 use pyralog_runtime::{buffer, time};
 use pyralog_wire::message::{Gauge, NodeHealth, NodeStats, ShardStats};
 use pyralog_wire::name::is_internal;
@@ -10,11 +11,12 @@ use pyralog_wire::{ErrorCode, ErrorReply, Response};
 
 use crate::limits::PROBLEMS_TOLD_MAX;
 use crate::metrics::{Counter, NodeSnapshot, ShardSnapshot};
+use crate::ownership::shard_number;
+use crate::shard::Shard;
 use crate::shard::message::{ShardRequest, ShardResponse};
-use crate::shard::{Shard, shard_number};
 
 /// Returns the statistics of all cores.
-pub(super) async fn stats(shard: &Rc<Shard>) -> Result<Response, ErrorReply> {
+pub(crate) async fn stats(shard: &Rc<Shard>) -> Result<NodeStats, ErrorReply> {
     let shards = shard.call_all_shards(ShardRequest::Stats, |answer| match answer {
         ShardResponse::Stats(stats) => Some(stats),
         _ => None,
@@ -22,14 +24,14 @@ pub(super) async fn stats(shard: &Rc<Shard>) -> Result<Response, ErrorReply> {
     let shards = shards.await?;
     let uptime = time::now().since(shard.started).as_millis();
     let logs = shard.catalog.borrow().iter().filter(|log| !is_internal(&log.name)).count();
-    Ok(Response::Stats(NodeStats {
+    Ok(NodeStats {
         node: shard.identity.node_id,
         server_time: shard.wall(),
         uptime_ms: u64::try_from(uptime).unwrap_or(u64::MAX),
         logs: u32::try_from(logs).unwrap_or(u32::MAX),
         server_version: env!("CARGO_PKG_VERSION").into(),
         shards,
-    }))
+    })
 }
 
 /// Returns the statistics of this core.
@@ -52,7 +54,7 @@ pub(crate) fn stats_local(shard: &Shard) -> ShardStats {
         appended_bytes: metrics.get(Counter::WriteBytes),
         fetches: metrics.get(Counter::Reads),
         fetched_bytes: metrics.get(Counter::ReadBytes),
-        in_flight_bytes: shard.in_flight.held(),
+        in_flight_bytes: shard.budgets.in_flight.held(),
         memory_bytes: buffer::in_use_bytes() as u64,
         memory_bytes_max: shard.config.memory.io_bytes as u64,
         append_p50_us: at(&latency, 0.5),
@@ -62,18 +64,23 @@ pub(crate) fn stats_local(shard: &Shard) -> ShardStats {
     }
 }
 
-/// Returns the node's problems, warnings and gauges.
-pub(super) async fn health(shard: &Rc<Shard>) -> Result<Response, ErrorReply> {
+/// Returns the snapshots of all cores.
+pub(crate) async fn snapshots(shard: &Rc<Shard>) -> Result<Vec<ShardSnapshot>, ErrorReply> {
     let shards = shard.call_all_shards(ShardRequest::Snapshot, |answer| match answer {
         ShardResponse::Snapshot(snapshot) => Some(*snapshot),
         _ => None,
     });
+    shards.await
+}
+
+/// Returns the node's problems, warnings and gauges.
+pub(super) async fn health(shard: &Rc<Shard>) -> Result<Response, ErrorReply> {
     let snapshot = NodeSnapshot {
         node: shard.config.node_name.clone(),
         node_id: shard.identity.node_id,
         cluster_id: shard.identity.cluster_id,
         uptime_seconds: time::now().since(shard.started).as_secs(),
-        shards: shards.await?,
+        shards: snapshots(shard).await?,
         ..NodeSnapshot::default()
     };
     // The warning about exposed ports is kept out of the snapshot's problems, because any entry there makes the node
@@ -99,10 +106,6 @@ pub(super) async fn health(shard: &Rc<Shard>) -> Result<Response, ErrorReply> {
     }
     Ok(Response::Health(NodeHealth { problems, gauges }))
 }
-
-/// The name of the gauge for the id high-water mark: a Unix time in milliseconds that is later than the timestamp in
-/// every id that the node has issued.
-pub(crate) const IDS_MARK: &str = "ids_high_water_unix_ms";
 
 /// Returns node metrics for which `NodeStats` has no field. Once a gauge name has been released, its meaning must not
 /// change.

@@ -19,7 +19,6 @@ use pyralog_wire::{ErrorCode, ErrorReply, Response};
 use super::read_level::confirm;
 use super::replicas::replica_error;
 use crate::admission::BudgetReservation;
-use crate::cluster::spawn_tree_copy;
 use crate::partitions::OwnedPartition;
 use crate::service::{CoreReply, Outcome, Payload, PendingRequest, busy};
 use crate::shard::Shard;
@@ -180,7 +179,7 @@ pub(super) async fn keep_checkpoint(
     let kept = time::timeout(CHECKPOINT_STORE_WAIT, kept).await;
     if partition.is_missing_nodes() {
         let key = PartitionKey { log: owned.log(), partition: owned.number() };
-        spawn_tree_copy(shard, &partition, key);
+        shard.member().spawn_tree_copy(partition.clone(), key);
     }
     let kept = kept
         .map_err(|_elapsed| busy("the replica has not yet hashed all records of the checkpoint"))?;
@@ -195,7 +194,7 @@ fn encode(stated: Option<&Stated>) -> Vec<u8> {
 /// Returns this node's signing key to a node that has just joined. Only nodes may request it, over encrypted
 /// connections.
 pub(super) fn hand_over_key(shard: &Shard) -> Response {
-    Response::HandOverKey(KeyHandedOver { file: shard.key().encode() })
+    Response::HandOverKey(KeyHandedOver { file: shard.partitions.key().encode() })
 }
 
 /// Converts a Merkle tree error to a protocol error.

@@ -9,8 +9,7 @@ use pyralog_wire::name::POSITIONS_LOG;
 use pyralog_wire::{ErrorCode, ErrorReply, Integrity};
 
 use super::replica_reads::wait_until_fresh;
-use crate::cluster::LeaderEpoch;
-use crate::partitions::OwnedPartition;
+use crate::partitions::{LeaderEpoch, OwnedPartition};
 use crate::service::{PendingRequest, busy};
 
 /// The time that a replica waits for missing records before it redirects the reader to the leader. It is ten times the
@@ -54,7 +53,7 @@ pub(super) fn check(
     owned: &OwnedPartition,
     level: ReadLevel,
 ) -> Result<(), ErrorReply> {
-    if level.is_for_replicas() || pending.shard().serves(owned) {
+    if level.is_for_replicas() || pending.shard().partitions.serves(owned) {
         return Ok(());
     }
     Err(busy("the partition is changing its leader"))
@@ -65,7 +64,7 @@ pub(crate) async fn confirm(
     pending: &PendingRequest,
     owned: &OwnedPartition,
 ) -> Result<(), ErrorReply> {
-    let directory = pending.shard().directory.as_ref();
+    let directory = pending.shard().directory();
     if !directory.is_some_and(|directory| directory.is_replicated(owned.log())) {
         return Ok(());
     }
@@ -89,7 +88,7 @@ async fn catch_up(
     after: Offset,
     position: Offset,
 ) -> Result<(), ErrorReply> {
-    let (partition, leads) = (owned.partition()?, pending.shard().serves(owned));
+    let (partition, leads) = (owned.partition()?, pending.shard().partitions.serves(owned));
     let wanted = if leads { after } else { after.max(position) };
     if leads && partition.watermarks().end < wanted {
         return Err(ErrorCode::RecordsLost.into());

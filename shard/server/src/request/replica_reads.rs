@@ -56,7 +56,7 @@ pub(super) async fn wait_until_fresh(
     position: Offset,
 ) -> Result<(), ErrorReply> {
     let shard = pending.shard();
-    if !shard.directory.as_ref().is_some_and(|it| it.is_replicated(owned.log())) {
+    if !shard.directory().is_some_and(|it| it.is_replicated(owned.log())) {
         return Ok(());
     }
     let known = if let ReadLevel::Bounded { staleness_ms } = level {
@@ -73,7 +73,7 @@ pub(super) async fn wait_until_fresh(
     }
     let high = query_leader(shard, owned).await?;
     // Only the leader may report that a position is out of range.
-    let wanted = if shard.serves(owned) { high } else { high.max(position) };
+    let wanted = if shard.partitions.serves(owned) { high } else { high.max(position) };
     if becomes_visible(pending, owned, wanted, CATCH_UP_WAIT).await? {
         return Ok(());
     }
@@ -114,7 +114,7 @@ async fn query_leader(shard: &Rc<Shard>, owned: &OwnedPartition) -> Result<Offse
 /// any quorum set can commit a record, so the read needs a read quorum of each set.
 async fn read_quorum_end(shard: &Shard, owned: &OwnedPartition) -> Option<Offset> {
     let key = PartitionKey { log: owned.log(), partition: owned.number() };
-    let (directory, mut responded) = (shard.directory(), Vec::new());
+    let (directory, mut responded) = (&shard.member().directory, Vec::new());
     let leadership = directory.leadership(key)?;
     let mut end = probe(shard, owned, leadership.epoch).ok()?.end;
     responded.push(directory.local_node);
@@ -150,7 +150,7 @@ pub(crate) async fn probe_remote(
     PartitionKey { log, partition }: PartitionKey,
     epoch: Epoch,
 ) -> Option<Offset> {
-    let links = shard.links.as_ref().filter(|_| !shard.directory().is_unreachable(node))?;
+    let links = &shard.cluster.as_ref().filter(|it| !it.directory.is_unreachable(node))?.links;
     let call = links.call(node, ProbeReplica { log, partition, epoch }.into(), Vec::new());
     // The reason of a failure does not matter, because the caller then relies on other replicas.
     match time::timeout(PROBE_WAIT, call).await.ok()?.ok()?.response {
@@ -169,12 +169,13 @@ pub(super) fn probe(
     owned: &OwnedPartition,
     epoch: Epoch,
 ) -> Result<ReplicaProbed, ErrorReply> {
-    shard.require_confirmed()?;
+    let directory = &shard.member().directory;
+    directory.require_confirmed()?;
     let partition = owned.partition()?;
     let history = partition.history();
     let is_in_epoch = history.epochs.last().is_some_and(|it| it.epoch == epoch)
         && !partition.is_beyond(epoch)
-        && !shard.is_cut_off_from(owned.log(), owned.number());
+        && !directory.is_cut_off_from(owned.log(), owned.number());
     if is_in_epoch && partition.has_all_acknowledged_records() && !partition.has_failed() {
         return Ok(ReplicaProbed { end: history.end });
     }

@@ -7,20 +7,18 @@ use pyralog_wire::message::{DamagedRange, Scrubbed};
 use pyralog_wire::{ErrorReply, Response};
 
 use super::errors::read_error;
-use crate::partitions::OwnedPartition;
-use crate::partitions::scrubber;
-use crate::shard::Shard;
+use crate::partitions::{OwnedPartition, Partitions, scrubber};
 
 /// Reads all closed segments at the background rate limit, compares them with other replicas, and repairs corrupt
 /// records from those replicas. The response lists as many corrupt ranges as fit.
 pub(super) async fn scrub(
-    shard: &Rc<Shard>,
+    partitions: &Rc<Partitions>,
     owned: &OwnedPartition,
 ) -> Result<Response, ErrorReply> {
     let partition = owned.partition()?;
-    let found = partition.scrub(&shard.limiter).await.map_err(|error| read_error(&error))?;
-    scrubber::count(shard, &found);
-    scrubber::compare_and_repair(shard, owned, &shard.limiter, &found).await;
+    let found = partition.scrub(&partitions.limiter).await.map_err(|error| read_error(&error))?;
+    scrubber::count(partitions, &found);
+    scrubber::compare_and_repair(partitions, owned, &partitions.limiter, &found).await;
     let ranges = found.corrupt_ranges.iter().map(|damage| DamagedRange {
         segment: damage.segment,
         first: damage.offsets.start,

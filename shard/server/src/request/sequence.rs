@@ -7,17 +7,21 @@ use std::rc::Rc;
 use pyralog_wire::message::{CounterPage, ListCounters, NumbersTaken, TakeNumbers};
 use pyralog_wire::{ErrorReply, Response};
 
+use crate::sequencers::counters::Counters;
 use crate::shard::Shard;
 use crate::shard::message::{ShardRequest, ShardResponse};
 
 /// Takes numbers from an open counter's reservation without waiting. Returns `None` if that is not possible.
-pub(super) fn take_now(shard: &Shard, take: &TakeNumbers) -> Option<Response> {
-    shard.take_now(&take.name, count_of(take)).map(taken)
+pub(super) fn take_now(counters: &Counters, take: &TakeNumbers) -> Option<Response> {
+    counters.take_now(&take.name, count_of(take)).map(taken)
 }
 
 /// Takes numbers from a counter, and waits for the disk if necessary.
-pub(super) async fn take(shard: &Rc<Shard>, take: TakeNumbers) -> Result<Response, ErrorReply> {
-    shard.take_numbers(&take.name, count_of(&take)).await.map(taken)
+pub(super) async fn take(
+    counters: &Rc<Counters>,
+    take: TakeNumbers,
+) -> Result<Response, ErrorReply> {
+    counters.take(&take.name, count_of(&take)).await.map(taken)
 }
 
 fn count_of(take: &TakeNumbers) -> NonZeroU64 {

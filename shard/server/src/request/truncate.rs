@@ -6,8 +6,7 @@ use pyralog_wire::message::Truncated;
 use pyralog_wire::{ErrorCode, ErrorReply, Response, name};
 
 use super::errors::{append_error, read_error};
-use crate::cluster::LeaderEpoch;
-use crate::partitions::OwnedPartition;
+use crate::partitions::{LeaderEpoch, OwnedPartition};
 use crate::service::busy;
 use crate::shard::Shard;
 
@@ -25,7 +24,7 @@ pub(super) async fn truncate(
     let partition = owned.partition()?;
     let leading = owned.led_epoch().as_ref().map(LeaderEpoch::leading);
     let was = partition.watermarks().low;
-    let is_replicated = shard.directory.as_ref().is_some_and(|it| it.is_replicated(owned.log()));
+    let is_replicated = shard.directory().is_some_and(|it| it.is_replicated(owned.log()));
     if let Some(leading) = leading {
         partition.permit_truncation(before).await.map_err(|error| truncate_error(&error))?;
         leading.remove_before(before);

@@ -7,7 +7,7 @@
 //! The last issued value of a closed counter stays in memory until the process ends, because some counter modes do not
 //! store that value on disk.
 //!
-//! If a counter is open and has reserved numbers left, a request to it is served synchronously ([`Shard::take_now`]).
+//! If a counter is open and has reserved numbers left, a request to it is served synchronously ([`Counters::take_now`]).
 //! Any other request runs in its own task.
 //!
 //! In a cluster, the leader of the global Raft group issues all numbers, and reservations are committed through Raft
@@ -24,6 +24,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
+use pyralog_cluster::ServingNode;
 use pyralog_runtime::channel::{Event, FairLock};
 use pyralog_runtime::{IoErrorKind, file};
 use pyralog_seq::counter::{Counter, CounterError};
@@ -32,20 +33,19 @@ use pyralog_seq::obelisk_file::{self, ObeliskError, Options, Stat};
 use pyralog_wire::message::{CounterConfig, CounterInfo, CounterMode, CreateCounter, ListCounters};
 use pyralog_wire::{ErrorCode, ErrorReply, Retry};
 
-use crate::cluster::ServingNode;
-use crate::config::DataConfig;
 use crate::data_dir::OBELISK_DIR;
 use crate::limits::{COUNTERS_OPEN_MAX, COUNTERS_PER_SHARD_MAX, OPENING_AT_ONCE};
 use crate::metrics::CountersSnapshot;
 use crate::ownership;
 use crate::service::busy;
-use crate::shard::Shard;
+use crate::shard::CoreContext;
+pub(crate) use replicated::execute_on_issuer;
 use replicated::{Issuer, is_reopenable};
-pub(crate) use replicated::{execute_on_issuer, superseded};
 
 /// The counters of a core, by name.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Counters {
+    core: Rc<CoreContext>,
     known: RefCell<BTreeMap<String, Rc<CounterEntry>>>,
     /// The number of counters that are open or being opened.
     open: Cell<usize>,
@@ -97,6 +97,20 @@ enum CounterOpenMode {
 }
 
 impl Counters {
+    pub(crate) fn new(core: &Rc<CoreContext>) -> Rc<Self> {
+        Rc::new(Self {
+            core: Rc::clone(core),
+            known: RefCell::default(),
+            open: Cell::default(),
+            request_count: Cell::default(),
+            issued: Cell::default(),
+            settled: Event::new(),
+            issuer: Cell::default(),
+            issuer_check: FairLock::default(),
+            releasing: RefCell::default(),
+        })
+    }
+
     fn get(&self, name: &str) -> Option<Rc<CounterEntry>> {
         self.known.borrow().get(name).cloned()
     }
@@ -107,8 +121,9 @@ impl Counters {
     }
 
     fn insert(&self, name: &str, state: State) -> Rc<CounterEntry> {
-        let (name_of, state) = (name.to_owned(), RefCell::new(state));
-        let known = CounterEntry { name: name_of, state, used: Cell::new(0), issued: Cell::new(0) };
+        let state = RefCell::new(state);
+        let known =
+            CounterEntry { name: name.to_owned(), state, used: Cell::new(0), issued: Cell::new(0) };
         let known = Rc::new(known);
         let before = self.known.borrow_mut().insert(name.into(), Rc::clone(&known));
         assert!(before.is_none(), "counter {name} is already registered");
@@ -124,50 +139,39 @@ impl Counters {
         });
         open.min_by_key(|known| known.used.get()).cloned()
     }
-}
 
-impl Shard {
     /// Takes numbers from an open counter's reservation without waiting, if possible. This core must own `name`.
     pub(crate) fn take_now(&self, name: &str, count: NonZeroU64) -> Option<Range<u64>> {
         if !self.issues_numbers() {
             return None;
         }
-        let counters = &self.counters;
-        let known = counters.known.borrow();
+        let known = self.known.borrow();
         let known = known.get(name)?;
         let state = known.state.borrow();
         let State::Open(counter) = &*state else { return None };
         let dealt = counter.try_take(count)?;
-        counters.note_use(known);
-        counters.issued.set(counters.issued.get() + count.get());
+        self.note_use(known);
+        self.issued.set(self.issued.get() + count.get());
         Some(dealt)
     }
 
     /// Returns the metrics of this core's counters.
-    pub(crate) fn counters_snapshot(&self) -> CountersSnapshot {
-        let counters = &self.counters;
-        let known = counters.known.borrow();
+    pub(crate) fn snapshot(&self) -> CountersSnapshot {
+        let known = self.known.borrow();
         let has_failed = |known: &&Rc<CounterEntry>| match &*known.state.borrow() {
             State::Open(counter) => counter.failure().is_some_and(|error| !is_reopenable(&error)),
             _ => false,
         };
         CountersSnapshot {
-            owned: if self.counter_issuer_node() == ServingNode::Local {
-                known.len() as u64
-            } else {
-                0
-            },
-            open: counters.open.get() as u64,
+            owned: if self.issuer_node() == ServingNode::Local { known.len() as u64 } else { 0 },
+            open: self.open.get() as u64,
             failed: known.values().filter(has_failed).map(|known| known.name.clone()).collect(),
-            issued: counters.issued.get(),
+            issued: self.issued.get(),
         }
     }
 
     fn obelisk_directory(&self) -> Option<PathBuf> {
-        match &self.config.data {
-            DataConfig::Dir(data) => Some(data.join(OBELISK_DIR)),
-            DataConfig::MemoryOnly { .. } => None,
-        }
+        self.core.config.data.path().map(|data| data.join(OBELISK_DIR))
     }
 
     /// Loads the names of the counters that this core owns. In a cluster, the issuing node loads them on demand
@@ -175,33 +179,33 @@ impl Shard {
     ///
     /// # Errors
     /// Returns a one-sentence message if the directory cannot be read.
-    pub(crate) async fn list_counters(&self) -> Result<(), String> {
-        let folder = self.obelisk_directory().filter(|_| self.directory.is_none());
+    pub(crate) async fn load_names(&self) -> Result<(), String> {
+        let folder = self.obelisk_directory().filter(|_| self.core.cluster.is_none());
         let Some(folder) = folder else { return Ok(()) };
         if !file::exists(&folder).await.map_err(|error| error.to_string())? {
             return Ok(());
         }
         let names = obelisk_file::names(&folder).await.map_err(|error| error.to_string())?;
         for name in names {
-            if ownership::counter_owner(&name, self.shards) == self.index {
-                self.counters.insert(&name, State::Closed);
+            if ownership::counter_owner(&name, self.core.shards) == self.core.index {
+                self.insert(&name, State::Closed);
             }
         }
         Ok(())
     }
 
     /// Creates a counter. Also succeeds if the counter already exists with the same mode.
-    pub(crate) async fn create_counter(
+    pub(crate) async fn create(
         self: &Rc<Self>,
         create: &CreateCounter,
     ) -> Result<CounterInfo, ErrorReply> {
         self.require_issuer().await?;
         let mode = mode_of(&create.config);
-        let known = match self.counters.get(&create.name) {
+        let known = match self.get(&create.name) {
             Some(known) => known,
             None => self.new_counter(&create.name, mode)?,
         };
-        self.counters.note_use(&known);
+        self.note_use(&known);
         // If this creation is interrupted, the next attempt completes it.
         let counter = self.open_counter(&known, CounterOpenMode::Create(mode)).await?;
         if counter.stat().mode != mode {
@@ -216,33 +220,33 @@ impl Shard {
             let text = "an in-memory server supports only counters of the mode `memory`";
             return Err(ErrorReply::new(ErrorCode::InvalidConfig, text));
         }
-        if self.counters.known.borrow().len() >= COUNTERS_PER_SHARD_MAX {
+        if self.known.borrow().len() >= COUNTERS_PER_SHARD_MAX {
             return Err(ErrorCode::TooManyCounters.into());
         }
-        Ok(self.counters.insert(name, State::Closed))
+        Ok(self.insert(name, State::Closed))
     }
 
     /// Takes numbers from a counter, and waits for the disk if necessary.
-    pub(crate) async fn take_numbers(
+    pub(crate) async fn take(
         self: &Rc<Self>,
         name: &str,
         count: NonZeroU64,
     ) -> Result<Range<u64>, ErrorReply> {
         let counter = self.counter(name).await?;
         let dealt = counter.take(count).await.map_err(|error| counter_error(name, &error))?;
-        self.counters.issued.set(self.counters.issued.get() + count.get());
+        self.issued.set(self.issued.get() + count.get());
         Ok(dealt)
     }
 
     /// Makes a counter continue above `value`. This also works for a counter that otherwise cannot be opened.
-    pub(crate) async fn raise_counter(
+    pub(crate) async fn raise(
         self: &Rc<Self>,
         name: &str,
         value: u64,
     ) -> Result<CounterInfo, ErrorReply> {
         let counter = match self.counter(name).await {
             Err(error) if error.is(ErrorCode::CounterBehind) => {
-                let known = self.counters.get(name).ok_or_else(|| unknown(name))?;
+                let known = self.get(name).ok_or_else(|| unknown(name))?;
                 self.open_counter(&known, CounterOpenMode::Raise(value)).await?
             }
             counter => counter?,
@@ -252,10 +256,7 @@ impl Shard {
     }
 
     /// Returns the state of a counter. If it cannot be opened, the result's `problem` field gives the reason.
-    pub(crate) async fn describe_counter(
-        self: &Rc<Self>,
-        name: &str,
-    ) -> Result<CounterInfo, ErrorReply> {
+    pub(crate) async fn describe(self: &Rc<Self>, name: &str) -> Result<CounterInfo, ErrorReply> {
         match self.counter(name).await {
             Ok(counter) => Ok(self.info(name, &counter)),
             Err(error) if error.is(ErrorCode::UnknownCounter) => Err(error),
@@ -275,7 +276,7 @@ impl Shard {
 
     /// Returns the mode and the highest known value of a counter that waits to be raised.
     async fn last_known_reservation(self: &Rc<Self>, name: &str) -> Option<(Mode, u64)> {
-        if self.directory.is_some() {
+        if self.core.cluster.is_some() {
             return self.agreed_reservation(name).await.ok().map(|it| (it.mode, it.value));
         }
         let found = obelisk_file::survey(self.obelisk_directory()?, name).await;
@@ -287,7 +288,7 @@ impl Shard {
         CounterInfo {
             name: name.into(),
             config: CounterConfig::default(),
-            shard: self.number(),
+            shard: self.core.number(),
             last: 0,
             durable: 0,
             generation: 0,
@@ -302,14 +303,14 @@ impl Shard {
     ///
     /// # Errors
     /// Fails if another node of the cluster issues the numbers.
-    pub(crate) async fn counters_page(
+    pub(crate) async fn page(
         self: &Rc<Self>,
         list: &ListCounters,
     ) -> Result<Vec<CounterInfo>, ErrorReply> {
         self.require_issuer().await?;
         let ListCounters { prefix, after, limit } = list;
         let names: Vec<String> = {
-            let known = self.counters.known.borrow();
+            let known = self.known.borrow();
             let from = if after < prefix {
                 Bound::Included(prefix.as_str())
             } else {
@@ -322,26 +323,26 @@ impl Shard {
         let infos = stream::iter(&names).map(|name| async move {
             // A counter whose creation was interrupted does not exist. List it anyway, because omitting it would break
             // pagination.
-            self.describe_counter(name).await.unwrap_or_else(|error| self.unopened(name, error))
+            self.describe(name).await.unwrap_or_else(|error| self.unopened(name, error))
         });
         Ok(infos.buffered(OPENING_AT_ONCE).collect().await)
     }
 
     /// Closes all counters.
-    pub(crate) async fn close_counters(&self) {
-        let open: Vec<Rc<CounterEntry>> = self.counters.known.borrow().values().cloned().collect();
+    pub(crate) async fn close_all(&self) {
+        let open: Vec<Rc<CounterEntry>> = self.known.borrow().values().cloned().collect();
         let closing =
             stream::iter(open).map(|known| async move { self.close_counter(&known).await });
         // In a cluster, close all counters concurrently, so that unresponsive nodes cause only one timeout in total.
-        let at_once = if self.directory.is_some() { COUNTERS_OPEN_MAX } else { OPENING_AT_ONCE };
+        let at_once = if self.core.cluster.is_some() { COUNTERS_OPEN_MAX } else { OPENING_AT_ONCE };
         closing.buffer_unordered(at_once).collect::<Vec<()>>().await;
     }
 
     /// Returns the named counter, and opens it if necessary.
     async fn counter(self: &Rc<Self>, name: &str) -> Result<Rc<Counter>, ErrorReply> {
         self.require_issuer().await?;
-        let known = self.counters.get(name).ok_or_else(|| unknown(name))?;
-        self.counters.note_use(&known);
+        let known = self.get(name).ok_or_else(|| unknown(name))?;
+        self.note_use(&known);
         self.open_counter(&known, CounterOpenMode::Existing).await
     }
 
@@ -352,7 +353,7 @@ impl Shard {
         opening: CounterOpenMode,
     ) -> Result<Rc<Counter>, ErrorReply> {
         loop {
-            let settled = self.counters.settled.listen();
+            let settled = self.settled.listen();
             let state = known.state.borrow().clone();
             match state {
                 State::Open(counter)
@@ -374,13 +375,13 @@ impl Shard {
         let (state, outcome) = match resumed {
             Ok(counter) => {
                 let counter = Rc::new(counter);
-                self.counters.open.set(self.counters.open.get() + 1);
+                self.open.set(self.open.get() + 1);
                 (State::Open(Rc::clone(&counter)), Ok(counter))
             }
             Err(error) => (State::Closed, Err(error)),
         };
         known.state.replace(state);
-        self.counters.settled.notify_all();
+        self.settled.notify_all();
         outcome
     }
 
@@ -389,7 +390,7 @@ impl Shard {
         name: &str,
         opening: CounterOpenMode,
     ) -> Result<Counter, ErrorReply> {
-        if self.directory.is_some() {
+        if self.core.cluster.is_some() {
             return self.open_agreed(name, opening).await;
         }
         let Some(folder) = self.obelisk_directory() else { return Ok(Counter::in_memory()) };
@@ -413,8 +414,8 @@ impl Shard {
 
     /// Closes idle counters until another may be opened. If all are busy, the new counter is opened beyond the limit.
     async fn evict_idle_counters(&self) {
-        while self.counters.open.get() >= COUNTERS_OPEN_MAX {
-            let Some(idlest) = self.counters.least_recently_used() else { return };
+        while self.open.get() >= COUNTERS_OPEN_MAX {
+            let Some(idlest) = self.least_recently_used() else { return };
             self.close_counter(&idlest).await;
         }
     }
@@ -426,9 +427,9 @@ impl Shard {
             tracing::warn!(counter = known.name, %error, "a counter was not closed cleanly");
         }
         known.issued.set(counter.stat().next);
-        self.counters.open.set(self.counters.open.get() - 1);
+        self.open.set(self.open.get() - 1);
         known.state.replace(State::Closed);
-        self.counters.settled.notify_all();
+        self.settled.notify_all();
     }
 
     fn info(&self, name: &str, counter: &Counter) -> CounterInfo {
@@ -437,7 +438,7 @@ impl Shard {
         CounterInfo {
             name: name.into(),
             config: config_of(stat.mode),
-            shard: self.number(),
+            shard: self.core.number(),
             last: stat.next,
             durable: stat.durable,
             generation: file.map_or(0, |file: Stat| file.generation),

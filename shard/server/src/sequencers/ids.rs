@@ -31,7 +31,7 @@ use crate::data_dir::SCARAB_DIR;
 use crate::limits::{BUSY_RETRY, IDS_RETRY};
 use crate::metrics::IdsSnapshot;
 use crate::service::busy;
-use crate::shard::Shard;
+use crate::shard::CoreContext;
 
 const _: () = assert!(
     READY_COUNT_MAX >= APPEND_RECORDS_MAX,
@@ -39,8 +39,9 @@ const _: () = assert!(
 );
 
 /// The id generator of a core.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Ids {
+    core: Rc<CoreContext>,
     mint: RefCell<Option<Rc<IdGenerator>>>,
     /// The reason why the id generator could not be opened.
     problem: RefCell<String>,
@@ -55,7 +56,7 @@ pub(crate) struct Ids {
 
 /// The source of ids for the records of one append.
 pub(crate) struct AppendIdSource<'a> {
-    shard: &'a Rc<Shard>,
+    ids: &'a Rc<Ids>,
     mint: Rc<IdGenerator>,
     /// The reason why no ids were available, if the append was rejected for that.
     refusal: Option<IdGeneratorError>,
@@ -85,7 +86,7 @@ impl RecordIds for AppendIdSource<'_> {
     fn ready(&mut self, records: u64) -> bool {
         let Err(error) = self.mint.ready(records) else { return true };
         if let IdGeneratorError::NotReady(reason) = error {
-            self.shard.wake_when_ids_ready(&self.mint, reason);
+            self.ids.wake_when_ids_ready(&self.mint, reason);
         }
         self.refusal = Some(error);
         false
@@ -97,6 +98,17 @@ impl RecordIds for AppendIdSource<'_> {
 }
 
 impl Ids {
+    pub(crate) fn new(core: &Rc<CoreContext>) -> Rc<Self> {
+        Rc::new(Self {
+            core: Rc::clone(core),
+            mint: RefCell::default(),
+            problem: RefCell::default(),
+            is_persistent: Cell::default(),
+            tried: Cell::default(),
+            is_watched: Cell::default(),
+        })
+    }
+
     /// Returns the metrics of the id generator.
     pub(crate) fn snapshot(&self) -> IdsSnapshot {
         let mint = self.mint.borrow();
@@ -121,46 +133,44 @@ impl Ids {
             problem: mint.failure().map_or_else(String::new, |error| error.to_string()),
         }
     }
-}
 
-impl Shard {
     /// Opens this core's id generator, or stores the reason why that failed.
-    pub(crate) async fn open_ids(&self) {
-        let ids = &self.config.ids;
-        let slots = ids.slots.split(self.shards).expect("the slot settings were validated");
+    pub(crate) async fn open(&self) {
+        let ids = &self.core.config.ids;
+        let slots = ids.slots.split(self.core.shards).expect("the slot settings were validated");
         let options = IdGeneratorOptions {
-            slots: slots[self.index],
+            slots: slots[self.core.index],
             trust: if ids.accept_clock { ClockTrust::Confirmed } else { ClockTrust::Bounded },
             not_before_unix_ms: ids.not_before_unix_ms,
         };
-        let opened = match &self.config.data {
+        let opened = match &self.core.config.data {
             DataConfig::Dir(data) => {
-                IdGenerator::open(&data.join(SCARAB_DIR), self.index, &options).await
+                IdGenerator::open(&data.join(SCARAB_DIR), self.core.index, &options).await
             }
             DataConfig::MemoryOnly { .. } => IdGenerator::in_memory(&options),
         };
         match opened {
             Ok(mint) => {
-                *self.ids.mint.borrow_mut() = Some(Rc::new(mint));
-                self.notify_capacity_released();
+                *self.mint.borrow_mut() = Some(Rc::new(mint));
+                self.core.notify_capacity_released();
             }
             Err(error) => {
                 let problem = format!("{error}{}", mint_error_remedy(&error));
-                tracing::error!(shard = self.index, problem, "this core cannot issue ids");
-                *self.ids.problem.borrow_mut() = problem;
+                tracing::error!(shard = self.core.index, problem, "this core cannot issue ids");
+                *self.problem.borrow_mut() = problem;
                 let is_lasting = matches!(&error, OpenError::Mark(cause) if !cause.is_retryable());
-                self.ids.is_persistent.set(is_lasting);
+                self.is_persistent.set(is_lasting);
             }
         }
     }
 
     /// Closes the mint.
-    pub(crate) async fn close_ids(&self) {
-        let mint = self.ids.mint.borrow().clone();
+    pub(crate) async fn close(&self) {
+        let mint = self.mint.borrow().clone();
         if let Some(mint) = mint
             && let Err(error) = mint.close().await
         {
-            tracing::warn!(shard = self.index, %error, "the id high-water mark was not closed cleanly");
+            tracing::warn!(shard = self.core.index, %error, "the id high-water mark was not closed cleanly");
         }
     }
 
@@ -169,22 +179,22 @@ impl Shard {
     /// # Errors
     /// Fails if this core cannot issue ids until a problem is fixed.
     pub(crate) fn record_ids(self: &Rc<Self>) -> Result<AppendIdSource<'_>, ErrorReply> {
-        Ok(AppendIdSource { shard: self, mint: self.mint()?, refusal: None })
+        Ok(AppendIdSource { ids: self, mint: self.mint()?, refusal: None })
     }
 
     /// Issues ids to a client, or returns an error, without waiting. Returns `None` if the request must wait for the
     /// disk.
-    pub(crate) fn issue_ids_now(
+    pub(crate) fn issue_now(
         self: &Rc<Self>,
         deal: DealIds,
     ) -> Option<Result<Response, ErrorReply>> {
-        self.issue_ids(deal).now_or_never()
+        self.issue(deal).now_or_never()
     }
 
     /// Issues ids to a client, and waits for the disk if necessary.
-    pub(crate) async fn issue_ids(self: &Rc<Self>, deal: DealIds) -> Result<Response, ErrorReply> {
+    pub(crate) async fn issue(self: &Rc<Self>, deal: DealIds) -> Result<Response, ErrorReply> {
         let mint = self.mint()?;
-        let block = match self.id_lease().map_err(busy)? {
+        let block = match self.lease().map_err(busy)? {
             Some(until) => mint.allocate_leased(deal.count, until).await,
             None => mint.allocate_block(deal.count).await,
         };
@@ -197,28 +207,32 @@ impl Shard {
     }
 
     /// Returns the reason why this node's lease on its id slots does not allow it to issue ids now.
-    pub(crate) fn id_lease_problem(&self) -> Option<String> {
-        let until = match self.id_lease() {
+    pub(crate) fn lease_problem(&self) -> Option<String> {
+        let until = match self.lease() {
             Ok(until) => until?,
             Err(problem) => return Some(problem.to_owned()),
         };
-        let has_expired = self.ids.mint.borrow().as_ref()?.has_expired(until);
+        let has_expired = self.mint.borrow().as_ref()?.has_expired(until);
         has_expired.then(|| IdGeneratorError::LeaseExpired.to_string())
     }
 
+    fn lease(&self) -> Result<Option<u64>, &'static str> {
+        self.core.cluster.as_ref().map_or(Ok(None), |cluster| cluster.id_lease())
+    }
+
     fn mint(self: &Rc<Self>) -> Result<Rc<IdGenerator>, ErrorReply> {
-        if let Some(mint) = &*self.ids.mint.borrow() {
+        if let Some(mint) = &*self.mint.borrow() {
             return Ok(Rc::clone(mint));
         }
         let now = time::now();
-        if now.since(self.ids.tried.get()) >= IDS_RETRY {
-            self.ids.tried.set(now);
-            let shard = Rc::clone(self);
-            spawn(async move { shard.open_ids().await }).detach(); // Ends after one attempt.
+        if now.since(self.tried.get()) >= IDS_RETRY {
+            self.tried.set(now);
+            let ids = Rc::clone(self);
+            spawn(async move { ids.open().await }).detach(); // Ends after one attempt.
         }
-        let text = format!("this server issues no ids: {}", self.ids.problem.borrow());
+        let text = format!("this server issues no ids: {}", self.problem.borrow());
         let mut refusal = ErrorReply::new(ErrorCode::StorageFailed, text);
-        if self.ids.is_persistent.get() {
+        if self.is_persistent.get() {
             refusal.retry = Retry::Never;
         }
         Err(refusal)
@@ -226,10 +240,11 @@ impl Shard {
 
     /// Wakes the appends that are waiting, once ids are available.
     fn wake_when_ids_ready(self: &Rc<Self>, mint: &Rc<IdGenerator>, reason: NotReady) {
-        if self.ids.is_watched.replace(true) {
+        if self.is_watched.replace(true) {
             return;
         }
-        let (shard, mint) = (Rc::clone(self), Rc::clone(mint));
+        let ids = Rc::clone(self);
+        let mint = Rc::clone(mint);
         // The task ends when the high-water mark next advances, or after a delay.
         spawn(async move {
             match reason {
@@ -237,8 +252,8 @@ impl Shard {
                 NotReady::Ahead { wait_ms } => time::sleep(Duration::from_millis(wait_ms)).await,
                 NotReady::Exhausted => {}
             }
-            shard.ids.is_watched.set(false);
-            shard.notify_capacity_released();
+            ids.is_watched.set(false);
+            ids.core.notify_capacity_released();
         })
         .detach();
     }

@@ -17,6 +17,7 @@ use pyralog_runtime::{spawn, time, yield_if_needed};
 use pyralog_wire::ErrorCode;
 use pyralog_wire::message::Append;
 
+use super::Router;
 use super::{IN_FLIGHT_FULL, PendingRequest, RequestRoute, busy, dispatch_append};
 use crate::limits::{LEADER_LOOK, LEADER_WAIT};
 use crate::request::append::DeferredAppend;
@@ -81,7 +82,7 @@ pub(super) fn submit(
     payload: &[u8],
 ) -> Result<(), DeferredAppend> {
     let (shard, Append { log, partition, .. }) = (pending.shard(), append);
-    let route = shard.leader(log, partition);
+    let route = Router::new(&shard.partitions).leader(log, partition);
     // A native client that has reached a core without a replica finds the leader sooner by itself.
     let awaits_partition = is_unavailable(&route)
         && (pending.is_paced_by_sender() || shard.partitions.get(log, partition).is_some());
@@ -94,7 +95,8 @@ pub(super) fn submit(
 
 /// Queues an append that a partition of this core has deferred. Any other deferred append fails with `Busy`.
 pub(super) fn queue_deferred(deferred: DeferredAppend, append: Append, payload: &[u8]) {
-    let route = deferred.pending.shard().leader(append.log, append.partition);
+    let route =
+        Router::new(&deferred.pending.shard().partitions).leader(append.log, append.partition);
     let queued = match route {
         RequestRoute::Partition(_) => enqueue(deferred.pending, &route, append, payload),
         _ => Err(deferred),
@@ -123,7 +125,7 @@ fn enqueue(
 ) -> Result<(), DeferredAppend> {
     let (shard, key) = (Rc::clone(pending.shard()), (append.log, append.partition));
     if let RequestRoute::Deferred(reason) = *route
-        && shard.in_flight.free() < shard.in_flight.capacity_bytes() / 2
+        && shard.budgets.in_flight.free() < shard.budgets.in_flight.capacity_bytes() / 2
     {
         return Err(DeferredAppend { pending, reason });
     }
@@ -149,7 +151,7 @@ async fn serve(shard: Rc<Shard>, key: (LogId, PartitionId), leader_changed: Even
         shard.partitions.waiting.pop(key)
     {
         loop {
-            let route = shard.leader(append.log, append.partition);
+            let route = Router::new(&shard.partitions).leader(append.log, append.partition);
             if matches!(route, RequestRoute::Rejected(_)) && shard.partitions.is_opening() {
                 available_at = time::now();
             }

@@ -15,6 +15,7 @@ use pyralog_wire::message::{Append, AskSpace};
 use pyralog_wire::server::ServerConfig as ProtocolConfig;
 use pyralog_wire::{ErrorCode, Kind, Request};
 
+use super::Router;
 use super::{Caller, Outcome, PendingRequest, RequestRoute};
 use crate::access::audit::AuditedChange;
 use crate::access::{CompletionAction, Principal};
@@ -117,7 +118,9 @@ pub(crate) fn try_execute_commands(
     if !(is_plain && shard.phase() == Phase::Serving && principal.was_granted(shard, asked)) {
         return None;
     }
-    let RequestRoute::Partition(owned) = shard.leader(asked.log, asked.partition) else {
+    let RequestRoute::Partition(owned) =
+        Router::new(&shard.partitions).leader(asked.log, asked.partition)
+    else {
         return None;
     };
     let started = time::now();

@@ -72,7 +72,7 @@ pub(crate) trait Caller: fmt::Debug {
 
     /// Resolves when [`Caller::is_leaving`] may have changed.
     fn changed(&self, shard: &Shard) -> Listener {
-        shard.phase_changed()
+        shard.lifecycle.changed()
     }
 }
 
@@ -285,9 +285,11 @@ impl PendingRequest {
     /// requests of this core's connections. If it waited, two senders could each hold the budget that the other needs.
     pub(crate) fn hold(&mut self, bytes: usize) -> bool {
         if self.reservation.is_none() && self.is_paced_by_sender() {
-            self.reservation.insert(self.shard.in_flight.empty_reservation()).resize(bytes as u64);
+            self.reservation
+                .insert(self.shard.budgets.in_flight.empty_reservation())
+                .resize(bytes as u64);
         } else if self.reservation.is_none() {
-            self.reservation = self.shard.in_flight.try_take(bytes as u64);
+            self.reservation = self.shard.budgets.in_flight.try_take(bytes as u64);
         }
         self.reservation.is_some()
     }
@@ -311,7 +313,8 @@ impl PendingRequest {
                 return Err(ErrorCode::Denied.into()); // The caller already has its response.
             }
             let relief = shard.capacity_released();
-            let most = (shard.fetched.free() / FETCH_GRANT_SHARE).max(FETCH_GRANT_BYTES_MIN);
+            let most =
+                (shard.budgets.fetched.free() / FETCH_GRANT_SHARE).max(FETCH_GRANT_BYTES_MIN);
             let bytes = u32::try_from(most).unwrap_or(u32::MAX).min(wanted);
             match self.caller.keep_room(self.number, bytes) {
                 CallerCapacity::Reserved => {}
@@ -321,11 +324,11 @@ impl PendingRequest {
                 }
                 CallerCapacity::Closed => return Err(ErrorCode::Internal.into()), // No caller reads this error.
             }
-            if let Some(hold) = shard.fetched.try_take(u64::from(bytes)) {
+            if let Some(hold) = shard.budgets.fetched.try_take(u64::from(bytes)) {
                 self.granted.set(bytes);
                 return Ok(hold);
             }
-            if shard.ahead.release_oldest_block() {
+            if shard.budgets.ahead.release_oldest_block() {
                 continue;
             }
             if time::timeout_at(deadline, relief).await.is_err() {
@@ -353,7 +356,7 @@ impl PendingRequest {
         let mut event = pin!(time::timeout_at(deadline, event));
         loop {
             let (stopping, changed) =
-                (self.shard.phase_changed(), self.caller.changed(&self.shard));
+                (self.shard.lifecycle.changed(), self.caller.changed(&self.shard));
             if self.shard.phase() >= Phase::Quiesced || self.caller.is_leaving() {
                 return;
             }

@@ -11,7 +11,7 @@ use pyralog_runtime::spawn;
 use pyralog_wire::message::{Ping, Relay, Relaying};
 use pyralog_wire::{ErrorCode, ErrorReply, Request, Response};
 
-use super::{PendingRequest, busy, forwarding_error, reserve_for_forwarding, slices};
+use super::{PendingRequest, busy, reserve_for_forwarding, slices};
 use crate::connection::{Connection, ListenerKind};
 
 /// Returns whether a request starts a relay, or must be relayed to a third node.
@@ -27,7 +27,7 @@ pub(crate) fn handle_relay_request(
     mut request: Request,
     payload: &[u8],
 ) {
-    let Some(links) = pending.shard().links.clone() else {
+    let Some(links) = pending.shard().cluster.as_ref().map(|cluster| cluster.links.clone()) else {
         return pending.refuse(ErrorCode::NotClustered);
     };
     let (connection, payload) = (Rc::clone(connection), slices(payload.to_vec()));
@@ -54,7 +54,7 @@ pub(crate) fn handle_relay_request(
             connection.close_immediately();
         }
         let outcome = outcome.map(|reply| (reply.response, vec![reply.payload]));
-        pending.relay(outcome.map_err(forwarding_error));
+        pending.relay(outcome.map_err(ErrorReply::from));
     };
     spawn(task).detach(); // The task owns the request.
 }
@@ -62,8 +62,8 @@ pub(crate) fn handle_relay_request(
 /// Checks that the target responds to this node.
 async fn start(links: &Links, relay: Relay) -> Result<Relaying, ErrorReply> {
     let Some(to) = relay.to.map(NodeId::new) else { return Ok(Relaying { shards: 0 }) };
-    require_direct(links, to).map_err(forwarding_error)?;
-    links.call(to, Ping { token: 0 }.into(), Vec::new()).await.map_err(forwarding_error)?;
+    require_direct(links, to).map_err(ErrorReply::from)?;
+    links.call(to, Ping { token: 0 }.into(), Vec::new()).await.map_err(ErrorReply::from)?;
     let shards = u16::try_from(links.shards_of(to));
     Ok(Relaying { shards: shards.map_err(|_| busy("the node has too many cores"))? })
 }

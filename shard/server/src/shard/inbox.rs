@@ -10,10 +10,8 @@ use pyralog_runtime::mesh::{Inbox, Origin};
 use pyralog_runtime::{spawn, yield_if_needed};
 
 use crate::catalog::changes::apply::{adopt, apply_here};
-use crate::node::boot;
-use crate::node::stop;
+use crate::node::{boot, stop};
 use crate::request;
-use crate::sequencers::counters::superseded;
 use crate::service::{self, threads};
 use crate::shard::message::{Message, ShardRequest, ShardResponse};
 use crate::shard::{Phase, Shard};
@@ -22,7 +20,7 @@ use crate::shard::{Phase, Shard};
 pub(crate) async fn run(shard: Rc<Shard>, mut inbox: Inbox<Message>) {
     let mut messages = Vec::new();
     while shard.phase() < Phase::Closed {
-        let closed = shard.phase_changed();
+        let closed = shard.lifecycle.changed();
         // `None` means that the phase changed, which the loop condition checks.
         crate::connection::run_until_interrupted(closed, inbox.recv_many(&mut messages)).await;
         for (origin, message) in messages.drain(..) {
@@ -38,12 +36,14 @@ pub(crate) fn receive(shard: &Rc<Shard>, origin: Origin, message: Message) {
         (Message::Forward(forward), Origin::Shard(from)) => {
             service::handle_forwarded(shard, from, forward);
         }
-        (Message::ForwardReply(replied), _) => shard.complete_forwarded(replied),
+        (Message::ForwardReply(replied), _) => {
+            shard.operations.complete_forwarded(&shard.core, replied);
+        }
         (Message::Request { call, request: question }, Origin::Shard(from)) => {
             let shard = Rc::clone(shard);
             let mut answering = Box::pin(async move {
                 let response = Box::new(handle_shard_request(&shard, *question).await);
-                shard.post(from, Message::Response { call, response });
+                shard.lanes.post(from, Message::Response { call, response });
             });
             // Poll the handler once before spawning it, so that updates take effect in lane order. For example, an
             // older leader update must not overwrite a newer one.
@@ -51,7 +51,7 @@ pub(crate) fn receive(shard: &Rc<Shard>, origin: Origin, message: Message) {
                 spawn(answering).detach(); // The task ends when it has sent the response, or when the core ends.
             }
         }
-        (Message::Response { call, response }, _) => shard.complete_shard_call(call, *response),
+        (Message::Response { call, response }, _) => shard.lanes.complete_call(call, *response),
         (Message::Snapshot(reply), _) => {
             // An error means that the requester has stopped waiting.
             reply.0.send(shard.snapshot()).ok();
@@ -92,56 +92,29 @@ pub(crate) async fn handle_shard_request(
         ShardRequest::ReplaceCatalog(catalog, members) => {
             return ShardResponse::Applied(adopt(shard, catalog, members).await);
         }
-        ShardRequest::LeadersChanged(led) => shard.apply_leadership_updates(led),
-        ShardRequest::RaftBatch(batch) => shard.deliver_raft_batch(batch),
-        ShardRequest::Propose(key, it) => return ShardResponse::Proposed(shard.propose(key, it)),
-        ShardRequest::ImportGroups(states) => {
-            return ShardResponse::Imported(shard.import_groups(states).await);
+        ShardRequest::Cluster(request) => {
+            return ShardResponse::Cluster(shard.member().handle(request).await);
         }
-        ShardRequest::RaftLogFailed => shard.cluster().iter().for_each(|it| it.note_log_failure()),
-        ShardRequest::MembersChanged(nodes) => {
-            shard.links.iter().for_each(|links| links.set_members(nodes.clone()));
-            shard.call_replicas_again();
+        ShardRequest::Progress(log) => {
+            return ShardResponse::Progress(shard.partitions.progress_of(log));
         }
-        ShardRequest::Endpoints(endpoints) => crate::cluster::endpoints::update(shard, endpoints),
-        ShardRequest::Health(view) => shard.apply_health_view(view),
-        ShardRequest::Seal(partitions) => {
-            return ShardResponse::Sealed(request::replicas::seal(shard, partitions).await);
+        ShardRequest::Replica(key) => {
+            return ShardResponse::Replica(shard.partitions.describe_replica(key));
         }
-        ShardRequest::Issuer(node) => shard.set_issuer(node).await,
-        ShardRequest::GetLease { known } => {
-            return ShardResponse::Lease(match shard.cluster() {
-                Some(cluster) => cluster.lead(known).await,
-                None => Err(superseded()),
-            });
-        }
-        ShardRequest::GetReservation(name) => {
-            return ShardResponse::Reservation(
-                shard.cluster().and_then(|cluster| cluster.reserved(&name)),
-            );
-        }
-        ShardRequest::ChangeCounters(change) => {
-            return ShardResponse::CountersChanged(match shard.cluster() {
-                Some(cluster) => cluster.change_counters(&change).await,
-                None => Err(superseded()),
-            });
-        }
-        ShardRequest::Progress(log) => return ShardResponse::Progress(shard.progress_of(log)),
-        ShardRequest::Replica(key) => return ShardResponse::Replica(shard.describe_replica(key)),
         ShardRequest::AppendsRejected(core, fault) => {
             shard.partitions.space.update_core_fault(core, fault);
         }
         ShardRequest::Describe(log) => {
-            return ShardResponse::Described(request::describe_local(shard, log));
+            return ShardResponse::Described(request::describe_local(&shard.partitions, log));
         }
         ShardRequest::Usage(logs) => {
-            return ShardResponse::Usage(request::measure_local(shard, &logs).await);
+            return ShardResponse::Usage(request::measure_local(&shard.partitions, &logs).await);
         }
         ShardRequest::RedisClients(query) => return shard.spaces.query_clients(&query),
         ShardRequest::Stats => return ShardResponse::Stats(request::stats_local(shard)),
         ShardRequest::Snapshot => return ShardResponse::Snapshot(Box::new(shard.snapshot())),
         ShardRequest::Counters(list) => {
-            return ShardResponse::Counters(shard.counters_page(&list).await);
+            return ShardResponse::Counters(shard.counters.page(&list).await);
         }
         ShardRequest::Quiesce => stop::quiesce(shard),
         ShardRequest::Drain => stop::drain(shard).await,

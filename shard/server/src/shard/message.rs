@@ -9,27 +9,22 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 use bytes::Bytes;
-use pyralog_links::NodeAddress;
+use pyralog_cluster::change::ChangePart;
+use pyralog_cluster::message::{CoreRequest, CoreResponse};
 use pyralog_log::ids::{LogId, PartitionId};
 use pyralog_log::partition::StorageFault;
 use pyralog_log::proof::NodeKey;
-use pyralog_replication::counters::{Command as CounterChange, CounterReservation};
-use pyralog_replication::ids::{NodeId, PartitionKey};
+use pyralog_replication::ids::PartitionKey;
 use pyralog_replication::members::Members;
-use pyralog_replication::multiraft::{Batch, Proposal};
-use pyralog_replication::raft::LeaderLease;
 use pyralog_runtime::net::Accepted;
 use pyralog_wire::message::{
-    CounterInfo, ListCounters, NodeEndpoints, PartitionEpoch, PartitionInfo, PartitionUsage,
-    ReplicaDescription, ReplicaStatus, SealedReplica, ShardAddress, ShardStats,
+    CounterInfo, ListCounters, NodeEndpoints, PartitionInfo, PartitionUsage, ReplicaDescription,
+    ReplicaStatus, ShardAddress, ShardStats,
 };
 use pyralog_wire::{ErrorReply, Request, Response};
 
 use crate::access::quota::Usage;
 use crate::catalog::Catalog;
-use crate::catalog::changes::part::ChangePart;
-use crate::cluster::endpoints::Endpoints;
-use crate::cluster::{HealthView, ImportedPartition, LeadershipUpdates};
 use crate::metrics::ShardSnapshot;
 use crate::service::threads::ThreadRequest;
 
@@ -109,36 +104,8 @@ pub(crate) enum ShardRequest {
     Apply(Vec<ChangePart>),
     /// Replaces the core's catalog and member list with the cluster's current ones.
     ReplaceCatalog(Catalog, Members),
-    /// Announces new partition leaders.
-    LeadersChanged(LeadershipUpdates),
-    /// Delivers messages to the Raft groups of the receiver's partitions.
-    RaftBatch(Batch),
-    /// Passes a proposal to the coordinator of one of the receiver's partitions.
-    Propose(PartitionKey, Proposal),
-    /// Tells the core to store the first states of its Raft groups.
-    ImportGroups(Vec<ImportedPartition>),
-    /// Reports to shard 0 that the sender cannot write its Raft log.
-    RaftLogFailed,
-    /// Announces the current health of the cluster.
-    Health(HealthView),
-    /// Announces the cluster's members and their inter-node addresses.
-    MembersChanged(Vec<NodeAddress>),
-    /// Announces the members' client addresses and health.
-    Endpoints(Endpoints),
-    /// Tells the core's replicas to seal epochs.
-    Seal(Vec<PartitionEpoch>),
-    /// Announces which node, if any, now issues counter numbers.
-    Issuer(Option<NodeId>),
-    /// Asks shard 0 whether this node issues counter numbers.
-    GetLease {
-        /// The last Raft term in which this node issued counter numbers. The sender has already loaded the counters for
-        /// that term.
-        known: u64,
-    },
-    /// Requests the committed reservation of the named counter from shard 0.
-    GetReservation(String),
-    /// Asks shard 0 to commit a counter change through Raft.
-    ChangeCounters(CounterChange),
+    /// Passes a request to the receiver's part of the cluster.
+    Cluster(CoreRequest),
     /// Reports to shard 0 that a core's partitions have started rejecting appends, with the cause. `None` means that
     /// they accept appends again.
     AppendsRejected(usize, Option<StorageFault>),
@@ -210,12 +177,8 @@ pub(crate) enum ShardResponse {
     Booted(Result<BootResult, String>),
     /// The response to [`ShardRequest::Apply`], with one sentence for each problem.
     Applied(Vec<String>),
-    /// The response to [`ShardRequest::Propose`].
-    Proposed(Result<(), ErrorReply>),
-    /// The response to [`ShardRequest::ImportGroups`]: whether the states are on stable storage.
-    Imported(bool),
-    /// The response to [`ShardRequest::Seal`], in request order.
-    Sealed(Vec<Result<SealedReplica, ErrorReply>>),
+    /// The response to [`ShardRequest::Cluster`].
+    Cluster(CoreResponse),
     /// The response to [`ShardRequest::Describe`].
     Described(Vec<PartitionInfo>),
     /// The response to [`ShardRequest::Progress`].
@@ -232,13 +195,6 @@ pub(crate) enum ShardResponse {
     Snapshot(Box<ShardSnapshot>),
     /// The response to [`ShardRequest::Counters`], sorted by name.
     Counters(Result<Vec<CounterInfo>, ErrorReply>),
-    /// The response to `ShardRequest::GetLease`: the leader lease, and all counter names if the requesting core has not
-    /// loaded them for this term.
-    Lease(Result<(LeaderLease, Vec<String>), ErrorReply>),
-    /// The response to a request for a counter reservation.
-    Reservation(Option<CounterReservation>),
-    /// The response to [`ShardRequest::ChangeCounters`].
-    CountersChanged(Result<(), ErrorReply>),
     /// The response to all other queries.
     Done,
 }

@@ -10,6 +10,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 use futures_util::future::{Either, select};
+use pyralog_cluster::ServingNode;
 use pyralog_kv::LEASE_LAPSED;
 use pyralog_kv::limits::{PATIENCE, WAIT_LEASE};
 use pyralog_runtime::time;
@@ -18,7 +19,6 @@ use pyralog_wire::resp::write_command;
 use pyralog_wire::{ErrorCode, ErrorReply};
 
 use crate::access;
-use crate::cluster::ServingNode;
 use crate::service::local_requests::submit_request;
 use crate::service::{CoreReply, PendingRequest, busy};
 use crate::shard::Phase;
@@ -73,8 +73,7 @@ async fn until_ended(pending: &PendingRequest, asked: AskSpace) -> ErrorReply {
         };
         if asked.may_write
             && shard
-                .directory
-                .as_ref()
+                .directory()
                 .is_some_and(|it| it.serving_node(asked.log, asked.partition) != ServingNode::Local)
         {
             if time::now() >= renewal {

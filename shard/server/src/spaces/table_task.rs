@@ -16,8 +16,8 @@ use pyralog_wire::resp::{FLUSH_KEY, record_key};
 use pyralog_wire::{ErrorCode, ErrorReply, Response};
 
 use super::{Table, publishing};
-use crate::cluster::LeaderEpoch;
 use crate::connection::run_until_interrupted;
+use crate::partitions::LeaderEpoch;
 use crate::service::CoreReply;
 use crate::service::local_requests::{append_here, submit_request};
 use crate::shard::{Phase, Shard};

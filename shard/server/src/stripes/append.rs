@@ -15,9 +15,8 @@ use pyralog_wire::{ErrorCode, ErrorReply, ReplicationMode, Response, name};
 
 use super::reference::{Reference, envelope, is_envelope};
 use super::{Stripes, Striping};
-use crate::cluster::LeaderEpoch;
 use crate::limits::{APPEND_WAIT, STRIPE_BLOCK_BYTES, STRIPED_APPEND_BYTES_MIN};
-use crate::partitions::OwnedPartition;
+use crate::partitions::{LeaderEpoch, OwnedPartition};
 use crate::request::append::{DeferredAppend, submit_batches, submit_to_partition};
 use crate::service::local_requests::submit_request;
 use crate::service::{PendingRequest, busy};
@@ -56,7 +55,7 @@ pub(crate) fn submit(
         return submit_to_partition(pending, owned, append, None, payload);
     }
     // The appends to the stripes need the same budget again, so the staged appends must leave room for them.
-    let budget = &pending.shard().in_flight;
+    let budget = &pending.shard().budgets.in_flight;
     if striping.staged.get() > 0 && budget.free() < budget.capacity_bytes() / 2 {
         return Err(DeferredAppend { pending, reason: "the partition waits for its copysets" });
     }
@@ -135,7 +134,7 @@ async fn submit_when_possible(
     let shard = Rc::clone(pending.shard());
     let epoch = serving_epoch(owned);
     loop {
-        if !shard.serves(owned) || serving_epoch(owned) != epoch {
+        if !shard.partitions.serves(owned) || serving_epoch(owned) != epoch {
             return pending.refuse(busy("the partition is changing its leader"));
         }
         let relief = shard.capacity_released();
@@ -159,7 +158,7 @@ impl Striping {
         Stripes { log, partitions }: &Stripes,
         bytes: usize,
     ) -> Option<PartitionId> {
-        let directory = shard.directory.as_ref()?;
+        let directory = shard.directory()?;
         let mode = ReplicationMode::of_log(shard.catalog.borrow().properties(owned.log()));
         let rank = |stripe: &u32| {
             let key = PartitionKey { log: *log, partition: PartitionId::new(*stripe) };

@@ -54,8 +54,8 @@ impl<'a> EnvelopeReader<'a> {
     async fn fetch(&mut self, reference: Reference, bytes_max: u32) -> Result<(), ErrorReply> {
         let (log, partition, from) =
             (self.log, reference.stripe, FetchFrom::Offset(reference.offset));
-        let is_local = !self.is_lagging
-            && self.shard.directory.as_ref().is_some_and(|it| it.keeps(log, partition));
+        let is_local =
+            !self.is_lagging && self.shard.directory().is_some_and(|it| it.keeps(log, partition));
         let levels = [ReadLevel::Eventual, ReadLevel::Committed, ReadLevel::Linearizable];
         for level in levels.into_iter().skip(usize::from(!is_local)) {
             self.last = None;

@@ -17,8 +17,7 @@ use super::append::serving_epoch;
 use super::envelopes::EnvelopeReader;
 use super::reference::Reference;
 use super::{Stripes, Striping, call};
-use crate::cluster::LeaderEpoch;
-use crate::partitions::OwnedPartition;
+use crate::partitions::{LeaderEpoch, OwnedPartition};
 use crate::shard::Shard;
 
 /// The number of bytes of references to read at a time. It equals the size of a file read.

@@ -5,10 +5,10 @@ use pyralog_wire::message::LogProperty;
 use pyralog_wire::name::NameError;
 use pyralog_wire::{ErrorCode, ErrorReply, Integrity, LogConfig, LogStorage, ReplicationMode};
 
-use super::{has_stripes, owner_of};
+use crate::catalog::stripes::{has_stripes, owner_of};
 use crate::catalog::{Catalog, Command};
 use crate::service::RequestTarget;
-use crate::shard::Shard;
+use crate::shard::CoreContext;
 
 /// Checks a client's command.
 ///
@@ -38,7 +38,7 @@ pub(crate) fn check(catalog: &Catalog, command: &Command) -> Result<(), ErrorRep
 }
 
 /// Fails if the target of a client's truncation is a stripe. Only the owner of a stripe knows which batches it needs.
-pub(crate) fn protect(shard: &Shard, target: &RequestTarget<'_>) -> Result<(), ErrorReply> {
+pub(crate) fn protect(shard: &CoreContext, target: &RequestTarget<'_>) -> Result<(), ErrorReply> {
     match target {
         RequestTarget::Partition(log, _) if owner_of(&shard.catalog.borrow(), *log).is_some() => {
             Err(NameError::Internal.into())

@@ -11,18 +11,17 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use pyralog_cluster::change::ChangePart;
 use pyralog_replication::members::Members;
 use pyralog_runtime::channel::OnceReceiver;
 use pyralog_runtime::{file, time};
 use pyralog_wire::{ErrorCode, ErrorReply};
 
-use super::part::ChangePart;
+use crate::catalog::replies::refusal;
 use crate::catalog::{Applied, Catalog, CatalogError, Command};
 use crate::config::DataConfig;
 use crate::limits::CALL_WAIT;
-use crate::partitions::deleted_logs;
-use crate::partitions::log_directory;
-use crate::request::errors::refusal;
+use crate::partitions::{deleted_logs, log_directory};
 use crate::service::busy;
 use crate::shard::Shard;
 use crate::shard::message::{ShardRequest, ShardResponse};
@@ -91,7 +90,7 @@ impl CatalogReplicas {
         let question = ShardRequest::ReplaceCatalog(catalog.clone(), members.clone());
         let others = (0..shard.shards).filter(|to| *to != shard.index);
         self.lagging =
-            others.map(|to| (to, shard.call_shard_reliably(to, question.clone()))).collect();
+            others.map(|to| (to, shard.lanes.call_reliably(to, question.clone()))).collect();
         for problem in adopt(&shard, catalog, members).await {
             tracing::error!("problem while applying a catalog change: {problem}");
         }
@@ -114,21 +113,21 @@ impl CatalogReplicas {
             if let ChangePart::Log(Command::Delete { id }) = part {
                 // If the deletion marker cannot be written now, the next start finds the log's directory and writes the
                 // marker then.
-                deleted_logs::mark_deleted(&shard, *id).await;
+                deleted_logs::mark_deleted(&shard.partitions, *id).await;
             }
         }
         let (applied, mut problems) = apply_here(&shard, &parts).await;
         let others = (0..shard.shards).filter(|to| *to != shard.index);
         let told = others
-            .map(|to| (to, shard.call_shard_reliably(to, ShardRequest::Apply(parts.clone()))));
+            .map(|to| (to, shard.lanes.call_reliably(to, ShardRequest::Apply(parts.clone()))));
         self.lagging = told.collect();
         problems.extend(self.catch_up(CALL_WAIT).await);
         let applied = applied.map_err(|refused| refusal(&refused))?;
         let is_deletion = matches!(applied, Some(Applied::Deleted(_)));
         if is_deletion {
-            shard.cleanup_due.notify_all();
+            shard.partitions.cleanup_due.notify_all();
             // Restore the disk space reserve before appends use up the freed space.
-            shard.keep_reserve().await;
+            shard.partitions.keep_reserve().await;
         }
         if !self.lagging.is_empty() {
             let shards: Vec<String> = self.lagging.iter().map(|(to, _)| to.to_string()).collect();
@@ -176,12 +175,12 @@ pub(crate) fn record(shard: &Shard, parts: &[ChangePart]) -> Result<CatalogEffec
             ChangePart::Placed { creation, place } => {
                 let applied = shard.catalog.borrow_mut().apply(creation)?;
                 if let Applied::Created(entry) = &applied {
-                    shard.directory().place(entry.id, place);
+                    shard.member().directory.place(entry.id, place);
                 }
                 recorded.applied.push(applied);
             }
             ChangePart::Members(command) => {
-                shard.directory().change_members(command);
+                shard.member().directory.change_members(command);
                 recorded.has_moved = true;
             }
             // Counters are stored only in the global Raft group's state machine, which the cores query.
@@ -204,14 +203,16 @@ pub(crate) async fn apply_here(
     let mut problems = Vec::new();
     for applied in &applied {
         problems.extend(apply_to_partitions(shard, applied).await);
-        if let Applied::Created(entry) | Applied::Altered(entry) = applied {
-            shard.check_groups_of(entry.id, entry.config.partitions);
+        if let Applied::Created(entry) | Applied::Altered(entry) = applied
+            && let Some(cluster) = &shard.cluster
+        {
+            cluster.check_groups_of(entry.id, entry.config.partitions);
         }
     }
     if has_moved {
         let logs: Vec<_> = shard.catalog.borrow().iter().cloned().collect();
-        problems.extend(shard.open_logs(&logs).await);
-        shard.check_all_groups();
+        problems.extend(shard.partitions.open_logs(&logs).await);
+        shard.member().check_all_groups();
     }
     (Ok(applied.pop()), problems)
 }
@@ -220,7 +221,7 @@ pub(crate) async fn apply_here(
 /// intermediate changes. Returns any problems.
 pub(crate) async fn adopt(shard: &Rc<Shard>, catalog: Catalog, members: Members) -> Vec<String> {
     let logs: Vec<_> = catalog.iter().cloned().collect();
-    shard.directory().replace_members(members);
+    shard.member().directory.replace_members(members);
     let before = shard.catalog.replace(catalog);
     shard.access.changed.notify_all();
     let mut problems = Vec::new();
@@ -238,24 +239,24 @@ pub(crate) async fn adopt(shard: &Rc<Shard>, catalog: Catalog, members: Members)
             Some(_) => {}
         }
     }
-    problems.extend(shard.open_logs(&logs).await);
-    shard.check_all_groups();
+    problems.extend(shard.partitions.open_logs(&logs).await);
+    shard.member().check_all_groups();
     problems
 }
 
 /// Opens, alters or deletes this core's partitions after a change to their log. Returns any problems.
 async fn apply_to_partitions(shard: &Rc<Shard>, applied: &Applied) -> Vec<String> {
     match applied {
-        Applied::Created(entry) => shard.open_logs(std::slice::from_ref(entry)).await,
+        Applied::Created(entry) => shard.partitions.open_logs(std::slice::from_ref(entry)).await,
         Applied::Account => Vec::new(),
-        Applied::Altered(entry) => shard.alter_log(entry).await,
+        Applied::Altered(entry) => shard.partitions.alter_log(entry).await,
         Applied::Extended(entry) => {
-            let mut problems = shard.alter_log(entry).await;
-            problems.extend(shard.open_logs(std::slice::from_ref(entry)).await);
+            let mut problems = shard.partitions.alter_log(entry).await;
+            problems.extend(shard.partitions.open_logs(std::slice::from_ref(entry)).await);
             problems
         }
         Applied::Deleted(entry) => {
-            let problems = shard.delete_log(entry).await;
+            let problems = shard.partitions.delete_log(entry).await;
             if let DataConfig::Dir(data) = &shard.config.data {
                 remove_directory(&log_directory(data, entry.id)).await;
             }

@@ -4,6 +4,7 @@
 //! constraints (memory, disk, object store) are checked only here, because a command must be applied once it is
 //! persisted.
 
+use pyralog_cluster::Directory;
 use pyralog_groups::limits::COORDINATORS;
 use pyralog_log::durability::Durability;
 use pyralog_log::limits::MEMORY_BYTES_MIN;
@@ -12,17 +13,17 @@ use pyralog_wire::limits::MEMORY_BYTES_DEFAULT;
 use pyralog_wire::message::{
     AddPartitions, ConfigureLog, CreateReplicatedSpace, CreateSpace, LogProperty,
 };
-use pyralog_wire::name;
 use pyralog_wire::{
     ErrorCode, ErrorReply, LogChanges, LogConfig, LogStorage, Quorums, ReplicationMode, Request,
+    name,
 };
 
+use crate::catalog::replies::{refusal, unknown_log};
+use crate::catalog::stripes::OWNER_PROPERTY;
 use crate::catalog::{CatalogError, Command, LogEntry};
-use crate::cluster::Directory;
 use crate::config::DataConfig;
 use crate::data_dir::membership::FEATURE_LEVEL;
 use crate::partitions::disk_space;
-use crate::request::errors::{refusal, unknown_log};
 use crate::request::key_placement::splits_compacted_keys;
 use crate::service::busy;
 use crate::shard::Shard;
@@ -67,7 +68,10 @@ pub(crate) async fn command(shard: &Shard, request: &Request) -> Result<Command,
         }
         Request::RewrapKey(rewrap) => {
             let id = entry_of(shard, &rewrap.name)?.id;
-            Command::Rewrap { id, key: shard.wrap_key(Some(id), &rewrap.master).await? }
+            Command::Rewrap {
+                id,
+                key: shard.partitions.masters.wrap_key(Some(id), &rewrap.master).await?,
+            }
         }
         Request::AlterLog(alter) => alter_command(shard, &alter.name, &alter.changes)?,
         Request::ConfigureLog(configure) => configure_command(shard, configure).await?,
@@ -183,7 +187,7 @@ async fn create_command(
     require_members(shard, config.partitions)?;
     let key = match (config.storage, master, &shard.config.encryption.default) {
         (LogStorage::Durable, Some(master), _) | (LogStorage::Durable, None, Some(master)) => {
-            Some(shard.wrap_key(None, master).await?)
+            Some(shard.partitions.masters.wrap_key(None, master).await?)
         }
         (LogStorage::Memory, Some(_), _) => {
             let text = "an in-memory log cannot be encrypted at rest: omit the encryption option";
@@ -203,7 +207,7 @@ fn check_replication_property(property: &LogProperty) -> Result<(), ErrorReply> 
         ReplicationMode::PROPERTY => {
             (ReplicationMode::from_name(value).is_some(), "direct, chain, copysets or coordinator")
         }
-        stripes::OWNER_PROPERTY => (false, "left to the server"),
+        OWNER_PROPERTY => (false, "left to the server"),
         _ => return Ok(()),
     };
     let invalid =
@@ -283,12 +287,13 @@ fn add_command(shard: &Shard, add: &AddPartitions) -> Result<Command, ErrorReply
 async fn require_space(shard: &Shard, command: &Command) -> Result<(), ErrorReply> {
     match command {
         Command::Create { config, .. } | Command::CreateEncrypted { config, .. } => {
-            disk_space::require(shard, config, config.partitions).await
+            disk_space::require(&shard.core, config, config.partitions).await
         }
         Command::AddPartitions { id, partitions } => {
             let config = shard.catalog.borrow().get(*id).map(|entry| entry.config);
             let Some(config) = config else { return Ok(()) };
-            disk_space::require(shard, &config, partitions.saturating_sub(config.partitions)).await
+            disk_space::require(&shard.core, &config, partitions.saturating_sub(config.partitions))
+                .await
         }
         Command::CreateSpace(inner, _) | Command::WithProperties(inner, _) => {
             Box::pin(require_space(shard, inner)).await
@@ -348,7 +353,7 @@ fn require_memory(
 
 /// Rejects a tiered log if the node has no object store.
 fn require_store(shard: &Shard, config: &LogConfig) -> Result<(), ErrorReply> {
-    if !config.is_tiered || shard.tier.is_some() {
+    if !config.is_tiered || shard.partitions.tier.is_some() {
         return Ok(());
     }
     let text = "the server has no object store: start it with tier.url (file:///path, s3://bucket/prefix, \
@@ -358,7 +363,7 @@ fn require_store(shard: &Shard, config: &LogConfig) -> Result<(), ErrorReply> {
 
 /// Rejects a feature if any node of the cluster does not support it.
 fn require_level(shard: &Shard, least: u32, what: &str) -> Result<(), ErrorReply> {
-    let level = shard.directory.as_ref().map_or(FEATURE_LEVEL, |it| it.members().level());
+    let level = shard.directory().map_or(FEATURE_LEVEL, |it| it.members().level());
     if level >= least {
         return Ok(());
     }
@@ -369,7 +374,7 @@ fn require_level(shard: &Shard, least: u32, what: &str) -> Result<(), ErrorReply
 /// Rejects a partition count that some node of the cluster does not support. Without this check, the other nodes could
 /// create a log that an older node is unable to create.
 fn require_members(shard: &Shard, partitions: u32) -> Result<(), ErrorReply> {
-    let members = shard.directory.as_ref().map(Directory::members);
+    let members = shard.directory().map(Directory::members);
     let most = members.map_or(u32::MAX, |members| members.limits().partitions);
     if partitions <= most {
         return Ok(());

@@ -12,6 +12,8 @@ use std::fmt::Display;
 use std::path::{Path, PathBuf};
 
 use futures_util::future::LocalBoxFuture;
+use pyralog_cluster::restored::{self, ReplicaCount};
+use pyralog_cluster::{GlobalState, raft_logs};
 use pyralog_log::ids::{Offset, PartitionId};
 use pyralog_replication::epochs::Epochs;
 use pyralog_replication::evidence::{ReplicaCondition, ReplicaEvidence};
@@ -23,10 +25,8 @@ use pyralog_wire::name::is_internal;
 
 use super::{OfflineError, on_a_core, partition_directory};
 use crate::catalog::LogEntry;
-use crate::cluster::restored::{self, ReplicaCount};
-use crate::cluster::{GlobalState, raft_logs};
-use crate::data_dir::membership;
-use crate::data_dir::{DataDir, DataDirError};
+use crate::data_dir::{DataDir, DataDirError, membership};
+use crate::partitions::recycle_directory;
 
 /// Whether a recovery changes the data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -129,7 +129,7 @@ fn with_raft_log<T: Send + 'static>(
     on_a_core("recover", move || {
         let data = data.clone();
         async move {
-            let store = raft_logs::open(&data, 0).await?;
+            let store = raft_logs::open(&data, &recycle_directory(&data), 0).await?;
             let result = work(&store, &data, node).await;
             store.close().await;
             result
@@ -163,7 +163,7 @@ async fn lost_replicas(
     };
     let mut all = BTreeMap::from_iter(of_core(first).await?);
     for core in raft_logs::other_cores(data).await? {
-        let store = raft_logs::open(data, core).await?;
+        let store = raft_logs::open(data, &recycle_directory(data), core).await?;
         let lost = of_core(&store).await;
         store.close().await;
         all.extend(lost?);

@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::time::Duration;
 
+use pyralog_cluster::restored::{self, ReplicaCount};
 use pyralog_log::batch::{BatchHeader, HEADER_BYTES};
 use pyralog_log::durability::Durability;
 use pyralog_log::ids::{LogId, Offset, PartitionId, Timestamp};
@@ -28,9 +29,7 @@ use pyralog_wire::message::{ChangeAccount, CounterConfig, LogProperty, SpaceConf
 use super::{NoopCompletions, OfflineError, on_a_core, partition_directory};
 use crate::catalog::command_log::{SEGMENT_BYTES, command_batch};
 use crate::catalog::{Catalog, Command, LogEntry};
-use crate::cluster::restored::{self, ReplicaCount};
-use crate::data_dir::node_key;
-use crate::data_dir::{NodeIdentityFile, OBELISK_DIR, PendingDataDir, SCARAB_DIR};
+use crate::data_dir::{NodeIdentityFile, OBELISK_DIR, PendingDataDir, SCARAB_DIR, node_key};
 use crate::limits::{NODE_ID_MAX, RESTORE_READ_BYTES, RESTORED_LOG_ID_MAX};
 use crate::ownership::CATALOG_LOG;
 use crate::partitions::{partition_config, proofs, recycle_directory};

@@ -5,7 +5,6 @@
 //! as corrupt, so that they are repaired. If the other replicas disagree with each other, an operator must decide.
 
 use std::ops::Range;
-use std::rc::Rc;
 
 use pyralog_log::ids::Offset;
 use pyralog_log::partition::ReadError;
@@ -16,12 +15,11 @@ use pyralog_wire::message::ReplicaPart;
 
 use crate::metrics::Counter;
 use crate::partitions::OwnedPartition;
-use crate::request::replicas;
-use crate::shard::Shard;
+use crate::shard::CoreContext;
 
 /// A comparison of a local replica with the other replicas.
 struct Comparison<'a> {
-    shard: &'a Rc<Shard>,
+    core: &'a CoreContext,
     key: PartitionKey,
     partition: Partition,
     limiter: &'a BackgroundRateLimiter,
@@ -32,14 +30,14 @@ struct Comparison<'a> {
 /// # Errors
 /// Fails if records of the local replica cannot be read.
 pub(super) async fn compare(
-    shard: &Rc<Shard>,
+    core: &CoreContext,
     owned: &OwnedPartition,
     limiter: &BackgroundRateLimiter,
 ) -> Result<(), ReadError> {
     let Ok(partition) = owned.partition() else { return Ok(()) };
-    let key = PartitionKey { log: owned.log(), partition: owned.number() };
-    let comparison = Comparison { shard, key, partition, limiter };
-    let others = replicas::other_replica_nodes(shard, key);
+    let key = owned.key();
+    let comparison = Comparison { core, key, partition, limiter };
+    let others = core.directory().map_or_default(|it| it.other_replicas(key));
     let partition = &comparison.partition;
     let mut rest = partition.comparable_from()..partition.comparable_until();
     while rest.start < rest.end && !others.is_empty() {
@@ -70,8 +68,8 @@ impl Comparison<'_> {
         part: ReplicaPart,
         range: &Range<Offset>,
     ) -> Option<Checksums> {
-        let request = replicas::read_replica_request(self.key, part, range.clone(), 0);
-        let (next, bytes) = replicas::read_remote_replica(self.shard, node, request).await?;
+        let (next, bytes) =
+            self.core.member().read_replica(node, self.key, part, range.clone(), 0).await?;
         Checksums::decode(next, &bytes)
     }
 
@@ -96,11 +94,11 @@ impl Comparison<'_> {
             if let (Some(first), Some(last)) = (differing.first(), differing.last()) {
                 let rest = others.iter().copied().filter(|other| *other != node);
                 let is_wrong = self.is_outvoted(rest, &part, &theirs, &differing).await;
-                let (partition, me) = (self.key, self.shard.directory().local_node);
+                let (partition, me) = (self.key, self.core.member().directory.local_node);
                 tracing::error!(%partition, %first, %last, records = differing.len(), here = %me, there = %node, is_wrong,
                     "replicas have different records; this node's copies are repaired if the \
                      other replicas agree with each other");
-                self.shard.metrics.add(Counter::DifferingRecords, differing.len() as u64);
+                self.core.metrics.add(Counter::DifferingRecords, differing.len() as u64);
                 for offset in differing.into_iter().filter(|_| is_wrong) {
                     // An error means that the record's batch is already marked as corrupt.
                     self.partition.mark_batch_corrupt(offset).await.ok();

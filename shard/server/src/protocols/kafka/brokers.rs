@@ -10,6 +10,8 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;
 
+use pyralog_cluster::endpoints::{self, Endpoints};
+use pyralog_cluster::{Directory, ServingNode};
 use pyralog_kafka::{BrokerInfo, LeaderLocation, PartitionLeader};
 use pyralog_links::Health;
 use pyralog_log::ids::{Epoch, LogId, Offset, PartitionId};
@@ -19,8 +21,7 @@ use pyralog_runtime::time;
 use pyralog_wire::Response;
 use pyralog_wire::message::{ListReplicas, ShardAddress};
 
-use crate::cluster::endpoints::{self, Endpoints};
-use crate::cluster::{Directory, ServingNode};
+use crate::node::endpoints::is_on_other_network;
 use crate::ownership;
 use crate::request::replica_reads;
 use crate::shard::Shard;
@@ -51,7 +52,7 @@ impl BrokerView {
         let ip = reached.ip().to_canonical().to_string();
         let published = &shard.listening.borrow().endpoints.kafka;
         let is_on_other_network =
-            advertised.is_none() && endpoints::is_on_other_network(shard, published, reached.ip());
+            advertised.is_none() && is_on_other_network(&shard.config, published, reached.ip());
         let own = match advertised {
             _ if ports.is_empty() => vec![advertised.unwrap_or((ip, reached.port()))],
             Some((host, first)) => {
@@ -68,8 +69,7 @@ impl BrokerView {
     pub(super) fn own_id(&self) -> i32 {
         let core = self.reached.unwrap_or(0);
         self.shard
-            .directory
-            .as_ref()
+            .directory()
             .map_or_else(|| standalone_id(core), |it| broker_id(it, it.local_node, core))
     }
 
@@ -85,7 +85,7 @@ impl BrokerView {
             };
             self.own.iter().cloned().enumerate().map(broker).collect()
         };
-        let Some(directory) = &self.shard.directory else { return own(&standalone_id, None) };
+        let Some(directory) = self.shard.directory() else { return own(&standalone_id, None) };
         let (view, members) = (directory.endpoints.borrow(), directory.members());
         let rack =
             |node| members.get(node).map(|it| it.info.rack.clone()).filter(|it| !it.is_empty());
@@ -133,7 +133,7 @@ impl BrokerView {
     pub(super) async fn leaders(&self, log: LogId, partitions: u32) -> Vec<PartitionLeader> {
         let keys =
             (0..partitions).map(|index| PartitionKey { log, partition: PartitionId::new(index) });
-        let Some(directory) = &self.shard.directory else {
+        let Some(directory) = self.shard.directory() else {
             let alone = |id| PartitionLeader {
                 leader: Some(id),
                 epoch: -1,
@@ -169,8 +169,10 @@ impl BrokerView {
         log: LogId,
     ) -> BTreeMap<PartitionId, (NodeId, Option<Epoch>)> {
         let name = self.shard.catalog.borrow().get(log).map(|entry| entry.name.clone());
-        let (Some(links), Some(name)) = (&self.shard.links, name) else { return BTreeMap::new() };
-        let call = links.call(node, ListReplicas { name }.into(), Vec::new());
+        let (Some(cluster), Some(name)) = (&self.shard.cluster, name) else {
+            return BTreeMap::new();
+        };
+        let call = cluster.links.call(node, ListReplicas { name }.into(), Vec::new());
         let reply = time::timeout(LOOKUP_TIMEOUT, call).await.ok().and_then(Result::ok);
         let Some(Response::ListReplicas(found)) = reply.map(|it| it.response) else {
             return BTreeMap::new();
@@ -221,7 +223,7 @@ impl BrokerView {
 
     /// Returns the broker that stands for a node in the replica list of a partition.
     pub(super) fn broker_of(&self, node: u64, log: LogId, partition: PartitionId) -> Option<i32> {
-        let (directory, node) = (self.shard.directory.as_ref()?, NodeId::new(node));
+        let (directory, node) = (self.shard.directory()?, NodeId::new(node));
         directory.members().get(node)?;
         let brokers = if node == directory.local_node {
             self.own.len()
@@ -236,13 +238,13 @@ impl BrokerView {
     pub(super) fn node_of(&self, broker: i32) -> Option<u64> {
         let index = usize::try_from(broker).ok()?.checked_sub(1)?;
         let (core, slot) = (index / usize::from(MEMBERS_MAX), index % usize::from(MEMBERS_MAX));
-        let members = self.shard.directory.as_ref()?.members();
+        let members = self.shard.directory()?.members();
         let found = members.by_slot().into_iter().find(|it| usize::from(it.1.slot) == slot);
         found.filter(|(_, member)| core < member.info.shards.len()).map(|(node, _)| node.get())
     }
 
     pub(super) fn locate(&self, log: LogId, partition: PartitionId) -> LeaderLocation {
-        if let Some(directory) = &self.shard.directory
+        if let Some(directory) = self.shard.directory()
             && let ServingNode::Remote(node) = directory.serving_node(log, partition)
             && self.peer_addresses(directory, &directory.endpoints.borrow(), node).is_some()
         {
@@ -258,7 +260,7 @@ impl BrokerView {
 
     /// Returns whether this node is in `rack`, and has a replica of a partition that another node leads.
     pub(super) fn is_follower_in(&self, rack: &str, key: PartitionKey) -> bool {
-        self.shard.directory.as_ref().is_some_and(|directory| {
+        self.shard.directory().is_some_and(|directory| {
             self.replicas_in(rack, key).contains(&directory.local_node)
                 && directory.serving_node(key.log, key.partition) != ServingNode::Local
         })
@@ -268,7 +270,7 @@ impl BrokerView {
     /// another node.
     pub(super) fn leader_from(&self, rack: &str, key: PartitionKey) -> Option<i32> {
         let directory =
-            self.shard.directory.as_ref().filter(|_| self.shard.config.cluster.rack == rack)?;
+            self.shard.directory().filter(|_| self.shard.config.cluster.rack == rack)?;
         let ServingNode::Remote(node) = directory.serving_node(key.log, key.partition) else {
             return None;
         };
@@ -285,7 +287,7 @@ impl BrokerView {
         key: PartitionKey,
         high: Offset,
     ) -> Option<i32> {
-        let (directory, nodes) = (self.shard.directory.as_ref()?, self.replicas_in(rack, key));
+        let (directory, nodes) = (self.shard.directory()?, self.replicas_in(rack, key));
         let leadership = directory.leadership(key).filter(|it| it.leader == directory.local_node);
         let epoch = leadership.filter(|it| !nodes.contains(&it.leader))?.epoch;
         for node in nodes {
@@ -302,7 +304,7 @@ impl BrokerView {
 
     /// Returns the nodes in `rack` that have a replica of a partition.
     fn replicas_in(&self, rack: &str, key: PartitionKey) -> Vec<NodeId> {
-        let members = self.shard.directory().members();
+        let members = self.shard.member().directory.members();
         let nodes = members.partition(key).into_iter();
         let is_in_rack = |node: &NodeId| members.get(*node).is_some_and(|it| it.info.rack == rack);
         nodes.flat_map(|it| &it.order).copied().filter(is_in_rack).collect()

@@ -12,7 +12,7 @@ use pyralog_replication::ids::PartitionKey;
 use pyralog_resp::{RedisNode, Topology};
 use pyralog_wire::message::SpaceInfo;
 
-use crate::cluster::endpoints::is_on_other_network;
+use crate::node::endpoints::is_on_other_network;
 use crate::ownership;
 use crate::shard::Shard;
 
@@ -47,7 +47,7 @@ pub(super) fn of(shard: &Shard, space: &SpaceInfo, reached: SocketAddr) -> Topol
 pub(super) fn write_quorum(shard: &Shard, space: &SpaceInfo) -> usize {
     let of_partition = |number: u32| {
         let key = PartitionKey { log: space.log, partition: number.into() };
-        shard.directory.as_ref()?.leadership(key)?.quorums.iter().map(|it| it.writes).min()
+        shard.directory()?.leadership(key)?.quorums.iter().map(|it| it.writes).min()
     };
     (0..space.partitions).map(of_partition).min().flatten().unwrap_or(1)
 }
@@ -56,8 +56,8 @@ pub(super) fn write_quorum(shard: &Shard, space: &SpaceInfo) -> usize {
 fn nodes(shard: &Shard, reached: SocketAddr) -> Vec<RedisNode> {
     let (mut nodes, me) = (Vec::new(), shard.identity.node_id);
     let is_apart =
-        is_on_other_network(shard, &shard.listening.borrow().endpoints.redis, reached.ip());
-    let endpoints = shard.directory.as_ref().filter(|_| !is_apart).map(|it| it.endpoints.borrow());
+        is_on_other_network(&shard.config, &shard.listening.borrow().endpoints.redis, reached.ip());
+    let endpoints = shard.directory().filter(|_| !is_apart).map(|it| it.endpoints.borrow());
     for (server, member) in endpoints.iter().flat_map(|all| all.iter()) {
         nodes.extend(member.addresses.redis.iter().enumerate().map(|(core, address)| RedisNode {
             server: server.get(),
@@ -88,7 +88,7 @@ fn nodes(shard: &Shard, reached: SocketAddr) -> Vec<RedisNode> {
 /// Returns the servers that have a replica of a partition, with the partition's leader first. The list is empty outside
 /// a cluster.
 fn replicas(shard: &Shard, key: PartitionKey) -> Vec<u64> {
-    let Some(directory) = &shard.directory else { return Vec::new() };
+    let Some(directory) = shard.directory() else { return Vec::new() };
     let members = directory.members();
     let mut replicas = match members.partition(key) {
         Some(place) => place.order.clone(),

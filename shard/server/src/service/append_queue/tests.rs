@@ -5,6 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use pyralog_cluster::change::ChangePart;
 use pyralog_log::batch::{BuilderConfig, Record, RowsBuilder};
 use pyralog_log::ids::Timestamp;
 use pyralog_runtime::mesh::Mesh;
@@ -16,7 +17,6 @@ use pyralog_wire::{LogConfig, Response};
 use super::*;
 use crate::catalog::Command;
 use crate::catalog::changes::apply::apply_here;
-use crate::catalog::changes::part::ChangePart;
 use crate::config::DataConfig;
 use crate::partitions::recycle_directory;
 use crate::service::local_requests::submit_request;
@@ -57,9 +57,9 @@ fn a_slow_disk_delays_appends_and_refuses_none() {
             let (flushing, opening) = (Rc::clone(&shard), Rc::clone(&shard));
             // These tasks end with the simulation.
             spawn(inbox::run(Rc::clone(&shard), inbox)).detach();
-            spawn(async move { flushing.flush_queued_messages().await }).detach();
+            spawn(async move { flushing.lanes.flush_queued_messages().await }).detach();
             file::create_dir_all(&recycle_directory(Path::new("/data"))).await.unwrap();
-            shard.open_ids().await;
+            shard.ids.open().await;
             time::sleep_until(time::Monotonic::ZERO + Duration::from_mins(2)).await;
             let config = LogConfig { partitions: 2, ..LogConfig::default() };
             let create = Command::Create { name: "a".into(), config, created: Timestamp::ZERO };

@@ -4,6 +4,7 @@ use std::cell::Cell;
 use std::future::Future;
 use std::time::Duration;
 
+use pyralog_cluster::change::ChangePart;
 use pyralog_log::batch::{BuilderConfig, Record, RowsBuilder};
 use pyralog_log::ids::{LogId, Offset, PartitionId, Timestamp};
 use pyralog_runtime::mesh::Mesh;
@@ -17,7 +18,6 @@ use pyralog_wire::{LogConfig, Response};
 use super::*;
 use crate::catalog::Command;
 use crate::catalog::changes::apply::apply_here;
-use crate::catalog::changes::part::ChangePart;
 use crate::config::DataConfig;
 use crate::limits::LANE_MESSAGES;
 use crate::shard::inbox;
@@ -37,7 +37,7 @@ fn with_core<F: Future<Output = ()> + 'static>(test: fn(Rc<Shard>, ThreadService
         let (service, ended) = (ThreadService::new(mesh.outside()), Rc::clone(&ended));
         async move {
             spawn(inbox::run(Rc::clone(&shard), inbox)).detach(); // Ends with the simulation.
-            shard.open_ids().await;
+            shard.ids.open().await;
             let (name, config) = ("a".into(), LogConfig::memory());
             let create = Command::Create { name, config, created: Timestamp::ZERO };
             assert_eq!(
@@ -87,10 +87,14 @@ fn a_waiting_fetch_gets_the_record_that_comes_and_many_bytes_are_lent() {
             let reply = service.call(fetch(offset), Vec::new()).await.unwrap();
             let bytes: usize = reply.payload.iter().map(bytes::Bytes::len).sum();
             assert!(bytes > len, "{bytes} bytes");
-            assert_eq!(shard.fetched.held() > 0, len > 10, "few bytes are copied, many lent");
+            assert_eq!(
+                shard.budgets.fetched.held() > 0,
+                len > 10,
+                "few bytes are copied, many lent"
+            );
             drop(reply);
             time::sleep(Duration::from_millis(1)).await;
-            assert_eq!(shard.fetched.held(), 0);
+            assert_eq!(shard.budgets.fetched.held(), 0);
         }
         let Response::Fetch(fetched) = waiting.await.unwrap().response else { panic!("no fetch") };
         assert_eq!((fetched.first_offset, fetched.next_offset), (Offset::ZERO, Offset::new(1)));
