@@ -14,6 +14,7 @@
 
 use std::collections::BTreeMap;
 
+use futures_util::future::LocalBoxFuture;
 use pyralog_formats::limits::BATCH_BYTES_DEFAULT;
 use pyralog_state::{StateRecord, append_records};
 use pyralog_wire::message::AskCoordinator;
@@ -39,35 +40,38 @@ impl dyn Host {
     ///
     /// # Errors
     /// Fails if a log is unavailable, or if the leader of the offsets log does not know the coordinators log yet.
-    pub async fn complete_handover(&self, home: Home) -> Result<(), ErrorReply> {
-        if self.is_handed_over(home).await? {
-            return Ok(());
-        }
-        let mut state = BTreeMap::new();
-        if !home.is_retired() {
-            let retire = async || {
-                let text = "the leader of the offsets log does not know the coordinators log yet";
-                let offsets = home.placement.offsets_partition();
-                let has_retired: bool = self.ask_peer(offsets, &PeerRequest::Retire).await?;
-                has_retired.then_some(()).ok_or_else(|| ErrorReply::new(ErrorCode::Busy, text))
-            };
-            self.retry_while_busy(retire, |error| error.is(ErrorCode::Busy)).await?;
-            let scan = self.scan((home.placement.offsets, 0), |row| {
-                if let Some(key) = row.key.filter(|key| belongs_to(home, key)) {
-                    state.insert(key.to_vec(), row.value.map(<[u8]>::to_vec));
-                }
-            });
-            scan.await?;
-        }
-        state.retain(|_, value| value.is_some());
-        let record = |(key, value)| StateRecord { key, value, header: None };
-        let moved = state.keys().filter(|key| transactions::id_of(key) != Some(""));
-        let deletions: Vec<_> = moved.map(|key| record((key.clone(), None))).collect();
-        let copies = state.into_iter().chain([(KEY.to_vec(), Some(vec![1]))]).map(record);
-        self.append_in_batches(home.key(), copies).await?;
-        // The remaining records are never read again, so a failure only wastes space.
-        self.append_in_batches((home.placement.offsets, 0), deletions).await.ok();
-        Ok(())
+    pub fn complete_handover(&self, home: Home) -> LocalBoxFuture<'_, Result<(), ErrorReply>> {
+        Box::pin(async move {
+            if self.is_handed_over(home).await? {
+                return Ok(());
+            }
+            let mut state = BTreeMap::new();
+            if !home.is_retired() {
+                let retire = async || {
+                    let text =
+                        "the leader of the offsets log does not know the coordinators log yet";
+                    let offsets = home.placement.offsets_partition();
+                    let has_retired: bool = self.ask_peer(offsets, &PeerRequest::Retire).await?;
+                    has_retired.then_some(()).ok_or_else(|| ErrorReply::new(ErrorCode::Busy, text))
+                };
+                self.retry_while_busy(retire, |error| error.is(ErrorCode::Busy)).await?;
+                let scan = self.scan((home.placement.offsets, 0), |row| {
+                    if let Some(key) = row.key.filter(|key| belongs_to(home, key)) {
+                        state.insert(key.to_vec(), row.value.map(<[u8]>::to_vec));
+                    }
+                });
+                scan.await?;
+            }
+            state.retain(|_, value| value.is_some());
+            let record = |(key, value)| StateRecord { key, value, header: None };
+            let moved = state.keys().filter(|key| transactions::id_of(key) != Some(""));
+            let deletions: Vec<_> = moved.map(|key| record((key.clone(), None))).collect();
+            let copies = state.into_iter().chain([(KEY.to_vec(), Some(vec![1]))]).map(record);
+            self.append_in_batches(home.key(), copies).await?;
+            // The remaining records are never read again, so a failure only wastes space.
+            self.append_in_batches((home.placement.offsets, 0), deletions).await.ok();
+            Ok(())
+        })
     }
 
     /// Makes a coordinator complete the handover and load its state. If that fails, its next request tries again.

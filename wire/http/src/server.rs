@@ -58,6 +58,16 @@ impl HttpServer {
         service: Arc<dyn Service>,
         certificates: Certificates,
     ) -> Result<Self, HttpError> {
+        Self::start_with(config, router(Arc::new(source)), service, certificates)
+    }
+
+    /// Starts the listener. This function is not generic, so that the server does not compile the HTTP stack again.
+    fn start_with(
+        config: HttpConfig,
+        admin: Router,
+        service: Arc<dyn Service>,
+        certificates: Certificates,
+    ) -> Result<Self, HttpError> {
         let address = config.address;
         let bind = |source| HttpError::Bind { address, source };
         let listener = TcpListener::bind(address).map_err(bind)?;
@@ -70,7 +80,7 @@ impl HttpServer {
         let (stop, stopped) = oneshot::channel();
         let required = if config.insecure { Certificates::default() } else { certificates.clone() };
         let own = Arc::new(RecordsContext::new(service));
-        let routes = router(Arc::new(source)).merge(records::router(Arc::clone(&own)));
+        let routes = admin.merge(records::router(Arc::clone(&own)));
         let mut key = [0; 32];
         getrandom::fill(&mut key)
             .map_err(|it| HttpError::Start(io::Error::other(it.to_string())))?;

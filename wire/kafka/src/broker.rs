@@ -276,8 +276,20 @@ impl Broker {
         reader: Reader,
         frame: Bytes,
     ) -> Result<Pending, Malformed> {
+        if head.api.key == 0 {
+            return produce::produce(self, head, reader).await;
+        }
+        self.start_request(head, reader, frame)
+    }
+
+    /// Starts any request other than `Produce`. This function is not `async`, so that the server does not compile the handlers again.
+    fn start_request(
+        &self,
+        head: RequestHead,
+        reader: Reader,
+        frame: Bytes,
+    ) -> Result<Pending, Malformed> {
         match head.api.key {
-            0 => produce::produce(self, head, reader).await,
             1 => self.answer(head, reader, |it, request| fetch::fetch(it, request, head.version)),
             2 => self.answer(head, reader, |it, request| offsets::list(it, request, head.version)),
             3 => {

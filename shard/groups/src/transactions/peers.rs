@@ -8,6 +8,7 @@
 
 use std::rc::{Rc, Weak};
 
+use futures_util::future::LocalBoxFuture;
 use futures_util::future::join_all;
 use pyralog_wire::ErrorReply;
 use pyralog_wire::fields::Field;
@@ -30,18 +31,29 @@ pub struct AnnouncedOffsets {
 
 impl Transactions {
     /// Executes a request from another coordinator, and returns the encoded response.
-    pub async fn answer_peer(&self, request: &PeerRequest, may_commit: MayCommit<'_>) -> Vec<u8> {
-        match request {
-            PeerRequest::Retire => encode(&false), // A retired home runs no transaction coordinator.
-            PeerRequest::CheckMember(it) => {
-                let CheckMember { group, id, instance, epoch, partitions } = it.clone();
-                let partitions: Vec<_> = partitions.iter().map(|it| it.0).collect();
-                encode(&Verdict(may_commit(&MemberRef { group, id, instance, epoch }, &partitions)))
+    pub fn answer_peer<'a>(
+        &'a self,
+        request: &'a PeerRequest,
+        may_commit: MayCommit<'a>,
+    ) -> LocalBoxFuture<'a, Vec<u8>> {
+        Box::pin(async move {
+            match request {
+                PeerRequest::Retire => encode(&false), // A retired home runs no transaction coordinator.
+                PeerRequest::CheckMember(it) => {
+                    let CheckMember { group, id, instance, epoch, partitions } = it.clone();
+                    let partitions: Vec<_> = partitions.iter().map(|it| it.0).collect();
+                    encode(&Verdict(may_commit(
+                        &MemberRef { group, id, instance, epoch },
+                        &partitions,
+                    )))
+                }
+                PeerRequest::FindPending(it) => encode(&self.has_pending_here(it).await),
+                PeerRequest::CheckHanging(it) => {
+                    encode(&Verdict(self.check_hanging_here(it).await))
+                }
+                PeerRequest::WatchLogs(it) => encode(&self.watch_logs(it).await),
             }
-            PeerRequest::FindPending(it) => encode(&self.has_pending_here(it).await),
-            PeerRequest::CheckHanging(it) => encode(&Verdict(self.check_hanging_here(it).await)),
-            PeerRequest::WatchLogs(it) => encode(&self.watch_logs(it).await),
-        }
+        })
     }
 
     /// Asks the coordinator of a member's group whether the member may commit offsets for `partitions`.

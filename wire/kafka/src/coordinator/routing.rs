@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use futures_util::future::LocalBoxFuture;
 use futures_util::future::try_join_all;
 use pyralog_groups::Placement;
 use pyralog_wire::message::AskCoordinator;
@@ -32,46 +33,50 @@ impl Broker {
     ///
     /// # Errors
     /// Fails if the frame is malformed, or if a coordinator is unavailable.
-    pub async fn ask_coordinator(&self, frame: Vec<u8>) -> Result<Bytes, ErrorReply> {
-        let placement = self.host.placement().await?;
-        if placement.spread.is_none() {
-            return self.ask_home(placement.offsets_partition(), frame).await;
-        }
-        let frame = Bytes::from(frame);
-        let (head, names) = names_in(frame.clone()).map_err(malformed)?;
-        let request = RoutedRequest { broker: self, placement, head, frame, names };
-        match *head.api {
-            api::DESCRIBE_GROUPS => {
-                request.describe(|it: &mut DescribeGroupsResponse| &mut it.groups).await
+    pub fn ask_coordinator(&self, frame: Vec<u8>) -> LocalBoxFuture<'_, Result<Bytes, ErrorReply>> {
+        Box::pin(async move {
+            let placement = self.host.placement().await?;
+            if placement.spread.is_none() {
+                return self.ask_home(placement.offsets_partition(), frame).await;
             }
-            api::CONSUMER_GROUP_DESCRIBE => {
-                request.describe(|it: &mut ConsumerGroupDescribeResponse| &mut it.groups).await
+            let frame = Bytes::from(frame);
+            let (head, names) = names_in(frame.clone()).map_err(malformed)?;
+            let request = RoutedRequest { broker: self, placement, head, frame, names };
+            match *head.api {
+                api::DESCRIBE_GROUPS => {
+                    request.describe(|it: &mut DescribeGroupsResponse| &mut it.groups).await
+                }
+                api::CONSUMER_GROUP_DESCRIBE => {
+                    request.describe(|it: &mut ConsumerGroupDescribeResponse| &mut it.groups).await
+                }
+                api::SHARE_GROUP_DESCRIBE => {
+                    request.describe(|it: &mut ShareGroupDescribeResponse| &mut it.groups).await
+                }
+                api::DESCRIBE_TRANSACTIONS => {
+                    request
+                        .describe(|it: &mut DescribeTransactionsResponse| {
+                            &mut it.transaction_states
+                        })
+                        .await
+                }
+                api::LIST_GROUPS => {
+                    request
+                        .list(|it: &mut ListGroupsResponse| (&mut it.groups, &mut it.error_code))
+                        .await
+                }
+                api::LIST_TRANSACTIONS => {
+                    request
+                        .list(|it: &mut ListTransactionsResponse| {
+                            (&mut it.transaction_states, &mut it.error_code)
+                        })
+                        .await
+                }
+                _ => {
+                    let home = placement.home_of(request.names.first().map_or("", |it| it));
+                    self.ask_home(home, request.frame.into()).await
+                }
             }
-            api::SHARE_GROUP_DESCRIBE => {
-                request.describe(|it: &mut ShareGroupDescribeResponse| &mut it.groups).await
-            }
-            api::DESCRIBE_TRANSACTIONS => {
-                request
-                    .describe(|it: &mut DescribeTransactionsResponse| &mut it.transaction_states)
-                    .await
-            }
-            api::LIST_GROUPS => {
-                request
-                    .list(|it: &mut ListGroupsResponse| (&mut it.groups, &mut it.error_code))
-                    .await
-            }
-            api::LIST_TRANSACTIONS => {
-                request
-                    .list(|it: &mut ListTransactionsResponse| {
-                        (&mut it.transaction_states, &mut it.error_code)
-                    })
-                    .await
-            }
-            _ => {
-                let home = placement.home_of(request.names.first().map_or("", |it| it));
-                self.ask_home(home, request.frame.into()).await
-            }
-        }
+        })
     }
 
     /// Returns whether the client should send a member's or producer's request to another broker.

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::LocalBoxFuture;
 use pyralog_formats::ids::LogId;
 use pyralog_groups::PartitionKey;
 use pyralog_groups::membership::Groups;
@@ -32,71 +33,78 @@ impl Broker {
     ///
     /// # Errors
     /// Fails if the frame is malformed or is not a share group request.
-    pub async fn handle_share_request(
-        &self,
-        shares: &Shares,
+    pub fn handle_share_request<'a>(
+        &'a self,
+        shares: &'a Shares,
         frame: Bytes,
-        members: &RefCell<Groups>,
+        members: &'a RefCell<Groups>,
         now: Duration,
-    ) -> Result<Vec<u8>, Malformed> {
-        let (head, mut reader) = RequestHead::read(frame)?;
-        let fields = |outcome: Result<(), _>| to_error_fields(outcome.map_err(error::refusal));
-        let (mut starts, throttle_time_ms) = (StartOffsets::new(), 0);
-        Ok(match head.api.key {
-            _ if !head.is_supported_version() => return Err(Malformed("unsupported API version")),
-            44 => {
-                let ChangeSettings { group, wanted, validate_only } = Field::read(&mut reader)?;
-                let changes = wanted.into_iter().map(|it| (it.name, it.value));
-                let (error_code, error_message) =
-                    fields(shares.change_settings(&group, changes, validate_only).await);
-                head.encode_response(&AlterConfigsResourceResponse {
-                    error_code,
-                    error_message,
-                    ..Default::default()
-                })
-            }
-            78 => {
-                let request = self.decode_exchange(Field::read(&mut reader)?);
-                head.encode_response(&match shares.exchange(&request, members, now).await {
-                    Ok(answer) => self.encode_exchanged(answer),
-                    Err(error) => {
-                        Exchanged { error_code: error::code(error), ..Default::default() }
+    ) -> LocalBoxFuture<'a, Result<Vec<u8>, Malformed>> {
+        Box::pin(async move {
+            let (head, mut reader) = RequestHead::read(frame)?;
+            let fields = |outcome: Result<(), _>| to_error_fields(outcome.map_err(error::refusal));
+            let (mut starts, throttle_time_ms) = (StartOffsets::new(), 0);
+            Ok(match head.api.key {
+                _ if !head.is_supported_version() => {
+                    return Err(Malformed("unsupported API version"));
+                }
+                44 => {
+                    let ChangeSettings { group, wanted, validate_only } = Field::read(&mut reader)?;
+                    let changes = wanted.into_iter().map(|it| (it.name, it.value));
+                    let (error_code, error_message) =
+                        fields(shares.change_settings(&group, changes, validate_only).await);
+                    head.encode_response(&AlterConfigsResourceResponse {
+                        error_code,
+                        error_message,
+                        ..Default::default()
+                    })
+                }
+                78 => {
+                    let request = self.decode_exchange(Field::read(&mut reader)?);
+                    head.encode_response(&match shares.exchange(&request, members, now).await {
+                        Ok(answer) => self.encode_exchanged(answer),
+                        Err(error) => {
+                            Exchanged { error_code: error::code(error), ..Default::default() }
+                        }
+                    })
+                }
+                91 => {
+                    let AlterShareGroupOffsetsRequest { group_id, topics } =
+                        Field::read(&mut reader)?;
+                    let mut responses = Vec::new();
+                    for topic in topics {
+                        responses.push(self.add_starts(topic, &mut starts).await);
                     }
-                })
-            }
-            91 => {
-                let AlterShareGroupOffsetsRequest { group_id, topics } = Field::read(&mut reader)?;
-                let mut responses = Vec::new();
-                for topic in topics {
-                    responses.push(self.add_starts(topic, &mut starts).await);
+                    let (error_code, error_message) =
+                        fields(shares.reset(&group_id, starts, members).await);
+                    responses.retain(|_| error_code == error::NONE);
+                    head.encode_response(&AlterShareGroupOffsetsResponse {
+                        throttle_time_ms,
+                        error_code,
+                        error_message,
+                        responses,
+                    })
                 }
-                let (error_code, error_message) =
-                    fields(shares.reset(&group_id, starts, members).await);
-                responses.retain(|_| error_code == error::NONE);
-                head.encode_response(&AlterShareGroupOffsetsResponse {
-                    throttle_time_ms,
-                    error_code,
-                    error_message,
-                    responses,
-                })
-            }
-            92 => {
-                let DeleteShareGroupOffsetsRequest { group_id, topics } = Field::read(&mut reader)?;
-                let mut responses = Vec::new();
-                for name in topics.into_iter().map(|it| it.topic_name).collect::<BTreeSet<_>>() {
-                    responses.push(self.add_deletions(name, &mut starts).await);
+                92 => {
+                    let DeleteShareGroupOffsetsRequest { group_id, topics } =
+                        Field::read(&mut reader)?;
+                    let mut responses = Vec::new();
+                    for name in topics.into_iter().map(|it| it.topic_name).collect::<BTreeSet<_>>()
+                    {
+                        responses.push(self.add_deletions(name, &mut starts).await);
+                    }
+                    let (error_code, error_message) =
+                        fields(shares.reset(&group_id, starts, members).await);
+                    responses.retain(|_| error_code == error::NONE);
+                    head.encode_response(&DeleteShareGroupOffsetsResponse {
+                        throttle_time_ms,
+                        error_code,
+                        error_message,
+                        responses,
+                    })
                 }
-                let (error_code, error_message) =
-                    fields(shares.reset(&group_id, starts, members).await);
-                responses.retain(|_| error_code == error::NONE);
-                head.encode_response(&DeleteShareGroupOffsetsResponse {
-                    throttle_time_ms,
-                    error_code,
-                    error_message,
-                    responses,
-                })
-            }
-            _ => return Err(Malformed("not a share group request")),
+                _ => return Err(Malformed("not a share group request")),
+            })
         })
     }
 

@@ -1,6 +1,7 @@
 //! The requests for the transaction coordinator.
 
 use bytes::Bytes;
+use futures_util::future::LocalBoxFuture;
 use pyralog_formats::batch::Outcome;
 use pyralog_formats::ids::{PartitionId, SessionId};
 use pyralog_groups::limits::METADATA_BYTES_MAX;
@@ -46,75 +47,79 @@ impl Broker {
     ///
     /// # Errors
     /// Fails if the frame is malformed or is not a transaction request.
-    pub async fn handle_transaction_request(
-        &self,
-        transactions: &Transactions,
+    pub fn handle_transaction_request<'a>(
+        &'a self,
+        transactions: &'a Transactions,
         frame: Bytes,
-        may_commit: MayCommit<'_>,
-    ) -> Result<Vec<u8>, Malformed> {
-        let (head, mut reader) = RequestHead::read(frame)?;
-        let it = TransactionRequest { broker: self, transactions, may_commit, head };
-        let respond = |outcome: Result<(), _>| {
-            let error_code = outcome.err().map_or(error::NONE, |error| it.code(error));
-            head.encode_response(&TxnResponse { throttle_time_ms: 0, error_code })
-        };
-        Ok(match head.api.key {
-            9 => it.check_offsets(&Field::read(&mut reader)?).await,
-            22 => {
-                head.encode_response(&it.init(Field::read(&mut reader)?, &connection(reader)).await)
-            }
-            24 => head.encode_response(
-                &it.add_partitions(Field::read(&mut reader)?, &connection(reader)).await,
-            ),
-            25 => {
-                let AddOffsetsToTxnRequest {
-                    transactional_id,
-                    producer_id: id,
-                    producer_epoch: epoch,
-                    ..
-                } = Field::read(&mut reader)?;
-                let (producer, from) = (ProducerEpoch { id, epoch }, connection(reader));
-                respond(transactions.announce_offsets(&transactional_id, producer, &from).await)
-            }
-            26 => {
-                let it = EndTxnRequest::read(&mut reader)?;
-                let producer = ProducerEpoch { id: it.producer_id, epoch: it.producer_epoch };
-                let outcome = if it.committed { Outcome::Committed } else { Outcome::Aborted };
-                // The flag indicates whether the client retries `EndTxn`. `KafkaJS` does not retry it, and supports
-                // only versions up to 1.
-                let from = (&connection(reader), head.version >= 2);
-                respond(transactions.end(&it.transactional_id, producer, outcome, from).await)
-            }
-            27 => head.encode_response(&it.abort_hanging(Field::read(&mut reader)?).await),
-            28 => head.encode_response(
-                &it.add_offsets(Field::read(&mut reader)?, &connection(reader)).await,
-            ),
-            65 => head.encode_response(&it.describe(Field::read(&mut reader)?).await),
-            66 => head.encode_response(&it.list(Field::read(&mut reader)?).await),
-            _ => return Err(Malformed("not a transaction request")),
+        may_commit: MayCommit<'a>,
+    ) -> LocalBoxFuture<'a, Result<Vec<u8>, Malformed>> {
+        Box::pin(async move {
+            let (head, mut reader) = RequestHead::read(frame)?;
+            let it = TransactionRequest { broker: self, transactions, may_commit, head };
+            let respond = |outcome: Result<(), _>| {
+                let error_code = outcome.err().map_or(error::NONE, |error| it.code(error));
+                head.encode_response(&TxnResponse { throttle_time_ms: 0, error_code })
+            };
+            Ok(match head.api.key {
+                9 => it.check_offsets(&Field::read(&mut reader)?).await,
+                22 => head.encode_response(
+                    &it.init(Field::read(&mut reader)?, &connection(reader)).await,
+                ),
+                24 => head.encode_response(
+                    &it.add_partitions(Field::read(&mut reader)?, &connection(reader)).await,
+                ),
+                25 => {
+                    let AddOffsetsToTxnRequest {
+                        transactional_id,
+                        producer_id: id,
+                        producer_epoch: epoch,
+                        ..
+                    } = Field::read(&mut reader)?;
+                    let (producer, from) = (ProducerEpoch { id, epoch }, connection(reader));
+                    respond(transactions.announce_offsets(&transactional_id, producer, &from).await)
+                }
+                26 => {
+                    let it = EndTxnRequest::read(&mut reader)?;
+                    let producer = ProducerEpoch { id: it.producer_id, epoch: it.producer_epoch };
+                    let outcome = if it.committed { Outcome::Committed } else { Outcome::Aborted };
+                    // The flag indicates whether the client retries `EndTxn`. `KafkaJS` does not retry it, and supports
+                    // only versions up to 1.
+                    let from = (&connection(reader), head.version >= 2);
+                    respond(transactions.end(&it.transactional_id, producer, outcome, from).await)
+                }
+                27 => head.encode_response(&it.abort_hanging(Field::read(&mut reader)?).await),
+                28 => head.encode_response(
+                    &it.add_offsets(Field::read(&mut reader)?, &connection(reader)).await,
+                ),
+                65 => head.encode_response(&it.describe(Field::read(&mut reader)?).await),
+                66 => head.encode_response(&it.list(Field::read(&mut reader)?).await),
+                _ => return Err(Malformed("not a transaction request")),
+            })
         })
     }
 
     /// Returns whether every coordinator confirms that no producer will end a session's open transaction in a partition.
     /// The request also makes a coordinator load its state if it has not yet done so.
-    pub async fn is_transaction_hanging(
-        &self,
+    pub fn is_transaction_hanging<'a>(
+        &'a self,
         session: SessionId,
-        topic: &str,
+        topic: &'a str,
         partition: PartitionId,
-    ) -> bool {
-        let partition_indexes = vec![partition.get().cast_signed()];
-        let topics = vec![WritableTxnMarkerTopic { name: topic.to_owned(), partition_indexes }];
-        let producer_id = producer_id::from_session(session);
-        let coordinator_epoch = CHECK_ONLY;
-        let marker =
-            WritableTxnMarker { producer_id, topics, coordinator_epoch, ..Default::default() };
-        let head = RequestHead::of(&api::WRITE_TXN_MARKERS);
-        let frame = head.request(&WriteTxnMarkersRequest { markers: vec![marker] });
-        let Ok(response) = self.ask_coordinator(frame).await else { return false };
-        head.decode_response(response).is_ok_and(|it: WriteTxnMarkersResponse| {
-            let topics = it.markers.iter().flat_map(|it| &it.topics);
-            topics.flat_map(|it| &it.partitions).any(|it| it.error_code == error::NONE)
+    ) -> LocalBoxFuture<'a, bool> {
+        Box::pin(async move {
+            let partition_indexes = vec![partition.get().cast_signed()];
+            let topics = vec![WritableTxnMarkerTopic { name: topic.to_owned(), partition_indexes }];
+            let producer_id = producer_id::from_session(session);
+            let coordinator_epoch = CHECK_ONLY;
+            let marker =
+                WritableTxnMarker { producer_id, topics, coordinator_epoch, ..Default::default() };
+            let head = RequestHead::of(&api::WRITE_TXN_MARKERS);
+            let frame = head.request(&WriteTxnMarkersRequest { markers: vec![marker] });
+            let Ok(response) = self.ask_coordinator(frame).await else { return false };
+            head.decode_response(response).is_ok_and(|it: WriteTxnMarkersResponse| {
+                let topics = it.markers.iter().flat_map(|it| &it.topics);
+                topics.flat_map(|it| &it.partitions).any(|it| it.error_code == error::NONE)
+            })
         })
     }
 }
