@@ -1,11 +1,16 @@
 """Benchmarks that need more than `pyralog bench`: a peer, several servers, or alternating runs."""
 
+import sys
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
-from .commands import ROOT, cargo, release_program, run
+from .commands import ROOT, cargo, output, release_program, run
 from .installs import TOOLS, node, require
 from .registry import declare, task
 from .suites import clients, network, queries, server
+from .tests import targets
 
 
 def script(name: str, path: str, summary: str) -> None:
@@ -27,10 +32,38 @@ script("transforms", "perf/batuta/transform.py", "[RECORDS] A Batuta transform b
 def instructions(*arguments: str) -> None:
     """[--write] Fails if the instruction count of an append differs from the stored one by more than 2 %."""
     require("valgrind")
-    # These settings build quickly, and produce the same code every time.
-    settings = "--config", "profile.release.lto=false", "--config", "profile.release.codegen-units=8"
-    bench = "cargo", "bench", "--quiet", "-p", "pyralog-perf", "--bench", "instructions"
-    run(*bench, *settings, "--", "--count", *arguments, env=cargo())
+    bench = "cargo", "bench", "--quiet", "--locked", "-p", "pyralog-perf", "--bench", "instructions"
+    run(*bench, "--", "--count", *arguments, env=cargo())
+
+
+@contextmanager
+def edited(directory: Path) -> Iterator[None]:
+    """Moves all code in a package's largest source file down by a line, so that Cargo compiles it again."""
+    source = max((it for it in directory.glob("src/**/*.rs") if "tests" not in str(it)), key=lambda it: it.stat().st_size)
+    before = source.read_bytes()
+    try:
+        source.write_bytes(b"\n" + before)
+        yield
+    finally:
+        source.write_bytes(before)
+
+
+def seconds_of(*arguments: str) -> str:
+    """Runs a task, and returns its duration."""
+    began = time.monotonic()
+    output(sys.executable, "tools/task", *arguments)
+    return f"{time.monotonic() - began:.0f} s"
+
+
+@task("bench.edit")
+def edit(goal: str = "test", *packages: str) -> None:
+    """[test|optimized [DIRECTORY...]] The time from an edit in each package to its test results, or to programs."""
+    for package in packages or sorted({it.name.partition(":")[0] for it in targets()}):
+        # With `--list`, the test binaries are built and run no tests.
+        steps = [("test", f"{package}:", "--list"), ("test", f"{package}:")] if goal == "test" else [(goal,)]
+        seconds_of(*steps[0])
+        with edited(Path(package)):
+            print(f"{package:<20}", " + ".join(seconds_of(*step) for step in steps), flush=True)
 
 
 @task("bench.kafka")

@@ -1,17 +1,12 @@
-"""The gate, and the checks of our own code: formatting, lints, tests, documentation and the simulator."""
+"""The gate, and the checks of our own code: formatting, lints, documentation and the simulator."""
 
-import json
 import os
 import signal
 import subprocess
 import sys
-import time
-from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass
-from pathlib import Path
 
-from .commands import ROOT, TaskError, build, cargo, files, output, run
-from .installs import linters, public_suites, require
+from .commands import TaskError, build, build_incrementally, cargo, files, output, run
+from .installs import linters, require
 from .registry import TASKS, task
 
 WORKSPACES = [".", "replication/network", "wire/python"]
@@ -59,56 +54,6 @@ def lint() -> None:
     run("cargo", "clippy", "--locked", "--workspace", "--all-targets", "--", "-D", "warnings", env=cargo())
 
 
-@dataclass(frozen=True)
-class TestBinary:
-    name: str
-    """The package's directory and the target, such as `shard/server:crash`."""
-    directory: Path
-    command: list[str]
-
-    def passes(self, env: dict[str, str]) -> bool:
-        """Runs the tests as Cargo would. Prints one line, and all output after a failure."""
-        began = time.monotonic()
-        # Cargo itself must not get the variable: ring's build script watches it, so most crates would be built again.
-        if self.command[0] != "cargo":
-            env = env | {"CARGO_MANIFEST_DIR": str(self.directory)}
-        result = subprocess.run(
-            self.command, cwd=self.directory, env=env, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, check=False
-        )
-        lines = result.stdout.decode(errors="replace").splitlines()
-        shown = lines if result.returncode else [line for line in lines if "SKIPPED" in line]
-        verdict = f"{'FAILED' if result.returncode else 'ok':<6} {self.name} {time.monotonic() - began:.0f} s"
-        print("\n".join([*shown, verdict]), flush=True)
-        return result.returncode == 0
-
-
-@task("test")
-def test(prefix: str = "", *options: str) -> None:
-    """[PREFIX [OPTION...]] Runs the Rust tests, several binaries at a time: `test shard/server:server kafka`."""
-    binaries = []
-    for message in map(json.loads, build().splitlines()):
-        if message.get("executable") and message["profile"]["test"]:
-            directory = Path(message["manifest_path"]).parent
-            name = f"{directory.relative_to(ROOT)}:{message['target']['name']}"
-            binaries.append(TestBinary(name, directory, [f"{ROOT}/.cargo/deadline", message["executable"], *options]))
-    # The largest binaries run longest, so they start first.
-    binaries.sort(key=lambda it: (-Path(it.command[1]).stat().st_size, it.name))
-    binaries.append(TestBinary("doctests", ROOT, ["cargo", "test", "--workspace", "--doc", "--", *options]))
-    selected = [it for it in binaries if it.name.startswith(prefix)]
-    if not selected:
-        raise TaskError(f"no name starts with {prefix}: {' '.join(sorted(it.name for it in binaries))}")
-
-    env = {name: str(value) for name, value in {**os.environ, **cargo(), **public_suites()}.items()}
-    # Each binary has a thread per core, but its tests mostly wait for servers and disks.
-    pool = ThreadPoolExecutor(max_workers=2)
-    try:
-        results = list(pool.map(lambda it: it.passes(env), selected))
-    finally:
-        pool.shutdown(cancel_futures=True)
-    if failed := [it.name for it, passed in zip(selected, results, strict=True) if not passed]:
-        raise TaskError(f"tests failed in {', '.join(failed)}")
-
-
 @task("doc")
 def doc() -> None:
     """Builds the Rust documentation, and fails on a warning."""
@@ -121,7 +66,7 @@ def doc() -> None:
 @task("sim")
 def sim(*arguments: str) -> None:
     """[OPTION...] Builds the simulator with optimizations, and runs it: `sim --cluster --seeds 1000`."""
-    run("cargo", "run", "--locked", "--release", "-p", "pyralog-sim", "--", *arguments, env=cargo())
+    run(build_incrementally("-p", "pyralog-sim", "--bin", "pyralog-sim") / "pyralog-sim", *arguments)
 
 
 @task("mutants")

@@ -12,6 +12,9 @@ ROOT = Path(__file__).resolve().parents[2]
 USER_CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache")
 CACHE = Path(os.environ.get("PYRALOG_CACHE") or USER_CACHE / "pyralog").resolve()
 
+# Cargo enables the features that the selected packages need. With these two, all builds share one set of dependencies.
+PROGRAMS = "-p", "pyralog", "-p", "pyralog-query"
+
 Word = str | Path
 
 
@@ -68,10 +71,19 @@ def cargo(workspace: str = ".") -> dict[str, Word]:
 
 
 @cache
-def build() -> str:
-    """Builds the programs, examples and tests with one set of features, and returns Cargo's JSON messages."""
-    format_ = "--message-format=json-render-diagnostics"
-    return output("cargo", "test", "--locked", "--workspace", "--no-run", format_, env=cargo())
+def build(*selection: str) -> str:
+    """Builds the selected tests, or all programs, examples and tests, and returns Cargo's JSON messages."""
+    options = "--locked", "--no-run", "--message-format=json-render-diagnostics"
+    return output("cargo", "test", *options, *(selection or ["--workspace"]), env=cargo())
+
+
+def build_incrementally(*selection: str) -> Path:
+    """Builds optimized programs on the release build's dependencies, and returns their directory."""
+    target = ROOT / "target/optimized"
+    # These settings reach only our own packages, because the release profile fixes the units of all others.
+    env = cargo() | {"CARGO_INCREMENTAL": "1", "CARGO_PROFILE_RELEASE_CODEGEN_UNITS": "256", "CARGO_TARGET_DIR": target}
+    run("cargo", "build", "--locked", "--release", *PROGRAMS, *selection, env=env)
+    return target / "release"
 
 
 def debug_program() -> Path:
@@ -89,5 +101,5 @@ def release_program() -> Path:
 def program(profile: str) -> Path:
     path = Path(os.environ.get("PYRALOG") or ROOT / "target" / profile / "pyralog")
     if not path.is_file():
-        raise TaskError(f"there is no {path}: build it, or set PYRALOG")
+        raise TaskError(f"there is no {path}: run `tools/task release`, or set PYRALOG")
     return path

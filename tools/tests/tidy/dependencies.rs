@@ -1,6 +1,7 @@
 //! Dependency rules: which packages may depend on each other, and which packages may use certain libraries.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::process::Command;
 
 use crate::assert_no_violations;
 use crate::tree::{File, cargo_metadata, root, sources};
@@ -378,4 +379,20 @@ fn no_target_has_the_name_of_a_library() {
     let clashing =
         names.filter(|it| !it.starts_with("pyralog") && lock.contains(&format!("name = \"{it}\"")));
     assert_no_violations(&clashing.map(|it| format!("rename the target {it}")).collect::<Vec<_>>());
+}
+
+#[test]
+fn the_two_programs_enable_the_features_of_the_whole_workspace() {
+    let crates = |selection: &[&str]| -> BTreeSet<String> {
+        let mut cargo = Command::new(env!("CARGO"));
+        cargo.args(["tree", "--locked", "--prefix=none", "--format={p} {f}"]);
+        let output = cargo.args(selection).current_dir(root()).output().unwrap();
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        String::from_utf8(output.stdout).unwrap().lines().map(|it| it.replace(" (*)", "")).collect()
+    };
+    let programs = crates(&["-p", "pyralog", "-p", "pyralog-query"]);
+    let workspace = crates(&["--workspace"]);
+    // Otherwise `tools/task test PREFIX` builds these crates and their dependents a second time.
+    let lacks = |it| format!("the workspace enables more features than the programs: {it}");
+    assert_no_violations(&programs.difference(&workspace).map(lacks).collect::<Vec<_>>());
 }
