@@ -18,8 +18,6 @@ mod dial;
 mod health;
 pub mod limits;
 mod link;
-pub mod outbox;
-pub mod receive;
 mod route;
 
 use std::cell::{Cell, RefCell};

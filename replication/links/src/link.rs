@@ -8,9 +8,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::select;
-use pyralog_log::budget::Budget;
 use pyralog_runtime::buffer::Slice;
 use pyralog_runtime::channel::{Event, Listener, OnceSender, oneshot};
+use pyralog_runtime::net::outbox::{Outbox, OutboxChunk, SEND_CHUNKS};
+use pyralog_runtime::net::receive::{GROWTH_BYTES, ReceiveBuffer};
 use pyralog_runtime::net::{ReadHalf, Shutdown, Stream, WriteHalf};
 use pyralog_runtime::time;
 use pyralog_wire::client::{ClientConnection, ClientStep, SendError};
@@ -18,8 +19,6 @@ use pyralog_wire::message::{Ping, Reply};
 use pyralog_wire::{Correlation, ErrorCode, ErrorReply, Request};
 
 use super::{LinkError, LinkReply};
-use crate::outbox::{Outbox, OutboxChunk, SEND_CHUNKS};
-use crate::receive::ReceiveBuffer;
 
 type Outcome = Result<LinkReply, LinkError>;
 
@@ -38,7 +37,7 @@ pub(super) struct Link {
 struct State {
     /// The protocol state machine, set once the connection is open.
     machine: Option<ClientConnection>,
-    outbox: Outbox,
+    outbox: Outbox<()>,
     /// The calls that were not sent yet, in order.
     waiting: BTreeMap<u64, WaitingCall>,
     calls: u64,
@@ -197,7 +196,6 @@ impl Link {
     /// Receives responses until the connection ends.
     async fn receive(&self, socket: &mut ReadHalf) -> Result<Infallible, String> {
         let mut buffer = ReceiveBuffer::default();
-        let growth = Budget::new(u64::MAX); // The buffer grows to at most one message body.
         loop {
             let step = match &mut self.state.borrow_mut().machine {
                 Some(machine) => machine.receive_head(buffer.filled()),
@@ -209,8 +207,7 @@ impl Link {
                         buffer.shrink();
                     }
                     if !buffer.fits(at_least) {
-                        let hold = growth.try_take(ReceiveBuffer::growth(at_least));
-                        buffer.grow(at_least, hold.expect("the budget is unlimited"));
+                        buffer.grow(at_least.next_multiple_of(GROWTH_BYTES)); // At most one message body.
                     }
                     let count = self.read(socket, buffer.room(at_least)).await?;
                     buffer.received(count);

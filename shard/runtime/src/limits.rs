@@ -55,6 +55,17 @@ pub const RECEIVE_BUFFER_BYTES: usize = 8 << 10;
 /// given at [`RECEIVE_BUFFER_BYTES`].
 pub const QUEUED_SEND_BYTES_MAX: usize = 8 << 10;
 
+/// The initial size of a connection's receive buffer, and the size to which a grown buffer shrinks. It is large
+/// enough to receive 64 requests of 1 KiB in one call, and small enough for a thousand connections.
+pub const RECEIVE_BYTES: usize = 64 << 10;
+
+/// The number of consecutive frames that must fit in [`RECEIVE_BYTES`] before a grown receive buffer shrinks.
+pub const SMALL_FRAMES_TO_SHRINK: u32 = 64;
+
+/// The maximum length of a slice of records that is copied into the send buffer, after its response header. Copying
+/// saves a system call and a packet, and releases the write group buffer. Longer slices are sent without copying.
+pub const COPY_BYTES_MAX: usize = 16 << 10;
+
 /// Time for which a closed connection with queued bytes waits for a peer that reads nothing. TCP retransmits about seven
 /// times in this period.
 pub const CLOSING_TIME_MAX: Duration = Duration::from_secs(30);
@@ -144,6 +155,14 @@ pub fn limits() -> Vec<Limit> {
         row("runtime.receive_buffers", RECEIVE_BUFFERS.into(), "per core", "receives per turn"),
         row("runtime.receive_buffer_bytes", RECEIVE_BUFFER_BYTES, "bytes", "more is not copied"),
         row("runtime.queued_send_bytes_max", QUEUED_SEND_BYTES_MAX, "bytes", "more is not copied"),
+        row("runtime.receive_bytes", RECEIVE_BYTES, "bytes", "holds 64 requests of 1 KiB"),
+        row(
+            "runtime.small_frames_to_shrink",
+            SMALL_FRAMES_TO_SHRINK as usize,
+            "frames",
+            "in a row",
+        ),
+        row("runtime.copy_bytes_max", COPY_BYTES_MAX, "bytes", "longer records are not copied"),
         ms("runtime.closing_time_max", CLOSING_TIME_MAX, "bounds the last send of a connection"),
         ms("runtime.buffer_idle_time", BUFFER_IDLE_TIME, "unused buffers are then released"),
         row(

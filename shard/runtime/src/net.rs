@@ -1,6 +1,9 @@
 //! TCP listeners, streams and stream halves. Streams between nodes are encrypted with [`Stream::secure`]. Clients may
 //! also request encryption; see [`Stream::accept_tls`].
 
+pub mod outbox;
+pub mod receive;
+
 mod identity;
 mod secure;
 

@@ -23,9 +23,9 @@ use std::task::Poll;
 use std::time::Duration;
 
 use pyralog_links::Links;
-use pyralog_links::outbox::{Outbox, OutboxChunk};
 use pyralog_runtime::channel::{Event, Listener};
 use pyralog_runtime::net::PeerKey;
+use pyralog_runtime::net::outbox::{Outbox, OutboxChunk};
 use pyralog_runtime::time::{self, Monotonic};
 use pyralog_wire::message::Relay;
 use pyralog_wire::message::{Hello, Welcome};
@@ -35,6 +35,7 @@ use pyralog_wire::server::{
 use pyralog_wire::{ErrorCode, ErrorReply, Kind};
 
 use crate::access::Principal;
+use crate::admission::BudgetReservation;
 use crate::config::ServerLimits;
 use crate::limits::SEND_STALL_MAX;
 use crate::service::{Caller, CallerCapacity, CoreReply, Outcome, Payload};
@@ -96,7 +97,7 @@ pub(crate) struct Connection {
 #[derive(Debug)]
 struct Protocol {
     machine: ServerConnection,
-    outbox: Outbox,
+    outbox: Outbox<BudgetReservation>,
 }
 
 /// The deadline that a connection has missed, which determines the error sent to the client.
@@ -285,20 +286,20 @@ impl Connection {
     }
 
     /// Moves the next pieces to send into `pieces`.
-    pub(crate) fn take_pieces(&self, pieces: &mut Vec<OutboxChunk>) {
+    pub(crate) fn take_pieces(&self, pieces: &mut Vec<OutboxChunk<BudgetReservation>>) {
         self.protocol.borrow_mut().outbox.take(pieces);
     }
 
     /// Recycles the outbox pieces that were sent: keeps their buffers for later responses, and returns their memory
     /// budget to the core. Returns whether any budget was released.
-    pub(crate) fn recycle(&self, pieces: &mut Vec<OutboxChunk>) -> bool {
+    pub(crate) fn recycle(&self, pieces: &mut Vec<OutboxChunk<BudgetReservation>>) -> bool {
         let mut protocol = self.protocol.borrow_mut();
         let mut released = false;
         for piece in pieces.drain(..) {
             match piece {
                 OutboxChunk::Bytes(bytes) => protocol.outbox.recycle(bytes),
                 OutboxChunk::Records(_) | OutboxChunk::Lent(_) => {}
-                OutboxChunk::Release { .. } => released = true,
+                OutboxChunk::Release(_) => released = true,
             }
         }
         released
@@ -391,7 +392,7 @@ impl Caller for Connection {
                     }
                 }
                 if let Some(reservation) = reservation {
-                    outbox.push(OutboxChunk::Release { _held: reservation });
+                    outbox.push(OutboxChunk::Release(reservation));
                 }
             }
             Err(error) => {

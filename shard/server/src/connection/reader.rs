@@ -5,30 +5,38 @@
 
 use std::rc::Rc;
 
-use pyralog_links::receive::ReceiveBuffer;
+use pyralog_runtime::limits::RECEIVE_BYTES;
 use pyralog_runtime::net::ReadHalf;
+use pyralog_runtime::net::receive::{GROWTH_BYTES, ReceiveBuffer};
 use pyralog_runtime::{time, yield_if_needed};
 use pyralog_wire::ErrorCode;
+use pyralog_wire::limits::{HEADER_BYTES, HELLO_BODY_BYTES_MAX};
 use pyralog_wire::server::{Admitted, ServerStep};
 
+use crate::admission::BudgetReservation;
 use crate::connection::{CloseState, Connection, run_until_interrupted};
 use crate::limits::{APPEND_WAIT, LINGER, STOP_WAIT};
 use crate::metrics::Counter;
 use crate::service::{self, PendingRequest, busy, relay};
 use crate::shard::Shard;
 
+const _: () = assert!(RECEIVE_BYTES > HELLO_BODY_BYTES_MAX as usize + HEADER_BYTES);
+
 /// The state of a connection's reader task.
 struct Reader {
     shard: Rc<Shard>,
     connection: Rc<Connection>,
     buffer: ReceiveBuffer,
+    /// The memory budget for the part of the receive buffer that exceeds its default size.
+    growth: Option<BudgetReservation>,
     /// The payload bytes of a rejected request that are still to be received and discarded.
     skip: usize,
 }
 
 /// Receives requests until the client stops sending or the connection ends, and then finishes the connection.
 pub(crate) async fn run(shard: Rc<Shard>, connection: Rc<Connection>, mut socket: ReadHalf) {
-    let mut reader = Reader { shard, connection, buffer: ReceiveBuffer::default(), skip: 0 };
+    let mut reader =
+        Reader { shard, connection, buffer: ReceiveBuffer::default(), growth: None, skip: 0 };
     let mut at_least = 1;
     loop {
         if !reader.receive(&mut socket, at_least).await {
@@ -103,6 +111,7 @@ impl Reader {
         let asked = self.connection.take_shrink();
         if self.buffer.should_shrink() || (asked && self.buffer.may_shrink()) {
             self.buffer.shrink();
+            self.growth = None;
             self.connection.note_grown(false);
         }
     }
@@ -187,11 +196,13 @@ impl Reader {
             self.connection.fail(&error);
             return None;
         }
-        let growth = ReceiveBuffer::growth(len);
+        let size = len.next_multiple_of(GROWTH_BYTES);
+        let growth = (size - RECEIVE_BYTES) as u64;
         let taken =
             self.shard.wait_for(APPEND_WAIT, || self.shard.in_flight.try_take(growth)).await;
         if let Some(hold) = taken {
-            self.buffer.grow(len, hold);
+            self.buffer.grow(size);
+            self.growth = Some(hold);
             self.connection.note_grown(true);
             return Some(len);
         }

@@ -2,10 +2,11 @@
 
 use std::rc::Rc;
 
-use pyralog_links::outbox::{OutboxChunk, SEND_BYTES, SEND_CHUNKS};
+use pyralog_runtime::net::outbox::{OutboxChunk, SEND_BYTES, SEND_CHUNKS};
 use pyralog_runtime::net::{Shutdown, WriteHalf};
 use pyralog_runtime::time;
 
+use crate::admission::BudgetReservation;
 use crate::connection::{CloseState, Connection, run_until_interrupted};
 use crate::shard::Shard;
 
@@ -43,7 +44,7 @@ pub(crate) async fn run(shard: Rc<Shard>, connection: Rc<Connection>, mut socket
 async fn send(
     connection: &Connection,
     socket: &mut WriteHalf,
-    pieces: &[OutboxChunk],
+    pieces: &[OutboxChunk<BudgetReservation>],
 ) -> Option<()> {
     let mut parts: [&[u8]; SEND_CHUNKS] = [&[]; SEND_CHUNKS];
     let mut used = 0;

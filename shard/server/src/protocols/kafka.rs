@@ -24,10 +24,10 @@ use pyralog_kafka::limits::{
 use pyralog_kafka::{
     Broker, BrokerInfo, Core, LeaderLocation, PartitionLeader, Pending, Reply, Settings,
 };
-use pyralog_links::outbox::SEND_CHUNKS;
 use pyralog_log::ids::{LogId, Offset, PartitionId};
 use pyralog_replication::ids::PartitionKey;
 use pyralog_runtime::channel::{Event, Receiver, Sender, bounded};
+use pyralog_runtime::net::outbox::SEND_CHUNKS;
 use pyralog_runtime::net::{ReadHalf, Stream, WriteHalf};
 use pyralog_runtime::{IoError, IoErrorKind, time};
 use pyralog_wire::rights::{Permission, Rights, Scope};

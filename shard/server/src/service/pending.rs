@@ -10,10 +10,10 @@ use std::pin::pin;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use pyralog_links::limits::COPY_BYTES_MAX;
 use pyralog_log::ids::LogId;
 use pyralog_runtime::buffer::{self, Slice};
 use pyralog_runtime::channel::{Event, Listener};
+use pyralog_runtime::limits::COPY_BYTES_MAX;
 use pyralog_runtime::spawn;
 use pyralog_runtime::time::{self, Monotonic};
 use pyralog_wire::limits::LARGE_RECORDS_VERSION;

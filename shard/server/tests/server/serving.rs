@@ -1,7 +1,7 @@
 //! Tests appends and fetches on every core, in both in-memory and durable mode.
 
-use pyralog_links::limits::COPY_BYTES_MAX;
 use pyralog_log::ids::Offset;
+use pyralog_runtime::limits::COPY_BYTES_MAX;
 use pyralog_wire::message::FetchFrom;
 use pyralog_wire::{ErrorCode, Response};
 

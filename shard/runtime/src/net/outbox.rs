@@ -6,9 +6,8 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use pyralog_log::budget::BudgetReservation;
-use pyralog_runtime::buffer::Slice;
 
+use crate::buffer::Slice;
 use crate::limits::COPY_BYTES_MAX;
 
 /// The number of bytes at which a socket write takes no further pieces. The limit keeps progress visible and lets other
@@ -19,9 +18,9 @@ pub const SEND_CHUNKS: usize = 32;
 /// The capacity above which an emptied vector is freed instead of reused, in bytes.
 const SPARE_BYTES_MAX: usize = 256 << 10;
 
-/// A piece of the byte stream to the client.
+/// A piece of the byte stream to the peer. `R` is a reservation of memory, which dropping releases.
 #[derive(Debug)]
-pub enum OutboxChunk {
+pub enum OutboxChunk<R> {
     /// Encoded frames.
     Bytes(Vec<u8>),
     /// Records in the buffers of a log on this core.
@@ -29,13 +28,10 @@ pub enum OutboxChunk {
     /// Records in the buffers of a log on another core.
     Lent(Bytes),
     /// A marker that is not sent. When the writer reaches it, the memory budget of the preceding pieces is released.
-    Release {
-        /// Releases the budget when it is dropped.
-        _held: BudgetReservation,
-    },
+    Release(R),
 }
 
-impl OutboxChunk {
+impl<R> OutboxChunk<R> {
     /// Returns the bytes to send.
     #[must_use]
     #[inline]
@@ -44,20 +40,26 @@ impl OutboxChunk {
             Self::Bytes(bytes) => bytes,
             Self::Records(slice) => slice,
             Self::Lent(bytes) => bytes,
-            Self::Release { .. } => &[],
+            Self::Release(_) => &[],
         }
     }
 }
 
 /// The send queue of one connection. Its size is bounded, because the protocol state machine admits a request only if
 /// the response fits.
-#[derive(Debug, Default)]
-pub struct Outbox {
-    chunks: VecDeque<OutboxChunk>,
+#[derive(Debug)]
+pub struct Outbox<R> {
+    chunks: VecDeque<OutboxChunk<R>>,
     spare: Vec<Vec<u8>>,
 }
 
-impl Outbox {
+impl<R> Default for Outbox<R> {
+    fn default() -> Self {
+        Self { chunks: VecDeque::new(), spare: Vec::new() }
+    }
+}
+
+impl<R> Outbox<R> {
     /// Returns the vector into which the next response is encoded: the last piece if it holds encoded bytes, or a new
     /// piece.
     #[inline]
@@ -74,7 +76,7 @@ impl Outbox {
 
     /// Appends a piece to the queue.
     #[inline]
-    pub fn push(&mut self, piece: OutboxChunk) {
+    pub fn push(&mut self, piece: OutboxChunk<R>) {
         self.chunks.push_back(piece);
     }
 
@@ -93,7 +95,7 @@ impl Outbox {
 
     /// Moves the next pieces into `pieces`. Stops at [`SEND_CHUNKS`] pieces, or once [`SEND_BYTES`] is reached.
     #[inline]
-    pub fn take(&mut self, pieces: &mut Vec<OutboxChunk>) {
+    pub fn take(&mut self, pieces: &mut Vec<OutboxChunk<R>>) {
         let mut bytes = 0;
         while pieces.len() < SEND_CHUNKS
             && bytes < SEND_BYTES
@@ -122,12 +124,13 @@ impl Outbox {
 
 #[cfg(test)]
 mod tests {
+    use std::rc::Rc;
+
     use super::*;
-    use pyralog_log::budget::Budget;
 
     #[test]
     fn answers_share_a_piece_and_its_memory_comes_back() {
-        let mut outbox = Outbox::default();
+        let mut outbox = Outbox::<()>::default();
         outbox.tail().extend_from_slice(b"one");
         outbox.tail().extend_from_slice(b"two");
         let mut pieces = Vec::new();
@@ -143,17 +146,16 @@ mod tests {
 
     #[test]
     fn a_hold_is_given_back_only_after_what_was_before_it() {
-        let budget = Budget::new(10);
+        let held = Rc::new(());
         let mut outbox = Outbox::default();
         outbox.push(OutboxChunk::Bytes(vec![0; SEND_BYTES]));
-        let held = budget.try_take(10).expect("all of it is free");
-        outbox.push(OutboxChunk::Release { _held: held });
+        outbox.push(OutboxChunk::Release(Rc::clone(&held)));
         let mut pieces = Vec::new();
         outbox.take(&mut pieces);
         pieces.clear();
-        assert_eq!(budget.held(), 10, "the bytes before it filled the first write");
+        assert_eq!(Rc::strong_count(&held), 2, "the bytes before it filled the first write");
         outbox.take(&mut pieces);
         pieces.clear();
-        assert_eq!(budget.held(), 0);
+        assert_eq!(Rc::strong_count(&held), 1);
     }
 }
