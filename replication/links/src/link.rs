@@ -203,8 +203,8 @@ impl Link {
             };
             match step {
                 ClientStep::NeedMore { at_least } => {
-                    if buffer.should_shrink() {
-                        buffer.shrink();
+                    if buffer.has_small_frames_only() {
+                        buffer.try_shrink();
                     }
                     if !buffer.fits(at_least) {
                         buffer.grow(at_least.next_multiple_of(GROWTH_BYTES)); // At most one message body.

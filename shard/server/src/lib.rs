@@ -18,7 +18,7 @@
 //! ```text
 //! socket -> receive buffer -> ServerConnection -> service -> Partition::append -> group buffer -> synced write
 //!                                                                          |
-//! socket <- writer <- outbox <- Completions: the answer is encoded here <--+
+//! socket <- driver <- outbox <- Completions: the answer is encoded here <--+
 //! ```
 #![forbid(unsafe_code)]
 

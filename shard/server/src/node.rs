@@ -389,7 +389,8 @@ struct ShardCleanupGuard(Rc<Shard>);
 impl Drop for ShardCleanupGuard {
     fn drop(&mut self) {
         let shard = &self.0;
-        drop((shard.operations.take(), shard.connections.take(), shard.changes.take()));
+        drop((shard.operations.take(), shard.changes.take()));
+        shard.connections.clear();
         shard.coordinators.unload();
         shard.spaces.clear();
         shard.partitions.clear();

@@ -25,11 +25,7 @@ use pyralog_replication::ids::NodeId;
 use pyralog_runtime::buffer;
 use pyralog_runtime::channel::{Event, Listener, OnceReceiver, OnceSender, Sender, oneshot};
 use pyralog_runtime::mesh::{Lanes, SendError};
-use pyralog_runtime::net;
 use pyralog_runtime::time::{self, Monotonic};
-use pyralog_wire::limits::CREDIT_REQUESTS_MAX;
-use pyralog_wire::message::{ConnectionLimits, Welcome};
-use pyralog_wire::server::ServerConfig as ProtocolConfig;
 use pyralog_wire::slab::GenerationalSlab;
 use pyralog_wire::{ErrorCode, ErrorReply, Request, Response};
 
@@ -39,14 +35,13 @@ use crate::catalog::Catalog;
 use crate::catalog::changes::QueuedChange;
 use crate::cluster::{Cluster, Directory, PartitionGroups};
 use crate::config::ServerConfig;
-use crate::connection::{Connection, ListenerKind};
+use crate::connection::{Connections, ListenerKind};
 use crate::data_dir::NodeIdentityFile;
 use crate::encryption::MasterKeyCache;
 use crate::groups::placement::Coordinators;
 use crate::limits::{CALL_WAIT, CALLS_IN_FLIGHT_MAX, LEADER_LOOK};
 use crate::metrics::{Counter, Metrics, PartitionSnapshot, ShardSnapshot};
 use crate::partitions::{OwnedPartition, Partitions};
-use crate::protocols::kafka::KafkaClients;
 use crate::sequencers::counters::Counters;
 use crate::sequencers::ids::Ids;
 use crate::service::threads::ThreadCaller;
@@ -90,8 +85,6 @@ pub(crate) struct Shard {
     pub(crate) config: Rc<ServerConfig>,
     pub(crate) identity: NodeIdentityFile,
     key: OnceCell<NodeKey>,
-    /// The certificates that the node presents to TLS clients.
-    pub(crate) certificates: Certificates,
     pub(crate) started: Monotonic,
     pub(crate) metrics: Metrics,
     /// The budget for the bytes of requests in flight.
@@ -110,16 +103,13 @@ pub(crate) struct Shard {
     pub(crate) ids: Ids,
     pub(crate) counters: Counters,
     pub(crate) coordinators: Coordinators,
-    pub(crate) kafka: KafkaClients,
     pub(crate) spaces: Spaces,
     /// Fires when a log is altered, so that housekeeping runs immediately.
     pub(crate) housekeeping_due: Event,
-    pub(crate) connections: RefCell<GenerationalSlab<Rc<Connection>>>,
+    pub(crate) connections: Connections,
     pub(crate) operations: RefCell<GenerationalSlab<PendingOperation>>,
     /// The addresses on which the node's cores listen.
     pub(crate) listening: RefCell<AdvertisedAddresses>,
-    /// The listeners that were bound at startup, held here until they start accepting.
-    pub(crate) listeners: RefCell<Vec<(ListenerKind, net::Listener)>>,
     /// This core's connections to other nodes, if the node belongs to a cluster.
     pub(crate) links: Option<Links>,
     /// This core's view of the cluster, if the node belongs to one.
@@ -146,8 +136,6 @@ pub(crate) struct Shard {
     /// forward.
     overflow: RefCell<VecDeque<Option<(usize, Message)>>>,
     overflow_added: Event,
-    /// The number of excess connections that are being sent an error.
-    pub(crate) refusing: Cell<usize>,
     /// Fires when an operation completes that may have freed budget or buffer space.
     pub(crate) capacity_freed: Event,
     phase: Cell<Phase>,
@@ -167,6 +155,7 @@ impl Shard {
             Links::new(me, config.cluster.beat, config.cluster.silence)
         });
         let directory = life.map(|life| Directory::new(NodeId::new(identity.node_id), life));
+        let connections = Connections::new(config.limits, certificates);
         let memory = config.memory;
         let fetched = Budget::new(memory.fetched_bytes_max);
         let limiter = Rc::new(BackgroundRateLimiter::new(config.housekeeping.io_bytes_per_second));
@@ -176,7 +165,6 @@ impl Shard {
             config: Rc::new(config),
             identity,
             key: key.map_or_default(OnceCell::from),
-            certificates,
             started: time::now(),
             metrics: Metrics::default(),
             in_flight: Budget::new(memory.in_flight_bytes_max),
@@ -190,13 +178,11 @@ impl Shard {
             ids: Ids::default(),
             counters: Counters::default(),
             coordinators: Coordinators::default(),
-            kafka: KafkaClients::default(),
             spaces: Spaces::default(),
             housekeeping_due: Event::new(),
-            connections: RefCell::default(),
+            connections,
             operations: RefCell::default(),
             listening: RefCell::default(),
-            listeners: RefCell::default(),
             links,
             directory,
             partition_groups: PartitionGroups::default(),
@@ -211,7 +197,6 @@ impl Shard {
             calls: RefCell::default(),
             overflow: RefCell::default(),
             overflow_added: Event::new(),
-            refusing: Cell::new(0),
             capacity_freed: Event::new(),
             phase: Cell::new(Phase::Booting),
             phase_changed: Event::new(),
@@ -477,28 +462,6 @@ impl Shard {
         }
     }
 
-    /// Returns the protocol limits for a connection to the given port.
-    pub(crate) fn protocol_config(&self, port: ListenerKind) -> ProtocolConfig {
-        let limits = &self.config.limits;
-        let mut granted = ProtocolConfig::default();
-        if port == ListenerKind::Nodes {
-            // Grant the maximum credit, because an inter-node connection carries the requests of many clients, some
-            // of which wait for new records.
-            granted.limits.credit_requests = CREDIT_REQUESTS_MAX;
-            return granted;
-        }
-        let idle_ms_max = u32::try_from(limits.idle_timeout.as_millis()).unwrap_or(u32::MAX);
-        ProtocolConfig {
-            limits: ConnectionLimits {
-                credit_requests: limits.credit_requests,
-                credit_bytes: limits.credit_bytes,
-                idle_ms_max,
-                ..granted.limits
-            },
-            outbox_bytes_max: limits.outbox_bytes_max,
-        }
-    }
-
     fn partition_snapshot(&self, owned: &OwnedPartition) -> PartitionSnapshot {
         let is_led = !self.is_replicated(owned.log()) || owned.led_epoch().is_some();
         let is_refilling = self.is_refilling(owned);
@@ -512,7 +475,7 @@ impl Shard {
         let partitions = self.partitions.all();
         ShardSnapshot {
             shard: self.index,
-            connections: self.connections.borrow().len() as u64,
+            connections: self.connections.count(ListenerKind::Clients) as u64,
             in_flight_bytes: self.in_flight.held(),
             unwritten_bytes: self.unwritten.held(),
             unwritten_bytes_max: self.unwritten.capacity_bytes(),
@@ -531,29 +494,6 @@ impl Shard {
             cluster_warnings: self.cluster().map_or_default(|it| it.warnings()),
             draining: self.phase() >= Phase::Quiesced,
             ..self.metrics.snapshot()
-        }
-    }
-
-    /// Builds the response to a `Hello`. The protocol state machine fills in the negotiated values.
-    pub(crate) fn welcome(&self, port: ListenerKind) -> Welcome {
-        let (shard, shards) = match port {
-            ListenerKind::Clients | ListenerKind::Kafka | ListenerKind::Redis => {
-                (self.number(), self.advertised_shard_addresses())
-            }
-            ListenerKind::Nodes => {
-                (shard_number(self.index), self.listening.borrow().for_nodes.clone())
-            }
-        };
-        Welcome {
-            protocol: 0,
-            shard,
-            limits_fingerprint: 0,
-            node: self.identity.node_id,
-            cluster: self.identity.cluster_id,
-            server_time: self.wall(),
-            limits: self.protocol_config(port).limits,
-            server_version: env!("CARGO_PKG_VERSION").into(),
-            shards,
         }
     }
 

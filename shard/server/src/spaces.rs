@@ -33,8 +33,6 @@ use crate::shard::{Phase, Shard};
 #[derive(Debug, Default)]
 pub(crate) struct Spaces {
     all: RefCell<BTreeMap<(LogId, PartitionId), Rc<Table>>>,
-    /// The number of open Redis client connections.
-    pub(crate) connections: Cell<usize>,
     pub(crate) clients: Rc<pyralog_resp::ClientRegistry>,
     /// A cache of the spaces that have a database number, with the catalog version for which it is valid.
     databases: RefCell<Option<(u64, Rc<[SpaceInfo]>)>>,

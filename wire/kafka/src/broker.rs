@@ -112,7 +112,8 @@ pub trait Core {
     fn preferred_follower<'a>(
         &'a self,
         _rack: &'a str,
-        _partition: (LogId, PartitionId),
+        _log: LogId,
+        _partition: PartitionId,
         _high: Offset,
     ) -> LocalBoxFuture<'a, Option<i32>> {
         Box::pin(std::future::ready(None))

@@ -167,7 +167,7 @@ async fn preferred_replica(
     match data.error_code {
         error::NONE => {
             let high = Offset::new(data.high_watermark.cast_unsigned());
-            broker.core.preferred_follower(rack, (log, partition), high).await
+            broker.core.preferred_follower(rack, log, partition, high).await
         }
         // Name the leader instead of the error, after which librdkafka 2.0 stays with the follower for five minutes.
         error::NOT_LEADER => broker.core.leader_from(rack, log, partition),

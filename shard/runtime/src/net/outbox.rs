@@ -96,6 +96,11 @@ impl<R> Outbox<R> {
     /// Moves the next pieces into `pieces`. Stops at [`SEND_CHUNKS`] pieces, or once [`SEND_BYTES`] is reached.
     #[inline]
     pub fn take(&mut self, pieces: &mut Vec<OutboxChunk<R>>) {
+        if self.chunks.len() == 1
+            && matches!(self.chunks.front(), Some(OutboxChunk::Bytes(bytes)) if bytes.is_empty())
+        {
+            return; // Nothing was encoded into the tail.
+        }
         let mut bytes = 0;
         while pieces.len() < SEND_CHUNKS
             && bytes < SEND_BYTES

@@ -185,32 +185,22 @@ impl ReceiveBuffer {
         memory.slice(..len)
     }
 
-    /// Stops reusing the memory of earlier large frames, so that it is freed.
-    pub fn release_lent(&mut self) {
+    /// Returns whether the buffer has grown, and large frames have stopped arriving since.
+    #[must_use]
+    #[inline]
+    pub fn has_small_frames_only(&self) -> bool {
+        self.size > self.default_size && self.small_frames >= SMALL_FRAMES_TO_SHRINK
+    }
+
+    /// Frees the memory of earlier large frames. If the buffer is empty, also shrinks it to its default size and
+    /// returns true.
+    pub fn try_shrink(&mut self) -> bool {
         self.lent.clear();
-    }
-
-    /// Returns whether the buffer has grown and is empty.
-    #[must_use]
-    #[inline]
-    pub fn may_shrink(&self) -> bool {
-        self.size > self.default_size && self.start == self.end
-    }
-
-    /// Returns whether the buffer has grown and is empty, and large frames have stopped arriving.
-    #[must_use]
-    #[inline]
-    pub fn should_shrink(&self) -> bool {
-        self.may_shrink() && self.small_frames >= SMALL_FRAMES_TO_SHRINK
-    }
-
-    /// Shrinks the buffer to its default size.
-    ///
-    /// # Panics
-    /// Panics if [`Self::may_shrink`] is false.
-    pub fn shrink(&mut self) {
-        assert!(self.may_shrink(), "only a grown and empty buffer can shrink");
-        *self = Self::new(self.default_size);
+        let is_empty = self.start == self.end;
+        if is_empty {
+            self.resize(self.default_size);
+        }
+        is_empty
     }
 }
 
@@ -243,7 +233,7 @@ mod tests {
             assert_eq!(buffer.filled(), &stream[start..start + frame]);
             buffer.consume(frame);
         }
-        buffer.shrink();
+        assert!(buffer.try_shrink());
         assert!(!buffer.fits(frame));
     }
 
@@ -266,12 +256,12 @@ mod tests {
         let mut buffer = ReceiveBuffer::default();
         buffer.grow(RECEIVE_BYTES * 2);
         for _ in 0..SMALL_FRAMES_TO_SHRINK {
-            assert!(!buffer.should_shrink());
+            assert!(!buffer.has_small_frames_only());
             fill(&mut buffer, 10, &[1; 10]);
-            assert!(!buffer.may_shrink());
+            assert!(!buffer.try_shrink());
             buffer.consume(10);
         }
-        assert!(buffer.should_shrink());
+        assert!(buffer.has_small_frames_only());
     }
 
     #[test]

@@ -124,7 +124,7 @@ impl Principal {
             return Ok(());
         }
         let has_accounts = !shard.catalog.borrow().accounts().has_no_users();
-        match missing_protection(has_accounts, shard.certificates.current().is_some()) {
+        match missing_protection(has_accounts, shard.connections.certificates.current().is_some()) {
             None => Ok(()),
             Some(remedy) => Err(ErrorReply::new(
                 ErrorCode::Denied,

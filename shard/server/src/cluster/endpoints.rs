@@ -58,7 +58,7 @@ pub(crate) fn is_isolated(endpoints: &Endpoints) -> bool {
 pub(crate) fn update(shard: &Shard, endpoints: Endpoints) {
     let is_isolated_now = is_isolated(&endpoints);
     if !is_isolated(&shard.directory().endpoints.replace(endpoints)) && is_isolated_now {
-        shard.kafka.isolated.notify_all();
+        shard.connections.disconnect_kafka_clients();
     }
 }
 

@@ -1,19 +1,15 @@
-//! Accepts connections on a core, and runs each one from its handshake to its close.
+//! Accepts connections on a core, and admits or refuses each one.
 
 use std::rc::Rc;
 
-use pyralog_runtime::net::{Accepted, Listener, Peers, Shutdown, Stream};
+use pyralog_runtime::net::{Accepted, Listener, Shutdown, Stream};
 use pyralog_runtime::{IoErrorKind, spawn, time};
 use pyralog_wire::{Correlation, ErrorCode, ErrorReply, encode_error};
 
-use crate::connection::reader;
-use crate::connection::tls;
-use crate::connection::writer;
-use crate::connection::{Connection, ListenerKind, run_until_interrupted};
+use crate::connection::{Connection, ListenerKind, run_until_interrupted, tls};
 use crate::limits::{ACCEPT_RETRY, LINGER, NODE_CONNECTIONS_MAX, REFUSING_AT_ONCE};
 use crate::metrics::Counter;
-use crate::protocols::kafka;
-use crate::protocols::redis;
+use crate::protocols::{kafka, native, redis};
 use crate::shard::message::Message;
 use crate::shard::{Phase, Shard};
 
@@ -52,7 +48,8 @@ pub(crate) async fn run(shard: Rc<Shard>, listener: Listener, port: ListenerKind
 /// Admits a Redis client. A full core passes the client on to the next of the `cores_left` that have not seen it, because
 /// the core that owns the data fills up first.
 pub(crate) fn adopt(shard: &Rc<Shard>, accepted: Accepted, cores_left: usize) {
-    let is_full = shard.spaces.connections.get() >= shard.config.limits.connections_max;
+    let is_full =
+        shard.connections.count(ListenerKind::Redis) >= shard.config.limits.connections_max;
     if is_full && cores_left > 0 && !shard.has_full_lane() {
         let message = Message::RedisClient { accepted, cores_left: cores_left - 1 };
         shard.post((shard.index + 1) % shard.shards, message);
@@ -70,23 +67,15 @@ fn admit(shard: &Rc<Shard>, accepted: Accepted, port: ListenerKind) {
             // connecting to each other.
             ListenerKind::Nodes => NODE_CONNECTIONS_MAX,
         };
-    let open = match port {
-        ListenerKind::Kafka | ListenerKind::Redis if is_closed(shard, port) => {
-            return shard.metrics.add(Counter::ConnectionsRefused, 1);
-        }
-        ListenerKind::Kafka => shard.kafka.connections.get(),
-        ListenerKind::Redis => shard.spaces.connections.get(),
-        ListenerKind::Clients | ListenerKind::Nodes => shard.connections.borrow().len(),
-    };
-    // Each task counts as a connection until it ends.
+    let connection = Connection::new(stream.peer_addr().ok(), port); // The address is optional.
     match port {
-        _ if open >= most => refuse_excess(shard, stream, port, most),
-        ListenerKind::Kafka => spawn(kafka::serve(Rc::clone(shard), stream)).detach(),
-        ListenerKind::Redis => spawn(redis::serve(shard, stream)).detach(),
-        ListenerKind::Clients | ListenerKind::Nodes => {
-            shard.metrics.add(Counter::Connections, 1);
-            spawn(serve(Rc::clone(shard), stream, port)).detach();
+        ListenerKind::Kafka | ListenerKind::Redis if is_closed(shard, port) => {
+            shard.metrics.add(Counter::ConnectionsRefused, 1);
         }
+        _ if shard.connections.count(port) >= most => refuse_excess(shard, stream, port, most),
+        ListenerKind::Clients | ListenerKind::Nodes => native::start(shard, connection, stream),
+        ListenerKind::Kafka => kafka::start(shard, connection, stream),
+        ListenerKind::Redis => redis::start(shard, connection, stream),
     }
 }
 
@@ -94,10 +83,10 @@ fn admit(shard: &Rc<Shard>, accepted: Accepted, port: ListenerKind) {
 fn refuse_excess(shard: &Rc<Shard>, stream: Stream, port: ListenerKind, most: usize) {
     shard.metrics.add(Counter::ConnectionsRefused, 1);
     shard.metrics.failed(None, ErrorCode::TooManyConnections.number());
-    if port == ListenerKind::Kafka || shard.refusing.get() >= REFUSING_AT_ONCE {
+    if port == ListenerKind::Kafka || shard.connections.refusing.get() >= REFUSING_AT_ONCE {
         return;
     }
-    shard.refusing.update(|count| count + 1);
+    shard.connections.refusing.update(|count| count + 1);
     let shard = Rc::clone(shard);
     spawn(async move {
         if port == ListenerKind::Redis {
@@ -109,7 +98,7 @@ fn refuse_excess(shard: &Rc<Shard>, stream: Stream, port: ListenerKind, most: us
             );
             refuse(stream, &ErrorReply::new(ErrorCode::TooManyConnections, text)).await;
         }
-        shard.refusing.update(|count| count - 1);
+        shard.connections.refusing.update(|count| count - 1);
     })
     .detach(); // Ends within the handshake timeout plus `LINGER`.
 }
@@ -124,7 +113,7 @@ fn is_closed(shard: &Shard, port: ListenerKind) -> bool {
     };
     let is_closed = address.is_some_and(|address| shard.config.requires_accounts_and_tls(address))
         && shard.catalog.borrow().accounts().has_no_users();
-    if is_closed && shard.kafka.error_log_limiter.is_due("accounts", time::now()) {
+    if is_closed && shard.connections.error_log_limiter.is_due("accounts", time::now()) {
         tracing::warn!(
             "refused a {port:?} client: the port is exposed to the network, and stays closed \
              until you run `pyralog user add`"
@@ -152,65 +141,4 @@ pub(crate) async fn send_and_close(mut stream: Stream, bytes: &[u8]) {
     };
     // This ends when the peer closes the connection, the connection breaks, or the timeout expires.
     time::timeout(LINGER, told).await.ok();
-}
-
-/// Serves one connection until it closes.
-async fn serve(shard: Rc<Shard>, stream: Stream, port: ListenerKind) {
-    let peer = stream.peer_addr().ok(); // An error is ignored, because the address is optional.
-    let connection = Rc::new(Connection::new(peer, port, shard.protocol_config(port)));
-    let key = shard.connections.borrow_mut().insert(Rc::clone(&connection));
-    if let Some(stream) = secure(&shard, &connection, stream).await {
-        run_reader_and_writer(&shard, &connection, stream).await;
-    }
-    drop(shard.connections.borrow_mut().remove(key));
-    shard.notify_capacity_released();
-}
-
-/// Performs a TLS handshake. The inter-node port always requires one, and other ports perform one only if the client
-/// starts it. Returns `None` if the handshake fails.
-async fn secure(shard: &Rc<Shard>, connection: &Connection, stream: Stream) -> Option<Stream> {
-    let links = shard.links.as_ref().filter(|_links| connection.port() == ListenerKind::Nodes);
-    let Some(links) = links else {
-        let stream = run_until_interrupted(
-            connection.nudged(),
-            tls::accept(shard, stream, ListenerKind::Clients),
-        )
-        .await??;
-        tls::identify(shard, &stream, &connection.principal);
-        return Some(stream);
-    };
-    let securing = stream.secure(links.identity(), Peers::Any);
-    match run_until_interrupted(connection.nudged(), securing).await? {
-        Ok(stream) => {
-            connection.set_peer_key(links, stream.peer_key()?);
-            Some(stream)
-        }
-        Err(error) => {
-            shard.metrics.add(Counter::ConnectionsFailed, 1);
-            tracing::info!(%error, "refused a connection to the inter-node port");
-            None
-        }
-    }
-}
-
-/// Runs the reader and the writer of a connection to completion.
-async fn run_reader_and_writer(shard: &Rc<Shard>, connection: &Rc<Connection>, stream: Stream) {
-    let (read, write) = stream.split();
-    let reading = spawn(reader::run(Rc::clone(shard), Rc::clone(connection), read));
-    let writing = spawn(writer::run(Rc::clone(shard), Rc::clone(connection), write));
-    if shard.phase() >= Phase::Quiesced {
-        // The connection was accepted during shutdown, after the other connections were drained.
-        connection.drain();
-        connection.finish();
-    }
-    let read = reading.await;
-    if read.is_err() {
-        connection.close_immediately();
-    }
-    let written = writing.await;
-    if read.is_err() || written.is_err() {
-        shard.metrics.add(Counter::ConnectionPanics, 1);
-        tracing::error!(peer = connection.peer(), "a connection panicked and was closed");
-        connection.close_immediately();
-    }
 }

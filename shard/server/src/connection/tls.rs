@@ -6,25 +6,56 @@ use std::rc::Rc;
 use futures_util::future::{Either, select};
 use pyralog_auth::tls::Subject;
 use pyralog_kafka::limits::IDLE_MAX;
-use pyralog_runtime::net::Stream;
+use pyralog_runtime::net::{Peers, Stream};
 use pyralog_runtime::time;
 use pyralog_wire::{ErrorCode, ErrorReply};
 
-use crate::access::{Principal, audit};
-use crate::connection::ListenerKind;
+use crate::access::audit;
 use crate::connection::accept::{refuse, send_and_close};
+use crate::connection::{Connection, ListenerKind};
 use crate::metrics::Counter;
 use crate::shard::{Phase, Shard};
 
+/// Performs a TLS handshake, and authenticates the peer with its key or certificate. The inter-node port always requires
+/// a handshake, and other ports perform one only if the client starts it. Returns `None` if the handshake fails.
+pub(super) async fn secure(
+    shard: &Rc<Shard>,
+    connection: &Connection,
+    stream: Stream,
+) -> Option<Stream> {
+    let links = shard.links.as_ref().filter(|_links| connection.port == ListenerKind::Nodes);
+    let Some(links) = links else {
+        let stream = accept(shard, stream, connection.port).await?;
+        let name = stream.peer_certificate().and_then(|it| Subject::from_der(it)?.common_name);
+        if let Some(name) = name {
+            connection.principal.authenticate_by_certificate(name);
+            audit::certificate_login(shard, &connection.principal);
+        }
+        return Some(stream);
+    };
+    match stream.secure(links.identity(), Peers::Any).await {
+        Ok(stream) => {
+            connection.set_peer_key(links, stream.peer_key()?);
+            Some(stream)
+        }
+        Err(error) => {
+            shard.metrics.add(Counter::ConnectionsFailed, 1);
+            tracing::info!(%error, "refused a connection to the inter-node port");
+            None
+        }
+    }
+}
+
 /// Returns the stream to serve, encrypted or plain. Returns `None` if the handshake failed, plain text was rejected, or
 /// the core is stopping. A node without a certificate returns immediately, without reading.
-pub(crate) async fn accept(shard: &Shard, stream: Stream, port: ListenerKind) -> Option<Stream> {
-    let certificate = shard.certificates.current().filter(|_| port != ListenerKind::Nodes);
+pub(super) async fn accept(shard: &Shard, stream: Stream, port: ListenerKind) -> Option<Stream> {
+    let certificate =
+        shard.connections.certificates.current().filter(|_| port != ListenerKind::Nodes);
     let Some(certificate) = certificate else { return Some(stream) };
     let peer = stream.peer_addr().ok()?; // An error means that the peer has disconnected.
     let complain = |problem: &str| {
         shard.metrics.add(Counter::ConnectionsFailed, 1);
-        if shard.kafka.error_log_limiter.is_due(&peer.to_string(), time::now()) {
+        if shard.connections.error_log_limiter.is_due(&peer.to_string(), time::now()) {
             tracing::info!(%peer, "refused a client: {problem}");
         }
     };
@@ -38,7 +69,7 @@ pub(crate) async fn accept(shard: &Shard, stream: Stream, port: ListenerKind) ->
     };
     if stream.is_encrypted()
         || shard.config.insecure
-        || !shard.certificates.are_required_of(peer.ip())
+        || !shard.connections.certificates.are_required_of(peer.ip())
     {
         return Some(stream);
     }
@@ -53,13 +84,4 @@ pub(crate) async fn accept(shard: &Shard, stream: Stream, port: ListenerKind) ->
         Box::pin(send_and_close(stream, format!("-ERR {text}\r\n").as_bytes())).await;
     }
     None
-}
-
-/// Authenticates the principal with the common name of the client's certificate, if the client presented one.
-pub(crate) fn identify(shard: &Rc<Shard>, stream: &Stream, visitor: &Principal) {
-    if let Some(name) = stream.peer_certificate().and_then(|it| Subject::from_der(it)?.common_name)
-    {
-        visitor.authenticate_by_certificate(name);
-        audit::certificate_login(shard, visitor);
-    }
 }

@@ -6,9 +6,7 @@ use std::time::Duration;
 use pyralog_runtime::time;
 
 use crate::access;
-use crate::connection::{CloseState, MissedDeadline};
 use crate::limits::{RECEIVE_SILENCE, WATCH_PERIOD, WATCH_PERIOD_MIN};
-use crate::metrics::Counter;
 use crate::service::threads;
 use crate::shard::{Phase, Shard};
 
@@ -28,35 +26,13 @@ pub(crate) async fn run(shard: Rc<Shard>) {
 
 fn check_connections(shard: &Shard, period: Duration) {
     let now = time::now();
-    let limits = &shard.config.limits;
     if shard.ahead.expire(now) {
         shard.notify_capacity_released();
     }
     // Cancel the requests that threads have dropped, in case a cancellation message did not fit in its lane.
     threads::cancel_abandoned_requests(shard);
-    // Holding this borrow is safe. Closing a connection may wake other connections, but the list changes only later,
-    // when their tasks run.
-    for connection in shard.connections.borrow().iter() {
-        connection.shrink_if_idle(now, RECEIVE_SILENCE.max(period));
-        if connection.end() == CloseState::Open
-            && let Some(error) = connection.is_late_for_login(shard, now)
-        {
-            shard.metrics.failed(None, error.number);
-            connection.fail(&error);
-        }
-        let Some(overdue) = connection.overdue(now, limits) else { continue };
-        if overdue == MissedDeadline::Stalled {
-            shard.metrics.add(Counter::ConnectionsFailed, 1);
-            tracing::info!(peer = connection.peer(), "closed: {}", overdue.error(limits));
-            connection.close_immediately();
-        } else if connection.end() == CloseState::Open {
-            let error = overdue.error(limits);
-            shard.metrics.failed(None, error.number);
-            if overdue != MissedDeadline::Idle {
-                shard.metrics.add(Counter::ConnectionsFailed, 1);
-            }
-            tracing::info!(peer = connection.peer(), "closing: {error}");
-            connection.fail(&error);
-        }
-    }
+    shard.connections.for_each(|responder| {
+        responder.connection().shrink_if_idle(now, RECEIVE_SILENCE.max(period));
+        responder.check_deadlines(shard, now);
+    });
 }

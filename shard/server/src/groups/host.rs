@@ -99,7 +99,7 @@ impl Host for LocalHost {
     }
 
     fn log_client_error(&self, client: &str, problem: &str) {
-        if self.shard.kafka.error_log_limiter.is_due(client, time::now()) {
+        if self.shard.connections.error_log_limiter.is_due(client, time::now()) {
             tracing::info!(client, "rejected a request from a Kafka client: {problem}");
         }
     }

@@ -269,7 +269,7 @@ async fn make_folders(shard: &Shard) -> Result<(), String> {
 pub(crate) fn serve(shard: &Rc<Shard>, listening: AdvertisedAddresses) {
     *shard.listening.borrow_mut() = listening;
     shard.advance(Phase::Serving);
-    for (port, listener) in shard.listeners.borrow_mut().drain(..) {
+    for (port, listener) in shard.connections.listeners.borrow_mut().drain(..) {
         spawn(accept::run(Rc::clone(shard), listener, port)).detach(); // Ends when the core is quiesced.
     }
     spawn(watchdog::run(Rc::clone(shard))).detach(); // Ends with the core.
@@ -303,7 +303,7 @@ fn listen(
     let listener = Listener::bind(address, options)
         .map_err(|error| StartError::Listen { address, problem: error.to_string() })?;
     let address = local(&listener)?;
-    shard.listeners.borrow_mut().push((port, listener));
+    shard.connections.listeners.borrow_mut().push((port, listener));
     Ok(address)
 }
 

@@ -91,9 +91,7 @@ async fn until_drained(drained: impl Future, left: impl AsyncFn() -> Option<u64>
 /// Stops accepting new connections and new requests.
 pub(crate) fn quiesce(shard: &Shard) {
     shard.advance(Phase::Quiesced);
-    for connection in shard.connections.borrow().iter() {
-        connection.drain();
-    }
+    shard.connections.for_each(|responder| responder.quiesce());
 }
 
 /// Syncs everything to stable storage, and completes every append.
@@ -117,37 +115,26 @@ pub(crate) async fn close(shard: &Rc<Shard>) {
 
 /// Gives clients a bounded time to read their last responses.
 async fn finish_connections(shard: &Shard) {
-    let finish_all = || {
-        for connection in shard.connections.borrow().iter() {
-            connection.finish();
-        }
-    };
-    let open = || {
-        let (kafka, redis) = (shard.kafka.connections.get(), shard.spaces.connections.get());
-        shard.connections.borrow().len() + kafka + redis
-    };
     let emptied = || async {
         loop {
             let relief = shard.capacity_released();
-            if open() == 0 {
+            if shard.connections.count_all() == 0 {
                 return;
             }
             relief.await;
         }
     };
-    finish_all();
+    shard.connections.for_each(|responder| responder.connection().finish());
     if time::timeout(shard.config.limits.shutdown_grace, emptied()).await.is_ok() {
         return;
     }
-    let left = open();
+    let left = shard.connections.count_all();
     tracing::warn!(
         shard = shard.index,
         left,
         "some clients did not read their last responses in time"
     );
-    for connection in shard.connections.borrow().iter() {
-        connection.close_immediately();
-    }
+    shard.connections.for_each(|responder| responder.connection().close_immediately());
     // After a timeout, the remaining connections are cancelled when the core ends.
     time::timeout(LINGER * 2, emptied()).await.ok();
 }

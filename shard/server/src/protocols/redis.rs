@@ -1,13 +1,15 @@
-//! Redis client connections. Each connection is one task on the core that accepted it. The task receives commands,
-//! passes them to the [`RedisConnection`] and sends the replies.
+//! Redis client connections. Each passes its commands to a [`RedisConnection`], and sends the replies before it executes
+//! further commands.
 
 mod topology;
 
-use std::cell::RefCell;
-use std::io::IoSlice;
+use std::cell::{Cell, RefCell};
+use std::future::poll_fn;
+use std::mem;
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::rc::Rc;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures_util::future::{Either, LocalBoxFuture, select};
@@ -17,8 +19,10 @@ use pyralog_resp::{
     ClientQuery, ClientRegistry, ClientReport, ConnectionHandle, Core, Execution, RedisConnection,
     ResponseFuture, Topology,
 };
-use pyralog_runtime::net::{ReadHalf, Shutdown, Stream, WriteHalf};
-use pyralog_runtime::{rng, spawn, time, yield_if_needed};
+use pyralog_runtime::net::Stream;
+use pyralog_runtime::net::receive::ReceiveBuffer;
+use pyralog_runtime::time::{self, Monotonic};
+use pyralog_runtime::{IoError, rng, yield_if_needed};
 use pyralog_wire::message::{AskSpace, CreateSpace, SpaceConfig, SpaceInfo};
 use pyralog_wire::rights::{Permission, Rights, Scope};
 use pyralog_wire::service::GuestAction;
@@ -26,8 +30,8 @@ use pyralog_wire::{ErrorReply, Request, Response};
 
 use crate::access::{self, Principal, audit, quota};
 use crate::config::DataConfig;
-use crate::connection::ListenerKind;
-use crate::metrics::Counter;
+use crate::connection::driver::{self, Piece, Protocol, Responder, Step};
+use crate::connection::{Connection, run_until_interrupted};
 use crate::ownership;
 use crate::service::local_requests::{submit_request_as, submit_request_for, try_execute_commands};
 use crate::service::{CoreReply, Payload};
@@ -133,7 +137,8 @@ impl Core for RedisCore {
     }
 
     fn space(&self, selected: &str) -> Option<Rc<SpaceInfo>> {
-        let (catalog, mut known) = (self.shard.catalog.borrow(), self.known.borrow_mut());
+        let catalog = self.shard.catalog.borrow();
+        let mut known = self.known.borrow_mut();
         if known
             .as_ref()
             .is_none_or(|(version, name, _)| (*version, &**name) != (catalog.version(), selected))
@@ -165,7 +170,8 @@ impl Core for RedisCore {
             partitions: u32::from(!self.is_cluster()),
             ..CreateSpace::new(name, config)
         };
-        let (shard, client) = (Rc::clone(&self.shard), Rc::clone(&self.principal));
+        let shard = Rc::clone(&self.shard);
+        let client = Rc::clone(&self.principal);
         Box::pin(async move {
             let reply =
                 submit_request_for(&shard, &client, create.into(), Vec::new()).await.await?;
@@ -224,13 +230,6 @@ impl Core for RedisCore {
     }
 }
 
-impl Drop for RedisCore {
-    fn drop(&mut self) {
-        self.shard.spaces.connections.update(|open| open - 1);
-        self.shard.notify_capacity_released();
-    }
-}
-
 /// Returns whether another core may serve a client who has connected to `port`.
 pub(crate) fn may_move(shard: &Shard, port: u16) -> bool {
     // A connection that waits for room in a lane counts against no limit.
@@ -246,178 +245,216 @@ pub(crate) fn better_core(shard: &Shard) -> Option<usize> {
     let mut spaces = catalog.spaces();
     let only = spaces.next().filter(|it| it.partitions == 1 && spaces.next().is_none())?;
     let owner = ownership::owner(only.log, PartitionId::ZERO, shard.shards);
-    (shard.certificates.current().is_none() && owner != shard.index).then_some(owner)
+    (shard.connections.certificates.current().is_none() && owner != shard.index).then_some(owner)
 }
 
-/// Returns the task that serves one connection until it closes. The connection counts as open from this call on.
-pub(crate) fn serve(shard: &Rc<Shard>, stream: Stream) -> impl Future<Output = ()> + use<> {
+/// Starts serving a connection.
+pub(crate) fn start(shard: &Rc<Shard>, connection: Connection, stream: Stream) {
     let unknown = SocketAddr::from(([0; 4], 0)); // The client has disconnected, which the first read reports.
-    let visitor = Principal::new("redis", stream.peer_addr().ok());
-    visitor.is_paced.set(true);
-    shard.spaces.connections.update(|open| open + 1);
-    shard.metrics.add(Counter::Connections, 1);
-    let here = RedisCore {
+    connection.principal.is_paced.set(true);
+    let core = RedisCore {
         shard: Rc::clone(shard),
-        principal: visitor,
+        principal: Rc::clone(&connection.principal),
         peer: stream.peer_addr().unwrap_or(unknown),
         reached: stream.local_addr().unwrap_or(unknown),
         known: RefCell::default(),
     };
-    serve_session(here, stream)
-}
-
-async fn serve_session(here: RedisCore, stream: Stream) {
-    let (shard, visitor) = (Rc::clone(&here.shard), Rc::clone(&here.principal));
-    let mut session = RedisConnection::new(Rc::new(here), rng::entropy_u64());
-    let Some(stream) = crate::connection::tls::accept(&shard, stream, ListenerKind::Redis).await
-    else {
-        return;
-    };
-    crate::connection::tls::identify(&shard, &stream, &visitor);
-    // Even an idle connection must log in, and is closed when its login session ends. The check runs in its own task,
-    // because a timer in the connection's task would be rearmed each time that task is polled.
-    let (watching, principal) = (Rc::clone(&shard), Rc::clone(&visitor));
-    let late = spawn(async move {
-        while {
-            time::sleep(watching.config.limits.handshake_timeout).await;
-            visitor.rights(&watching).is_ok()
-        } {}
+    let session = RedisConnection::new(Rc::new(core), rng::entropy_u64());
+    let replies = Rc::new(RedisReplies {
+        connection,
+        bytes: RefCell::default(),
+        unsent: Cell::new(0),
+        is_logged_out: Cell::new(false),
+        is_oversized: Cell::new(false),
     });
-    let (socket, write) = stream.split();
-    let handle = session.handle();
-    let input = Input { socket, handle, buffer: Vec::new(), start: 0, end: 0, is_closed: false };
-    Box::pin(serve_commands(&shard, &principal, &mut session, (input, write), late)).await;
-    Box::pin(session.leave()).await;
+    let protocol = RedisProtocol {
+        shard: Rc::clone(shard),
+        handle: session.handle(),
+        session,
+        replies: Rc::clone(&replies),
+        needed: 0,
+        unsent: None,
+        is_backlog_full: false,
+        is_input_closed: false,
+    };
+    driver::start(shard, stream, replies, |_| Some(protocol));
 }
 
-/// The receiving half of a connection. `buffer[start..end]` holds the bytes that have not been processed yet.
-struct Input {
-    socket: ReadHalf,
+/// The receiving half of a Redis connection. A stop or logout never interrupts a running or blocked command, because
+/// the command's reply may hold the only copy of a popped value.
+struct RedisProtocol {
+    shard: Rc<Shard>,
+    session: RedisConnection,
     handle: ConnectionHandle,
-    buffer: Vec<u8>,
-    start: usize,
-    end: usize,
-    is_closed: bool,
+    replies: Rc<RedisReplies>,
+    /// The number of received bytes that the session needs to make progress.
+    needed: usize,
+    /// The unsent bytes as of the last step, while the session's output buffer is in `replies`.
+    unsent: Option<usize>,
+    is_backlog_full: bool,
+    is_input_closed: bool,
 }
 
-impl Input {
-    /// Receives more bytes. Never resolves if the backlog limit is reached or the client has stopped sending. The
-    /// future is cancel-safe.
-    async fn receive(&mut self) {
-        if self.is_closed || self.end - self.start >= BACKLOG_BYTES_MAX {
-            return std::future::pending().await;
-        }
-        if self.start == self.end || self.end == self.buffer.len() {
-            self.buffer.copy_within(self.start..self.end, 0);
-            (self.start, self.end) = (0, self.end - self.start);
-            let len = (self.end + self.end.min(GROWTH_BYTES_MAX)).max(RECEIVE_BYTES);
-            self.buffer.reserve_exact(len.saturating_sub(self.buffer.len()));
-            self.buffer.resize(len, 0);
-            self.buffer.shrink_to_fit();
-            self.handle.set_input_bytes(len);
-        }
-        let count = self.socket.read(&mut self.buffer[self.end..]).await.unwrap_or(0);
-        (self.end, self.is_closed) = (self.end + count, count == 0);
-    }
+impl Protocol for RedisProtocol {
+    const RECEIVE_BYTES: usize = RECEIVE_BYTES;
 
-    /// Receives more bytes while replies wait to be sent. Returns `false` if the backlog has stayed full for too long.
-    async fn receive_backlog(&mut self) -> bool {
-        let is_full = self.end - self.start >= BACKLOG_BYTES_MAX;
-        if is_full {
-            time::sleep(STALL_TIME_MAX).await;
-        } else {
-            self.receive().await;
+    async fn process(&mut self, input: &mut ReceiveBuffer) -> Step {
+        if self.unsent.is_some() {
+            self.unsent = Some(self.replies.unsent.get());
+            if self.unsent != Some(0) {
+                // Keep receiving while sending, because client libraries send a whole pipeline before they read.
+                let is_ended = self.replies.is_logged_out.get() || self.is_killed();
+                return if is_ended { self.abort() } else { self.receive(input) };
+            }
+            if !self.end_round().await {
+                return Step::Close;
+            }
         }
-        !is_full
-    }
-
-    /// Drops all input until the client closes the connection.
-    async fn discard(&mut self) {
-        while !self.is_closed {
-            self.start = self.end;
-            self.receive().await;
-            yield_if_needed().await;
+        // During shutdown, close the connection instead of sending an error reply. Clients reconnect after a closed
+        // connection, but pass an error on to the application.
+        let is_stopping = self.shard.phase() >= Phase::Quiesced;
+        if self.is_killed() || is_stopping && self.session.output().starts_with(b"-") {
+            return Step::Close;
         }
-    }
-}
-
-/// Serves commands until the connection ends, the node stops or `logged_out` resolves. A stop or logout never
-/// interrupts a running command, because the command's reply may hold the only copy of a popped value.
-async fn serve_commands(
-    shard: &Shard,
-    principal: &Principal,
-    session: &mut RedisConnection,
-    (mut input, mut socket): (Input, WriteHalf),
-    logged_out: impl Future,
-) {
-    let (mut quiet, mut logged_out) = (pin!(shard.reached(Phase::Quiesced)), pin!(logged_out));
-    let handle = session.handle();
-    let mut killed = pin!(handle.killed());
-    while !handle.is_killed() {
-        let (taken, mut needed) =
-            session.process_input(&input.buffer[input.start..input.end]).await;
-        input.start += taken;
-        // Keep receiving while sending, because client libraries send a whole pipeline before they read.
-        let (output, mut sent) = (session.output(), 0);
-        while sent < output.len() {
-            let rest = [IoSlice::new(&output[sent..])];
-            let mut sending = pin!(socket.write_some(&rest));
-            sent += loop {
-                let ended = select(logged_out.as_mut(), killed.as_mut());
-                match select(sending.as_mut(), select(pin!(input.receive_backlog()), ended)).await {
-                    Either::Left((Ok(count), _)) => break count,
-                    Either::Right((Either::Left((true, _)), _)) => {}
-                    _ => return,
-                }
+        if self.session.should_close() {
+            if self.session.output().is_empty() {
+                self.replies.is_oversized.set(self.session.is_oversized());
+                return Step::Close;
+            }
+        } else if input.filled().len() < self.needed {
+            // A stop or logout also cancels a blocked command, so wait for that command's reply.
+            let is_ended = !self.replies.connection.is_open() && !self.session.is_blocked();
+            return if is_ended || self.is_input_closed {
+                Step::Close
+            } else {
+                self.receive(input)
             };
         }
-        handle.release_output(sent);
+        let (taken, needed) = self.session.process_input(input.filled()).await;
+        input.consume(taken);
+        self.needed = needed;
+        self.replies.unsent.set(self.session.output().len());
+        self.unsent = Some(self.session.output().len());
+        self.replies.bytes.replace(mem::take(self.session.output()));
+        Step::Send
+    }
+
+    async fn wait(&mut self) {
+        let killed = pin!(self.handle.killed());
+        let Some(unsent) = self.unsent else {
+            select(killed, pin!(self.session.wait())).await;
+            self.needed = 0;
+            return;
+        };
+        let is_stuck = || self.replies.unsent.get() == unsent;
+        let sent = poll_fn(|_| if is_stuck() { Poll::Pending } else { Poll::Ready(()) });
+        let changed = select(sent, killed);
+        if !self.is_backlog_full {
+            changed.await;
+        } else if time::timeout(STALL_TIME_MAX, changed).await.is_err() {
+            self.abort();
+        }
+    }
+
+    fn end_input(&mut self, _input: &ReceiveBuffer, _error: Option<IoError>) {
+        self.is_input_closed = true;
+    }
+
+    async fn close(&mut self) {
+        self.session.leave().await;
+    }
+}
+
+impl RedisProtocol {
+    fn is_killed(&self) -> bool {
+        self.handle.is_killed() || self.replies.connection.is_aborted()
+    }
+
+    fn abort(&self) -> Step {
+        self.replies.connection.close_immediately();
+        Step::Close
+    }
+
+    /// Makes room for more input, unless the backlog limit is reached or the client has stopped sending.
+    fn receive(&mut self, input: &mut ReceiveBuffer) -> Step {
+        let filled = input.filled().len();
+        self.is_backlog_full = filled >= BACKLOG_BYTES_MAX;
+        if self.is_backlog_full || self.is_input_closed {
+            return Step::Pause;
+        }
+        if filled == 0 || input.is_at_end() {
+            let size = (filled + filled.min(GROWTH_BYTES_MAX)).max(RECEIVE_BYTES);
+            input.resize(size);
+            self.handle.set_input_bytes(size);
+        }
+        Step::Receive { at_least: filled + 1 }
+    }
+
+    /// Returns the sent buffer to the session, and waits while the client exceeds its quota. Returns `false` if a stop
+    /// or logout ends that wait.
+    async fn end_round(&mut self) -> bool {
+        self.unsent = None;
+        let output = self.session.output();
+        *output = self.replies.bytes.take();
+        self.handle.release_output(output.len());
         output.clear();
         output.shrink_to(RECEIVE_BYTES);
         yield_if_needed().await;
-        if let Some(delay) = quota::command_delay(shard, principal).filter(|_| session.is_idle()) {
-            let delay = pin!(time::sleep(delay.clamp(THROTTLE_SLEEP[0], THROTTLE_SLEEP[1])));
-            if let Either::Left(_) =
-                select(select(quiet.as_mut(), logged_out.as_mut()), delay).await
-            {
-                return;
-            }
+        let connection = &self.replies.connection;
+        let delay = quota::command_delay(&self.shard, &connection.principal);
+        let Some(delay) = delay.filter(|_| self.session.is_idle()) else { return true };
+        let sleep = time::sleep(delay.clamp(THROTTLE_SLEEP[0], THROTTLE_SLEEP[1]));
+        connection.is_open() && run_until_interrupted(connection.nudged(), sleep).await.is_some()
+    }
+}
+
+/// The sending half of a Redis connection.
+#[derive(Debug)]
+struct RedisReplies {
+    connection: Connection,
+    /// The session's output buffer, before and after it is written.
+    bytes: RefCell<Vec<u8>>,
+    unsent: Cell<usize>,
+    is_logged_out: Cell<bool>,
+    /// Whether the connection closes because of a command that the client is still sending.
+    is_oversized: Cell<bool>,
+}
+
+impl Responder for RedisReplies {
+    fn connection(&self) -> &Connection {
+        &self.connection
+    }
+
+    fn poll_responses(&self, _context: &mut Context<'_>, pieces: &mut Vec<Piece>) -> Poll<()> {
+        if self.is_drained() {
+            return Poll::Pending;
         }
-        while !session.should_close() && input.end - input.start < needed {
-            if input.is_closed {
-                return;
-            }
-            let is_blocked = session.is_blocked();
-            let ended = async {
-                if is_blocked {
-                    // While a command is blocked, ignore a stop or logout here. Either event also cancels the command,
-                    // so wait for the command's reply instead.
-                    std::future::pending::<()>().await;
-                }
-                select(quiet.as_mut(), logged_out.as_mut()).await;
-            };
-            match select(
-                select(pin!(ended), killed.as_mut()),
-                select(pin!(session.wait()), pin!(input.receive())),
-            )
-            .await
-            {
-                Either::Left(_) => return,
-                Either::Right((Either::Left(_), _)) => needed = 0,
-                Either::Right(_) => {}
-            }
-            // During shutdown, close the connection instead of sending an error reply. Clients reconnect after a closed
-            // connection, but pass an error on to the application.
-            if shard.phase() >= Phase::Quiesced && session.output().starts_with(b"-") {
-                return;
-            }
+        pieces.push(Piece::Bytes(self.bytes.take()));
+        Poll::Ready(())
+    }
+
+    fn sent(&self, bytes: usize) {
+        self.unsent.update(|unsent| unsent - bytes);
+    }
+
+    fn recycle(&self, _shard: &Shard, pieces: &mut Vec<Piece>) {
+        if let Some(Piece::Bytes(bytes)) = pieces.pop() {
+            self.bytes.replace(bytes);
         }
-        if session.should_close() && session.output().is_empty() {
-            // Closing a socket with unread input resets the connection, and the client would never read the error.
-            if session.is_oversized() && socket.shutdown(Shutdown::Write).is_ok() {
-                time::timeout(STALL_TIME_MAX, select(pin!(input.discard()), quiet)).await.ok(); // The connection closes anyway.
-            }
-            return;
+    }
+
+    fn is_drained(&self) -> bool {
+        self.unsent.get() == 0
+    }
+
+    fn linger_time(&self, shard: &Shard) -> Option<Duration> {
+        (self.is_oversized.get() && shard.phase() < Phase::Quiesced).then_some(STALL_TIME_MAX)
+    }
+
+    fn check_deadlines(&self, shard: &Shard, now: Monotonic) {
+        if self.connection.check_login(shard, now).is_err() {
+            self.is_logged_out.set(true);
+            self.connection.finish();
         }
     }
 }

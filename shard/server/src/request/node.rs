@@ -8,6 +8,7 @@ use pyralog_wire::message::{Gauge, NodeHealth, NodeStats, ShardStats};
 use pyralog_wire::name::is_internal;
 use pyralog_wire::{ErrorCode, ErrorReply, Response};
 
+use crate::connection::ListenerKind;
 use crate::limits::PROBLEMS_TOLD_MAX;
 use crate::metrics::{Counter, NodeSnapshot, ShardSnapshot};
 use crate::shard::message::{ShardRequest, ShardResponse};
@@ -42,7 +43,8 @@ pub(crate) fn stats_local(shard: &Shard) -> ShardStats {
     ShardStats {
         shard: shard_number(shard.index),
         partitions: u32::try_from(shard.partitions.len()).unwrap_or(u32::MAX),
-        connections: u32::try_from(shard.connections.borrow().len()).unwrap_or(u32::MAX),
+        connections: u32::try_from(shard.connections.count(ListenerKind::Clients))
+            .unwrap_or(u32::MAX),
         requests: metrics.get(Counter::Requests),
         refusals: metrics.failures_all(),
         busy_refusals: metrics.failures(ErrorCode::Busy),
@@ -79,11 +81,12 @@ pub(super) async fn health(shard: &Rc<Shard>) -> Result<Response, ErrorReply> {
     // The warning about exposed ports is kept out of the snapshot's problems, because any entry there makes the node
     // fail its readiness check.
     let has_accounts = !shard.catalog.borrow().accounts().has_no_users();
-    let exposure =
-        shard.config.exposure_warning(has_accounts, shard.certificates.current().is_some());
+    let exposure = shard
+        .config
+        .exposure_warning(has_accounts, shard.connections.certificates.current().is_some());
     let mut problems = [
         Vec::from_iter(exposure),
-        shard.certificates.warnings(),
+        shard.connections.certificates.warnings(),
         snapshot.problems(),
         snapshot.warnings(),
     ]

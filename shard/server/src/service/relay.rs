@@ -12,17 +12,19 @@ use pyralog_wire::message::{Ping, Relay, Relaying};
 use pyralog_wire::{ErrorCode, ErrorReply, Request, Response};
 
 use super::{PendingRequest, busy, forwarding_error, reserve_for_forwarding, slices};
-use crate::connection::{Connection, ListenerKind};
+use crate::connection::ListenerKind;
+use crate::protocols::native::NativeConnection;
 
 /// Returns whether a request starts a relay, or must be relayed to a third node.
-pub(crate) fn is_relay_request(connection: &Connection, request: &Request) -> bool {
-    let is_relayed = connection.relay.get().is_some_and(|relay| relay.to.is_some());
-    is_relayed || connection.port() == ListenerKind::Nodes && matches!(request, Request::Relay(_))
+pub(crate) fn is_relay_request(native: &NativeConnection, request: &Request) -> bool {
+    let is_relayed = native.relay.get().is_some_and(|relay| relay.to.is_some());
+    is_relayed
+        || native.connection.port == ListenerKind::Nodes && matches!(request, Request::Relay(_))
 }
 
 /// Handles a request for which [`is_relay_request`] returned true.
 pub(crate) fn handle_relay_request(
-    connection: &Rc<Connection>,
+    native: &Rc<NativeConnection>,
     mut pending: PendingRequest,
     mut request: Request,
     payload: &[u8],
@@ -30,12 +32,13 @@ pub(crate) fn handle_relay_request(
     let Some(links) = pending.shard().links.clone() else {
         return pending.refuse(ErrorCode::NotClustered);
     };
-    let (connection, payload) = (Rc::clone(connection), slices(payload.to_vec()));
+    let native = Rc::clone(native);
+    let payload = slices(payload.to_vec());
     let task = async move {
-        let to = match (connection.relay.get(), &request) {
+        let to = match (native.relay.get(), &request) {
             (None, Request::Relay(relay)) => {
                 let started = start(&links, *relay).await;
-                connection.relay.set(started.is_ok().then_some(*relay));
+                native.relay.set(started.is_ok().then_some(*relay));
                 return pending.answer(started.map(|it| Response::Relay(it).into()));
             }
             (Some(Relay { to: Some(to) }), other) if !matches!(other, Request::Relay(_)) => {
@@ -51,7 +54,7 @@ pub(crate) fn handle_relay_request(
             Err(error) => Err(error),
         };
         if matches!(outcome, Err(LinkError::Unreachable(_) | LinkError::Lost(_))) {
-            connection.close_immediately();
+            native.connection.close_immediately();
         }
         let outcome = outcome.map(|reply| (reply.response, vec![reply.payload]));
         pending.relay(outcome.map_err(forwarding_error));

@@ -6,7 +6,8 @@ use pyralog_runtime::net::NodeIdentity;
 use pyralog_wire::Kind;
 use pyralog_wire::server::ServerConfig as Protocol;
 
-use super::{Connection, ListenerKind};
+use super::NativeConnection;
+use crate::connection::{Connection, ListenerKind};
 use crate::limits::{BEAT, SILENCE};
 
 #[test]
@@ -15,9 +16,11 @@ fn the_node_port_accepts_only_join_requests_from_non_members() {
     // Use shard 1, because `Links` starts no tasks to monitor the members on that shard.
     let me =
         LocalNode { node: NodeId::new(1), cluster: 9, member, owner_of: |_, _| None, shard: 1 };
-    let (links, key) = (Links::new(me, BEAT, SILENCE), NodeIdentity::ephemeral().public());
-    let connection = Connection::new(None, ListenerKind::Nodes, Protocol::default());
+    let links = Links::new(me, BEAT, SILENCE);
+    let key = NodeIdentity::ephemeral().public();
+    let connection = Connection::new(None, ListenerKind::Nodes);
     connection.set_peer_key(&links, key);
+    let connection = NativeConnection::new(connection, Protocol::default());
     let asked = [Kind::JoinCluster, Kind::Stats, Kind::Append, Kind::Replicate];
     let taken = || asked.map(|kind| connection.allows_request(kind));
     let member = |id, key| NodeAddress { node: NodeId::new(id), address: String::new(), key };
