@@ -76,7 +76,8 @@ impl KnownMember {
 
     /// Returns the member's address and key, or `None` if the key is invalid.
     pub(crate) fn address(&self) -> Option<NodeAddress> {
-        let (node, key) = (NodeId::new(self.node), PeerKey::from_hex(&self.key)?);
+        let node = NodeId::new(self.node);
+        let key = PeerKey::from_hex(&self.key)?;
         Some(NodeAddress { node, address: self.address.clone(), key })
     }
 }

@@ -6,6 +6,7 @@ mod endpoints;
 mod gossip;
 mod health;
 mod isolated;
+mod logs;
 mod logs_of_stripes;
 mod members;
 mod moves;

@@ -166,8 +166,10 @@ impl Directory {
     /// Returns the nodes that a partition is moving from, with the leader first, or `None` if the partition is not
     /// moving. Only the members of the partition's copyset know this.
     pub fn moving_from(&self, key: PartitionKey) -> Option<Vec<NodeId>> {
-        let (members, leadership) = (self.members(), self.leadership(key)?);
-        let (order, oldest) = (&members.partition(key)?.order, leadership.quorums.first()?);
+        let members = self.members();
+        let leadership = self.leadership(key)?;
+        let order = &members.partition(key)?.order;
+        let oldest = leadership.quorums.first()?;
         let is_settled = leadership.quorums.len() == 1
             && oldest.replicas.len() == order.len()
             && oldest.replicas.iter().chain([&leadership.leader]).all(|it| order.contains(it));
@@ -314,7 +316,8 @@ impl Directory {
 
     /// Returns the owning core on each node that has a replica of the partition.
     pub fn replicas(&self, log: LogId, partition: PartitionId) -> Vec<u16> {
-        let (key, members) = (PartitionKey { log, partition }, self.members());
+        let key = PartitionKey { log, partition };
+        let members = self.members();
         let nodes = match members.partition(key) {
             Some(place) => place.order.clone(),
             None => members.first().into_iter().collect(),
@@ -337,7 +340,8 @@ impl Directory {
         let members = self.members();
         let replicas = members.partition(key).map_or(&[][..], |place| &place.order);
         let after_me = replicas.iter().skip_while(|node| **node != self.local_node).skip(1);
-        let (view, mut others) = (self.view(), after_me.chain(replicas).copied());
+        let view = self.view();
+        let mut others = after_me.chain(replicas).copied();
         let healthy =
             others.clone().find(|node| *node != self.local_node && view.healthy.contains(node));
         healthy.filter(|_| self.is_standby()).or_else(|| others.next()).unwrap_or(self.local_node)

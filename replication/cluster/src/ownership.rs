@@ -125,7 +125,8 @@ mod tests {
     #[test]
     fn another_core_takes_its_share_of_the_first_partitions_and_moves_no_other() {
         for shards in 1..=16 {
-            let (few, more) = (first_owners(shards), first_owners(shards + 1));
+            let few = first_owners(shards);
+            let more = first_owners(shards + 1);
             let moved: Vec<_> =
                 few.iter().zip(&more).filter(|(before, after)| before != after).collect();
             assert!(moved.iter().all(|(_, after)| **after == shards), "only to the new one");

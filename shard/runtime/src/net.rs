@@ -1,12 +1,12 @@
 //! TCP listeners, streams and stream halves. Streams between nodes are encrypted with [`Stream::secure`]. Clients may
 //! also request encryption; see [`Stream::accept_tls`].
 
+pub mod outbox;
+pub mod receive;
+
 mod identity;
 mod secure;
 
-use crate::backend;
-use crate::error::IoError;
-use crate::limits::BACKLOG_DEFAULT;
 use std::cell::Cell;
 use std::fmt;
 use std::future::poll_fn;
@@ -14,6 +14,10 @@ use std::io::{self, IoSlice};
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::task::{Context, Poll};
+
+use crate::backend;
+use crate::error::IoError;
+use crate::limits::BACKLOG_DEFAULT;
 
 pub use identity::{NodeIdentity, PeerKey};
 pub use secure::Peers;

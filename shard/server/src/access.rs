@@ -40,7 +40,7 @@ use self::required_permissions::lease_resource;
 use crate::limits::{ACCOUNT_PAGE_BYTES, LEADER_LOOK, LEADER_WAIT};
 use crate::service::local_requests::submit_request;
 use crate::service::{CoreReply, Outcome, PendingRequest, busy};
-use crate::shard::Shard;
+use crate::shard::{CoreContext, Shard};
 
 pub(crate) use principal::Principal;
 
@@ -129,8 +129,8 @@ async fn authorize_request(
     payload: &[u8],
 ) -> Result<AccessDecision, ErrorReply> {
     let answer = |response| Ok(AccessDecision::Respond(Box::new(response)));
-    if shard.is_catching_up() {
-        Box::pin(until_joined(shard, request.kind())).await?;
+    if shard.core.is_catching_up() {
+        Box::pin(until_joined(&shard.core, request.kind())).await?;
     }
     if let Request::Login(step) = request {
         return answer(Response::Login(Box::pin(login::step(shard, visitor, step)).await?));
@@ -151,16 +151,18 @@ async fn authorize_request(
     if let Some(standing) = &standing {
         required_permissions::check(shard, visitor, &standing.rights, request, payload)?;
         if let Request::AskSpace(asked) = request {
-            visitor.remember_grant(shard, *asked);
+            visitor.remember_grant(&shard.core, *asked);
         }
         if let Some(meter) = &standing.meter {
-            Box::pin(meter.admit(shard, visitor, request, payload.len())).await?;
+            Box::pin(meter.admit(&shard.core, visitor, request, payload.len())).await?;
         }
     }
     let limited = standing.as_ref().map(|it| &it.rights).filter(|it| !it.are_unlimited());
     match (request, limited) {
         (Request::WhoAmI(_), _) => answer(Response::WhoAmI((*visitor.rights(shard)?).clone())),
-        (Request::ListAccounts(list), _) => answer(accounts(shard, list, limited.map(|it| &**it))),
+        (Request::ListAccounts(list), _) => {
+            answer(accounts(&shard.core, list, limited.map(|it| &**it)))
+        }
         (
             Request::ListLogs(_)
             | Request::ListCounters(_)
@@ -184,7 +186,7 @@ async fn authorize_request(
             Ok(AccessDecision::Execute(CompletionAction::after_commands(*asked)))
         }
         _ => {
-            let change = audit::AuditedChange::of(shard, visitor, request, payload);
+            let change = audit::AuditedChange::of(&shard.core, visitor, request, payload);
             Ok(AccessDecision::Execute(change.map_or_default(CompletionAction::Record)))
         }
     }
@@ -201,7 +203,7 @@ pub(crate) async fn authenticate_guest(
         visitor.authenticate_by_certificate(name.clone());
     }
     let Some(login) = &guest.login else { return Ok(()) };
-    until_joined(shard, Kind::Login).await?;
+    until_joined(&shard.core, Kind::Login).await?;
     match login::step(shard, visitor, login).await {
         Err(error) if !error.is(ErrorCode::NoAccounts) => Err(error),
         _ => Ok(()),
@@ -214,7 +216,7 @@ fn answer_for_server(pending: PendingRequest, request: &Request) -> Option<Pendi
     let answer = match request {
         Request::Login(_) => Err(ErrorCode::NoAccounts.into()),
         Request::WhoAmI(_) => Ok(Response::WhoAmI(Rights::of_everybody())),
-        Request::ListAccounts(list) => Ok(accounts(pending.shard(), list, None)),
+        Request::ListAccounts(list) => Ok(accounts(&pending.shard().core, list, None)),
         _ => return Some(pending),
     };
     pending.answer(answer.map(CoreReply::from));
@@ -223,7 +225,7 @@ fn answer_for_server(pending: PendingRequest, request: &Request) -> Option<Pendi
 
 /// Delays a request until this node, if it is a new member, has caught up with its cluster. Until then, its catalog may
 /// lack the accounts. The node would then forward the request unchecked, with its own authority.
-async fn until_joined(shard: &Shard, kind: Kind) -> Result<(), ErrorReply> {
+async fn until_joined(core: &CoreContext, kind: Kind) -> Result<(), ErrorReply> {
     let deadline = time::now() + LEADER_WAIT;
     let is_own = matches!(
         kind,
@@ -234,7 +236,7 @@ async fn until_joined(shard: &Shard, kind: Kind) -> Result<(), ErrorReply> {
             | Kind::DescribeHealth
             | Kind::DescribeRing
     );
-    while !is_own && shard.is_catching_up() {
+    while !is_own && core.is_catching_up() {
         if time::now() >= deadline {
             return Err(busy("the node has not caught up with its cluster yet"));
         }
@@ -246,7 +248,7 @@ async fn until_joined(shard: &Shard, kind: Kind) -> Result<(), ErrorReply> {
 /// Charges fetched records to the principal's quota, or rejects the reply if the principal may no longer read the log.
 pub(crate) fn deliver(shard: &Shard, visitor: &Principal, log: LogId, reply: CoreReply) -> Outcome {
     required_permissions::recheck_read_permission(
-        shard,
+        &shard.core,
         &visitor.current_authorization(shard)?.rights,
         log,
     )?;
@@ -281,16 +283,16 @@ pub(crate) fn reauthorize(
     let Some(visitor) = pending.visitor() else { return Ok(longest) };
     let standing = visitor.current_authorization(shard)?;
     if let Request::AskSpace(asked) = request {
-        required_permissions::recheck_read_permission(shard, &standing.rights, asked.log)?;
+        required_permissions::recheck_read_permission(&shard.core, &standing.rights, asked.log)?;
     }
     required_permissions::check(shard, visitor, &standing.rights, request, &[])?;
-    let left = |at: Timestamp| Duration::from_micros(at.get().abs_diff(shard.wall().get()));
+    let left = |at: Timestamp| Duration::from_micros(at.get().abs_diff(shard.core.wall().get()));
     Ok(standing.expires.map_or(longest, left).min(longest))
 }
 
 /// Returns a page of accounts. An account with limited rights sees only its own user, tokens and roles.
-fn accounts(shard: &Shard, list: &ListAccounts, limited: Option<&Rights>) -> Response {
-    let catalog = shard.catalog.borrow();
+fn accounts(core: &CoreContext, list: &ListAccounts, limited: Option<&Rights>) -> Response {
+    let catalog = core.catalog.borrow();
     let is_shown = |name: &String| {
         limited.is_none_or(|it| user_of(name) == user_of(&it.account) || it.roles.contains(name))
     };
@@ -359,7 +361,7 @@ pub(crate) fn require(
 
 /// Runs the periodic work of quotas and auditing. Called about once a second.
 pub(crate) fn tick(shard: &Rc<Shard>) {
-    if shard.catalog.borrow().accounts().has_no_users() {
+    if shard.core.catalog.borrow().accounts().has_no_users() {
         shard.access.open_until.set(time::now());
     }
     quota::tick(shard);

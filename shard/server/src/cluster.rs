@@ -88,7 +88,7 @@ impl CoreServer for Shard {
                 self.partitions.health_changed(&returned, concerns_standby);
             }
             ClusterEvent::MembersChanged => self.partitions.retry_followers(),
-            ClusterEvent::Isolated => self.kafka.isolated.notify_all(),
+            ClusterEvent::Isolated => self.connections.disconnect_kafka_clients(),
         }
     }
 

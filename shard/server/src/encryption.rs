@@ -227,7 +227,8 @@ pub(crate) async fn decrypt_fetch_reply(owned: &OwnedPartition, mut reply: CoreR
     // The stored bytes are shared with other readers, so they are copied, into memory that the core reuses.
     let mut decrypted = BufferMut::with_capacity(reply.payload.len());
     for batch in reply.payload.pieces().flat_map(|piece| Items::new(piece).batches().flatten()) {
-        let (header, start) = (batch.header(), decrypted.len());
+        let header = batch.header();
+        let start = decrypted.len();
         let offsets = header.covered_from()..header.next_offset();
         decrypted.extend_from_slice(batch.bytes());
         let len = key.decrypt_in_place(header, &mut decrypted.as_mut_slice()[start..]);

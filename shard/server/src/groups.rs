@@ -45,7 +45,7 @@ use crate::partitions::OwnedPartition;
 use crate::protocols::kafka::server_broker;
 use crate::service::local_requests::submit_request;
 use crate::service::{CoreReply, Outcome, Payload, PendingRequest, RequestTarget};
-use crate::shard::{Phase, Shard};
+use crate::shard::{CoreContext, Phase, Shard};
 
 /// The state of the coordinator of one home on this core.
 #[derive(Debug, Default)]
@@ -111,7 +111,7 @@ impl Coordinator {
             }
             if !home.is_retired() {
                 let stored = StoredGroups::read(&*host, home).await?;
-                self.groups.replace(Groups::restore(stored, now(), session_timeout(shard)));
+                self.groups.replace(Groups::restore(stored, now(), session_timeout(&shard.core)));
             }
             self.term.set(Some(term));
         }
@@ -124,7 +124,7 @@ impl Coordinator {
         if self.term.get() != Some(term) {
             return Err(deposed());
         }
-        let batches = self.groups.borrow_mut().take_changes(shard.wall());
+        let batches = self.groups.borrow_mut().take_changes(shard.core.wall());
         if !batches.is_empty() {
             // The next owner of a partition must see the commits that were accepted before the rebalance.
             self.commits.drain().await;
@@ -256,8 +256,8 @@ impl ActiveCoordinator {
         change: impl FnOnce(&mut Groups, Context<'_>) -> T,
     ) -> Result<T, ErrorReply> {
         self.check_loaded()?;
-        let (shard, catalog) = (&self.shard, self.shard.catalog.borrow());
-        let (random, session) = (rng::entropy_u64(), session_timeout(shard));
+        let (shard, catalog) = (&self.shard, self.shard.core.catalog.borrow());
+        let (random, session) = (rng::entropy_u64(), session_timeout(&shard.core));
         let context = Context { now: now(), random, topics: &CatalogTopics(&catalog), session };
         let outcome = change(&mut self.coordinator.groups.borrow_mut(), context);
         // Wake the `watch` task, which delivers the responses that have become ready. Its next deadline may also have
@@ -298,7 +298,8 @@ impl ActiveCoordinator {
         if commit_connection_opened_ms(&frame).is_some_and(|opened_ms| opened_ms < deposed_ms) {
             return Err(late_commit()); // The client may have made later commits on another coordinator.
         }
-        let (cluster, time) = (self.shard.identity.cluster_id, Timestamp::new(time::unix_us()));
+        let (cluster, time) =
+            (self.shard.core.identity.cluster_id, Timestamp::new(time::unix_us()));
         let decision = self.with_groups(|groups, context| {
             GroupRequest { groups, context, cluster, time }.decide(frame)
         })?;
@@ -327,8 +328,8 @@ fn malformed(error: Malformed) -> ErrorReply {
     ErrorReply::new(ErrorCode::InvalidRequest, error.to_string())
 }
 
-fn session_timeout(shard: &Shard) -> Duration {
-    shard.config.kafka.as_ref().map_or(SESSION_TIMEOUT, |kafka| kafka.session_timeout)
+fn session_timeout(core: &CoreContext) -> Duration {
+    core.config.kafka.as_ref().map_or(SESSION_TIMEOUT, |kafka| kafka.session_timeout)
 }
 
 /// The catalog's logs as topics.
@@ -356,9 +357,9 @@ fn now() -> Duration {
 /// has members.
 async fn watch(shard: Rc<Shard>, coordinator: Rc<Coordinator>) {
     while let Some(term) = coordinator.term.get() {
-        let (changed, stopping) = (coordinator.changed.listen(), shard.lifecycle.changed());
-        if !term.is_current(&shard) || shard.phase() >= Phase::Quiesced {
-            coordinator.deposed_ms.set(shard.wall().get() / 1000);
+        let (changed, stopping) = (coordinator.changed.listen(), shard.core.lifecycle.changed());
+        if !term.is_current(&shard) || shard.core.phase() >= Phase::Quiesced {
+            coordinator.deposed_ms.set(shard.core.wall().get() / 1000);
             coordinator.unload();
             break;
         }

@@ -374,9 +374,9 @@ async fn shard_main(
         run_node_lifecycle(&core, &shard, reporter).await;
     } else {
         drop(reporter);
-        shard.lifecycle.reached(Phase::Closed).await;
+        shard.core.lifecycle.reached(Phase::Closed).await;
     }
-    shard.lifecycle.advance(Phase::Closed);
+    shard.core.lifecycle.advance(Phase::Closed);
     // An error means that the task was cancelled, which is harmless at this point.
     receiving.await.ok();
 }
@@ -390,11 +390,12 @@ impl Drop for ShardCleanupGuard {
     fn drop(&mut self) {
         let shard = &self.0;
         shard.operations.clear();
-        drop((shard.connections.take(), shard.changes.take()));
+        shard.changes.take();
+        shard.connections.clear();
         shard.coordinators.unload();
         shard.spaces.clear();
         shard.partitions.clear();
-        shard.cluster.iter().for_each(|cluster| cluster.clear());
+        shard.core.cluster.iter().for_each(|cluster| cluster.clear());
     }
 }
 
@@ -403,7 +404,7 @@ async fn run_node_lifecycle(core: &Core, shard: &Rc<Shard>, reporter: mpsc::Send
     let booted = match select(pin!(boot::boot_node(shard)), pin!(core.stopping())).await {
         Either::Left((booted, _)) => booted,
         Either::Right(((), _)) => Err(StartError::Shard {
-            shard: shard.index,
+            shard: shard.core.index,
             problem: "the node was stopped during startup: see the log".into(),
         }),
     };
@@ -411,9 +412,9 @@ async fn run_node_lifecycle(core: &Core, shard: &Rc<Shard>, reporter: mpsc::Send
         Ok((mut serving, changes)) => {
             // A new member is ready once it has the catalog and can authorize clients. If this wait times out, startup
             // continues, and `/readyz` reports why the node is not ready.
-            let catching_up = time::timeout(CATCH_UP_WAIT, shard.until_caught_up());
+            let catching_up = time::timeout(CATCH_UP_WAIT, shard.core.until_caught_up());
             select(pin!(catching_up), pin!(core.stopping())).await;
-            serving.has_accounts = !shard.catalog.borrow().accounts().has_no_users();
+            serving.has_accounts = !shard.core.catalog.borrow().accounts().has_no_users();
             (Ok(serving), Some(changes))
         }
         Err(error) => (Err(error), None),
@@ -426,13 +427,14 @@ async fn run_node_lifecycle(core: &Core, shard: &Rc<Shard>, reporter: mpsc::Send
         core.stopper().stop();
     }
     let removed = async {
-        match shard.controller() {
+        match shard.core.controller() {
             Some(cluster) => cluster.until_excluded().await,
             None => pending().await,
         }
     };
     if let Either::Right(_) = select(pin!(core.stopping()), pin!(removed)).await {
-        is_outdated.store(shard.controller().is_some_and(|it| it.is_outdated()), Ordering::Relaxed);
+        is_outdated
+            .store(shard.core.controller().is_some_and(|it| it.is_outdated()), Ordering::Relaxed);
         core.stopper().stop();
     }
     stop::stop_node(shard, changes).await;

@@ -376,7 +376,8 @@ impl Partitions {
         let memory =
             (entry.config.storage == LogStorage::Memory).then(|| self.memory_limits(entry));
         let LogConfig { durability, segment_bytes, .. } = entry.config;
-        let (lifecycle, tiering) = (lifecycle_of(&entry.config), tiering(&entry.config));
+        let lifecycle = lifecycle_of(&entry.config);
+        let tiering = tiering(&entry.config);
         partition
             .alter(PartitionConfigChanges { durability, segment_bytes, memory, lifecycle, tiering })
             .await

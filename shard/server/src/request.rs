@@ -67,7 +67,7 @@ pub(crate) async fn execute_partition_request(
         Request::FindStableOffset(_) => fetch::find_stable_offset(pending, owned).await,
         Request::FindFile(find) => fetch::find_file(owned, find).await,
         Request::TruncateLog(truncate) => {
-            truncate::truncate(pending.shard(), owned, truncate.before).await
+            truncate::truncate(&pending.shard().core, owned, truncate.before).await
         }
         Request::GetCheckpoint(_) => proofs::checkpoint(pending, owned).await,
         Request::ProveRecord(prove) => proofs::prove_record(pending, owned, prove).await,
@@ -75,17 +75,18 @@ pub(crate) async fn execute_partition_request(
         Request::Scrub(_) => scrub::scrub(&pending.shard().partitions, owned).await,
         Request::ReadReplica(read) => return replicas::read(pending, owned, read).await,
         Request::ProbeReplica(probe) => {
-            replica_reads::probe(pending.shard(), owned, probe.epoch).map(Response::ProbeReplica)
+            replica_reads::probe(&pending.shard().core, owned, probe.epoch)
+                .map(Response::ProbeReplica)
         }
         Request::FollowLeader(leader) => {
             replicas::follow(&pending.shard().partitions, owned, leader).await
         }
         Request::ForwardRecords(forward) => {
-            replicas::forward(pending.shard(), owned, forward).await
+            replicas::forward(&pending.shard().core, owned, forward).await
         }
         Request::CommitRecords(commit) => replicas::commit(owned, commit).await,
         Request::KeepCheckpoint(keep) => {
-            proofs::keep_checkpoint(pending.shard(), owned, keep).await
+            proofs::keep_checkpoint(&pending.shard().core, owned, keep).await
         }
         _ => Err(ErrorCode::Internal.into()),
     };
@@ -101,21 +102,23 @@ pub(crate) fn try_execute_immediately(
     match request {
         Request::Hello(_) => Some(Err(ErrorCode::HandshakeRepeated.into())),
         Request::Ping(ping) => {
-            Some(Ok(Response::Ping(Pong { token: ping.token, server_time: shard.wall() })))
+            Some(Ok(Response::Ping(Pong { token: ping.token, server_time: shard.core.wall() })))
         }
-        Request::RaftBatch(_) => Some(shard.member().receive_raft_batch(payload)),
+        Request::RaftBatch(_) => Some(shard.core.member().receive_raft_batch(payload)),
         Request::HandOverKey(_) => Some(Ok(proofs::hand_over_key(shard))),
         Request::Metadata(metadata) => Some(Ok(logs::metadata(shard, metadata))),
-        Request::ListLogs(list) => Some(Ok(logs::list(shard, list))),
+        Request::ListLogs(list) => Some(Ok(logs::list(&shard.core, list))),
         Request::ListSpaces(_) => {
-            let spaces = shard.catalog.borrow().spaces().collect();
+            let spaces = shard.core.catalog.borrow().spaces().collect();
             Some(Ok(Response::ListSpaces(SpaceList { spaces })))
         }
-        Request::DescribeKey(describe) => Some(logs::describe_key(shard, &describe.name)),
-        Request::DescribeProperties(describe) => Some(logs::properties(shard, &describe.name)),
-        Request::FindReplicas(find) => Some(Ok(logs::find_replicas(shard, *find))),
+        Request::DescribeKey(describe) => Some(logs::describe_key(&shard.core, &describe.name)),
+        Request::DescribeProperties(describe) => {
+            Some(logs::properties(&shard.core, &describe.name))
+        }
+        Request::FindReplicas(find) => Some(Ok(logs::find_replicas(&shard.core, *find))),
         Request::FindObelisks(_) => {
-            let shards = shard.directory().map_or_default(Directory::obelisk_shards);
+            let shards = shard.core.directory().map_or_default(Directory::obelisk_shards);
             Some(Ok(Response::FindObelisks(ObelisksFound { shards })))
         }
         Request::DealIds(deal) => shard.ids.issue_now(*deal),
@@ -134,12 +137,12 @@ pub(crate) async fn execute_node_request(
         Request::DescribeLog(describe) => logs::describe(shard, &describe.name, is_from_node).await,
         Request::MeasureLogs(measure) => logs::measure(shard, &measure.names, is_from_node).await,
         Request::SealPartitions(seal) => {
-            Ok(replicas::sealed(shard.member().seal(seal.partitions).await))
+            Ok(replicas::sealed(shard.core.member().seal(seal.partitions).await))
         }
         request if RequestTarget::of(&request) == RequestTarget::Coordinator => {
             Box::pin(groups::placement::create_logs_and_resubmit(shard, request)).await
         }
-        Request::ExportCatalog(export) => export::page(shard, &export).await,
+        Request::ExportCatalog(export) => export::page(&shard.core, &export).await,
         Request::Stats(_) => node::stats(shard).await.map(Response::Stats),
         Request::Health(_) => node::health(shard).await,
         Request::DealIds(deal) => shard.ids.issue(deal).await,

@@ -74,7 +74,7 @@ pub(crate) async fn handle_request(pending: PendingRequest, request: Request, pa
     let Some(pending) = access::admit(pending, &request, payload).await else { return };
     if let Some(version) = pending.client_protocol_max()
         && let Err(error) =
-            request::key_placement::check(pending.shard(), version, &request, payload)
+            request::key_placement::check(&pending.shard().core, version, &request, payload)
     {
         return pending.refuse(error);
     }
@@ -93,7 +93,7 @@ async fn append(mut pending: PendingRequest, append: Append, payload: &[u8]) {
     let shard = Rc::clone(pending.shard());
     let deadline = pending.started() + APPEND_WAIT;
     loop {
-        let relief = shard.capacity_released();
+        let relief = shard.core.capacity_released();
         let Err(deferred) = append_queue::submit(pending, append, payload) else { return };
         if time::now() >= deadline {
             return append_queue::queue_deferred(deferred, append, payload);
@@ -197,10 +197,11 @@ fn start(mut pending: PendingRequest, request: Request, payload: &[u8]) {
             if let Some(answer) = request::try_execute_immediately(&shard, &request, payload) {
                 return pending.answer(answer.map(CoreReply::from));
             }
-            if is_about_counters(&request) && shard.cluster.is_some() {
+            if is_about_counters(&request) && shard.core.cluster.is_some() {
                 return spawn(counters::execute_on_issuer(pending, request)).detach(); // The task owns the request.
             }
-            let (payload, is_from_node) = (payload.to_vec(), pending.is_from_node());
+            let payload = payload.to_vec();
+            let is_from_node = pending.is_from_node();
             let task = async move {
                 let answer = if matches!(RequestTarget::of(&request), RequestTarget::Cluster) {
                     execute_cluster_request(&shard.core, request, &payload, is_from_node).await
@@ -248,7 +249,7 @@ async fn start_later(pending: PendingRequest, request: Request, payload: Vec<u8>
     while let RequestRoute::Deferred(reason) =
         Router::new(&shard.partitions).locate(&pending, &request)
     {
-        if time::now() >= deadline || shard.phase() >= Phase::Draining {
+        if time::now() >= deadline || shard.core.phase() >= Phase::Draining {
             return pending.refuse(busy(reason));
         }
         time::sleep(LEADER_LOOK).await;
@@ -348,9 +349,9 @@ pub(crate) fn handle_forwarded(shard: &Rc<Shard>, from: usize, forward: Forward)
 pub(crate) struct OtherCore(pub(crate) usize);
 
 impl Caller for OtherCore {
-    fn answer(&self, shard: &Shard, number: u64, outcome: Outcome) {
-        let outcome = outcome.map(|reply| reply.into_sendable(shard));
-        shard.lanes.post(self.0, Message::ForwardReply(ForwardedReply { number, outcome }));
+    fn answer(&self, Shard { core, .. }: &Shard, number: u64, outcome: Outcome) {
+        let outcome = outcome.map(|reply| reply.into_sendable(core));
+        core.lanes.post(self.0, Message::ForwardReply(ForwardedReply { number, outcome }));
     }
 
     fn visitor(&self) -> Option<&Rc<Principal>> {

@@ -10,7 +10,7 @@ pub(crate) mod inbox;
 mod lanes;
 pub(crate) mod message;
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::rc::{Rc, Weak};
 
 use futures_util::future::join_all;
@@ -22,12 +22,8 @@ use pyralog_log::proof::NodeKey;
 use pyralog_log::tier::Tier;
 use pyralog_runtime::channel::{Event, Sender};
 use pyralog_runtime::mesh::Lanes;
-use pyralog_runtime::time::{self};
-use pyralog_runtime::{buffer, net};
-use pyralog_wire::limits::CREDIT_REQUESTS_MAX;
-use pyralog_wire::message::{ConnectionLimits, ShardAddress, Welcome};
-use pyralog_wire::server::ServerConfig as ProtocolConfig;
-use pyralog_wire::slab::GenerationalSlab;
+use pyralog_runtime::{buffer, time};
+use pyralog_wire::message::ShardAddress;
 use pyralog_wire::{ErrorCode, ErrorReply};
 
 use crate::access::Access;
@@ -35,13 +31,11 @@ use crate::admission::Budgets;
 use crate::catalog::changes::QueuedChange;
 use crate::cluster;
 use crate::config::ServerConfig;
-use crate::connection::{Connection, ListenerKind};
+use crate::connection::{Connections, ListenerKind};
 use crate::data_dir::NodeIdentityFile;
 use crate::groups::placement::Coordinators;
 use crate::metrics::{Metrics, ShardSnapshot};
-use crate::ownership::shard_number;
 use crate::partitions::Partitions;
-use crate::protocols::kafka::KafkaClients;
 use crate::sequencers::counters::Counters;
 use crate::sequencers::ids::Ids;
 use crate::service::threads::ThreadCaller;
@@ -71,36 +65,22 @@ pub(crate) struct NodeSettings {
 pub(crate) struct Shard {
     pub(crate) core: Rc<CoreContext>,
     pub(crate) budgets: Budgets,
-    /// The certificates that the node presents to TLS clients.
-    pub(crate) certificates: Certificates,
     pub(crate) access: Access,
     pub(crate) partitions: Rc<Partitions>,
     pub(crate) ids: Rc<Ids>,
     pub(crate) counters: Rc<Counters>,
     pub(crate) coordinators: Coordinators,
-    pub(crate) kafka: KafkaClients,
     pub(crate) spaces: Spaces,
-    pub(crate) connections: RefCell<GenerationalSlab<Rc<Connection>>>,
+    pub(crate) connections: Connections,
     pub(crate) operations: Operations,
     /// The addresses on which the node's cores listen.
     pub(crate) listening: RefCell<AdvertisedAddresses>,
-    /// The listeners that were bound at startup, held here until they start accepting.
-    pub(crate) listeners: RefCell<Vec<(ListenerKind, net::Listener)>>,
     /// Shard 0 only: the queue of catalog changes.
     pub(crate) changes: RefCell<Option<Sender<QueuedChange>>>,
     /// One `Caller` for each core of the node, indexed by core. The callers for requests from other threads are in
     /// `threads`.
     pub(crate) cores: Vec<Rc<dyn Caller>>,
     pub(crate) threads: RefCell<HashMap<u64, Rc<ThreadCaller>>>,
-    /// The number of excess connections that are being sent an error.
-    pub(crate) refusing: Cell<usize>,
-}
-
-impl std::ops::Deref for Shard {
-    type Target = CoreContext;
-    fn deref(&self) -> &CoreContext {
-        &self.core
-    }
 }
 
 impl Shard {
@@ -124,23 +104,19 @@ impl Shard {
             let core = Rc::new(core);
             let events = Rc::new(ShardEvents(shard.clone()));
             Self {
-                certificates,
                 budgets: Budgets::new(&core.config.memory),
                 access: Access::default(),
                 partitions: Partitions::new(&core, events, key, tier),
                 ids: Ids::new(&core),
                 counters: Counters::new(&core),
                 coordinators: Coordinators::default(),
-                kafka: KafkaClients::default(),
                 spaces: Spaces::default(),
-                connections: RefCell::default(),
+                connections: Connections::new(core.config.limits, certificates),
                 operations: Operations::default(),
                 listening: RefCell::default(),
-                listeners: RefCell::default(),
                 changes: RefCell::default(),
                 cores: (0..core.shards).map(|core| Rc::new(OtherCore(core)) as Rc<_>).collect(),
                 threads: RefCell::default(),
-                refusing: Cell::new(0),
                 core,
             }
         })
@@ -164,9 +140,9 @@ impl Shard {
         wanted: fn(ShardResponse) -> Option<T>,
     ) -> Result<Vec<T>, ErrorReply> {
         let question = &question;
-        let answers = (0..self.shards).map(|to| async move {
+        let answers = (0..self.core.shards).map(|to| async move {
             let question = question.clone();
-            let answer = if to == self.index {
+            let answer = if to == self.core.index {
                 Some(Box::pin(inbox::handle_shard_request(self, question)).await)
             } else {
                 self.core.lanes.call(to, question).await
@@ -179,41 +155,19 @@ impl Shard {
         join_all(answers).await.into_iter().collect()
     }
 
-    /// Returns the protocol limits for a connection to the given port.
-    pub(crate) fn protocol_config(&self, port: ListenerKind) -> ProtocolConfig {
-        let limits = &self.config.limits;
-        let mut granted = ProtocolConfig::default();
-        if port == ListenerKind::Nodes {
-            // Grant the maximum credit, because an inter-node connection carries the requests of many clients, some
-            // of which wait for new records.
-            granted.limits.credit_requests = CREDIT_REQUESTS_MAX;
-            return granted;
-        }
-        let idle_ms_max = u32::try_from(limits.idle_timeout.as_millis()).unwrap_or(u32::MAX);
-        ProtocolConfig {
-            limits: ConnectionLimits {
-                credit_requests: limits.credit_requests,
-                credit_bytes: limits.credit_bytes,
-                idle_ms_max,
-                ..granted.limits
-            },
-            outbox_bytes_max: limits.outbox_bytes_max,
-        }
-    }
-
     /// Returns the metrics of this core.
     pub(crate) fn snapshot(&self) -> ShardSnapshot {
-        let catalog = self.catalog.borrow();
+        let catalog = self.core.catalog.borrow();
         let controller = self.core.controller();
         ShardSnapshot {
-            shard: self.index,
-            connections: self.connections.borrow().len() as u64,
+            shard: self.core.index,
+            connections: self.connections.count(ListenerKind::Clients) as u64,
             in_flight_bytes: self.budgets.in_flight.held(),
             unwritten_bytes: self.budgets.unwritten.held(),
             unwritten_bytes_max: self.budgets.unwritten.capacity_bytes(),
             fetched_bytes: self.budgets.fetched.held(),
             memory_used_bytes: buffer::in_use_bytes() as u64,
-            memory_limit_bytes: self.config.memory.io_bytes as u64,
+            memory_limit_bytes: self.core.config.memory.io_bytes as u64,
             logs: catalog.len() as u64,
             catalog_version: catalog.version(),
             partitions: self.partitions.snapshots(),
@@ -224,31 +178,8 @@ impl Shard {
             cluster: self.partitions.cluster_snapshot(),
             cluster_problems: controller.as_ref().map_or_default(|it| it.problems()),
             cluster_warnings: controller.as_ref().map_or_default(|it| it.warnings()),
-            draining: self.phase() >= Phase::Quiesced,
-            ..self.metrics.snapshot()
-        }
-    }
-
-    /// Builds the response to a `Hello`. The protocol state machine fills in the negotiated values.
-    pub(crate) fn welcome(&self, port: ListenerKind) -> Welcome {
-        let (shard, shards) = match port {
-            ListenerKind::Clients | ListenerKind::Kafka | ListenerKind::Redis => {
-                (self.number(), self.advertised_shard_addresses())
-            }
-            ListenerKind::Nodes => {
-                (shard_number(self.index), self.listening.borrow().for_nodes.clone())
-            }
-        };
-        Welcome {
-            protocol: 0,
-            shard,
-            limits_fingerprint: 0,
-            node: self.identity.node_id,
-            cluster: self.identity.cluster_id,
-            server_time: self.wall(),
-            limits: self.protocol_config(port).limits,
-            server_version: env!("CARGO_PKG_VERSION").into(),
-            shards,
+            draining: self.core.phase() >= Phase::Quiesced,
+            ..self.core.metrics.snapshot()
         }
     }
 }

@@ -32,8 +32,6 @@ use crate::shard::{Phase, Shard};
 #[derive(Debug, Default)]
 pub(crate) struct Spaces {
     all: RefCell<BTreeMap<(LogId, PartitionId), Rc<Table>>>,
-    /// The number of open Redis client connections.
-    pub(crate) connections: Cell<usize>,
     pub(crate) clients: Rc<pyralog_resp::ClientRegistry>,
     /// A cache of the spaces that have a database number, with the catalog version for which it is valid.
     databases: RefCell<Option<(u64, Rc<[SpaceInfo]>)>>,
@@ -88,7 +86,7 @@ impl Spaces {
 
 /// Returns the key-value spaces that have a database number.
 pub(crate) fn databases(shard: &Shard) -> Rc<[SpaceInfo]> {
-    let (catalog, mut known) = (shard.catalog.borrow(), shard.spaces.databases.borrow_mut());
+    let (catalog, mut known) = (shard.core.catalog.borrow(), shard.spaces.databases.borrow_mut());
     known.take_if(|(version, _)| *version != catalog.version());
     let list = || catalog.spaces().filter(|it| it.config.database.is_some()).collect();
     Rc::clone(&known.get_or_insert_with(|| (catalog.version(), list())).1)
@@ -112,12 +110,13 @@ fn table(shard: &Rc<Shard>, owned: &Rc<OwnedPartition>) -> Option<Rc<Table>> {
         Some(table) => table.drop_for(shard, table_task::superseded()),
         None => {}
     }
-    shard.catalog.borrow().space(owned.log())?;
+    shard.core.catalog.borrow().space(owned.log())?;
     let config = owned.config();
-    let is_lasting = config.storage == LogStorage::Durable || shard.is_replicated(owned.log());
+    let is_lasting = config.storage == LogStorage::Durable || shard.core.is_replicated(owned.log());
     let place =
         PartitionPosition { partition: owned.number().get(), partitions: config.partitions };
-    let state = SpacePartition::new(place, is_lasting, (shard.wall(), rng::entropy_u64()), clock);
+    let state =
+        SpacePartition::new(place, is_lasting, (shard.core.wall(), rng::entropy_u64()), clock);
     // All nodes of a cluster have the same signing key, and signatures are deterministic. This one is never published.
     let secret = shard.partitions.key().sign(b"pyralog key-value hash seed");
     let state = state.with_hash_seed(pyralog_log::layout::u64_at(&secret, 0));
@@ -147,10 +146,10 @@ fn table(shard: &Rc<Shard>, owned: &Rc<OwnedPartition>) -> Option<Rc<Table>> {
 
 /// Loads the key-value spaces that this core has started serving.
 pub(crate) fn tick(shard: &Rc<Shard>) {
-    let logs: Vec<_> = shard.catalog.borrow().spaces().map(|space| space.log).collect();
+    let logs: Vec<_> = shard.core.catalog.borrow().spaces().map(|space| space.log).collect();
     let owned = logs.into_iter().flat_map(|log| shard.partitions.of_log(log));
     for owned in
-        owned.filter(|owned| shard.phase() == Phase::Serving && shard.partitions.serves(owned))
+        owned.filter(|owned| shard.core.phase() == Phase::Serving && shard.partitions.serves(owned))
     {
         table(shard, &owned);
     }
@@ -276,9 +275,10 @@ impl Table {
     fn step<R>(&self, shard: &Shard, work: impl FnOnce(&mut SpacePartition) -> R) -> R {
         let began = time::now();
         let mut owner = self.owner.borrow_mut();
-        let config = shard.catalog.borrow().space(self.owned.log()).copied().unwrap_or_default();
+        let config =
+            shard.core.catalog.borrow().space(self.owned.log()).copied().unwrap_or_default();
         let is_frozen = self.has_files() && shard.partitions.space.problem().is_some();
-        owner.prepare(config, shard.wall(), is_frozen);
+        owner.prepare(config, shard.core.wall(), is_frozen);
         let is_shared = config.database.is_some() && databases(shard).len() > 1;
         owner.share_channels(is_shared.then(|| self.owned.log()));
         let deadline = owner.next_deadline();

@@ -35,7 +35,7 @@ use crate::catalog::stripes::log_of_stripes;
 use crate::partitions::OwnedPartition;
 use crate::service::Outcome;
 use crate::service::local_requests::submit_request;
-use crate::shard::Shard;
+use crate::shard::{CoreContext, Shard};
 
 /// The number of attempts to reach a stripe's leader. A node outside the stripe's copyset tries its replicas in turn.
 const ROUTING_ATTEMPTS: u32 = pyralog_wire::limits::REPLICAS_MAX;
@@ -67,8 +67,8 @@ struct Stripes {
 
 impl Stripes {
     /// Returns the stripes of a partition, or `None` if they do not exist yet.
-    fn of(shard: &Shard, owned: &OwnedPartition) -> Option<Self> {
-        let catalog = shard.catalog.borrow();
+    fn of(core: &CoreContext, owned: &OwnedPartition) -> Option<Self> {
+        let catalog = core.catalog.borrow();
         let entry = log_of_stripes(&catalog, owned.log())?;
         let count = entry.config.partitions / owned.config().partitions;
         let first = owned.number().get() * count;

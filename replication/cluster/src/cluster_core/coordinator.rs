@@ -31,7 +31,8 @@ impl ClusterCore {
         decide: impl FnOnce(&CoordinatorView<'_>) -> T,
     ) -> T {
         let directory = &self.directory;
-        let (members, view) = (directory.members(), directory.view());
+        let members = directory.members();
+        let view = directory.view();
         let is_tiered = |key: PartitionKey| {
             self.catalog.borrow().get(key.log).is_some_and(|entry| entry.config.is_tiered)
                 || has_objects(key)

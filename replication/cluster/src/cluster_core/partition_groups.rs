@@ -360,7 +360,8 @@ impl ClusterCore {
                 for bytes in (Batch { from, messages }).encode() {
                     let links = self.links.clone();
                     let timeout = self.config.silence;
-                    let (range, request) = (0..bytes.len(), RaftBatch { core: shard_number(core) });
+                    let range = 0..bytes.len();
+                    let request = RaftBatch { core: shard_number(core) };
                     let payload = vec![Slice::of_shared(Rc::new(bytes), range)];
                     let sending = async move {
                         // Raft repeats the messages that it still needs.

@@ -132,10 +132,12 @@ impl Controller {
     async fn import_copysets(&self) -> bool {
         let mut by_core = BTreeMap::<usize, Vec<ImportedPartition>>::new();
         for copyset in self.copysets.borrow().values() {
-            let (epochs, members) = (copyset.machine.epochs.borrow(), self.directory().members());
+            let epochs = copyset.machine.epochs.borrow();
+            let members = self.directory().members();
             for (key, leadership) in epochs.iter() {
                 let Some(voters) = members.first_voters(key) else { continue }; // The log was deleted.
-                let (leadership, objects) = (leadership.clone(), epochs.objects(key).cloned());
+                let leadership = leadership.clone();
+                let objects = epochs.objects(key).cloned();
                 let core = ownership::owner(key.log, key.partition, self.core.shards);
                 by_core.entry(core).or_default().push(ImportedPartition {
                     key,

@@ -140,7 +140,8 @@ impl Controller {
     }
 
     async fn probe(&self, path: &Path) -> Option<NodeProblem> {
-        let (me, is_confirmed) = (self.host.node, self.directory().view().is_confirmed);
+        let me = self.host.node;
+        let is_confirmed = self.directory().view().is_confirmed;
         let next = self.clocks.borrow().next(me, is_confirmed && !self.is_outdated());
         let written = next.store(path).await;
         if written.is_ok() {

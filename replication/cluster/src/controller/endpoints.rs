@@ -73,7 +73,8 @@ impl Controller {
     }
 
     async fn request_endpoints(&self, node: NodeId) -> Option<NodeEndpoints> {
-        let (from, disk_clock) = (self.host.node.get(), self.clocks.borrow().seen(node));
+        let from = self.host.node.get();
+        let disk_clock = self.clocks.borrow().seen(node);
         let call = self.links.call(node, DescribeEndpoints { from, disk_clock }.into(), Vec::new());
         match time::timeout(TIMEOUT, call).await.ok()?.map(|reply| reply.response) {
             Ok(Response::DescribeEndpoints(addresses)) => Some(addresses),

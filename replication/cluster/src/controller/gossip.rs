@@ -39,7 +39,8 @@ impl Controller {
 
     fn send_gossip(&self, packets: Vec<(NodeId, Vec<u8>)>) {
         for (to, packet) in packets {
-            let (links, limit) = (self.links.clone(), self.core.config.silence);
+            let links = self.links.clone();
+            let limit = self.core.config.silence;
             let sending = async move {
                 let call = links.call(to, message::Gossip { packet }.into(), Vec::new());
                 time::timeout(limit, Box::pin(call)).await.ok(); // Gossip tolerates lost packets.
@@ -54,7 +55,8 @@ impl Controller {
         loop {
             if let Ok(NodeStats { shards: cores, uptime_ms, .. }) = self.server.stats().await {
                 let sum = |of: fn(&ShardStats) -> u64| cores.iter().map(of).sum::<u64>();
-                let (records, bytes) = (sum(|it| it.appended_records), sum(|it| it.appended_bytes));
+                let records = sum(|it| it.appended_records);
+                let bytes = sum(|it| it.appended_bytes);
                 let elapsed_ms = uptime_ms - before.0;
                 let rate = |added: u64| added.saturating_mul(1000) / elapsed_ms.max(1);
                 let led = self.directory().count_leaders().remove(&self.host.node);

@@ -70,7 +70,8 @@ impl Controller {
     }
 
     fn assess(&self) -> HealthView {
-        let (me, voters) = (self.host.node, self.global.status().voters);
+        let me = self.host.node;
+        let voters = self.global.status().voters;
         let problem = self.find_problem(&voters);
         let mut view =
             HealthView { is_confirmed: self.check_clocks(&voters), ..HealthView::default() };
@@ -144,7 +145,8 @@ impl Controller {
     }
 
     fn find_problem(&self, voters: &BTreeSet<NodeId>) -> Option<NodeProblem> {
-        let (now, mut state) = (time::now(), self.assessment.borrow_mut());
+        let now = time::now();
+        let mut state = self.assessment.borrow_mut();
         let misses_me = |node| {
             let report = self.links.report(node);
             let me = report.as_ref().and_then(|report| report.member(self.host.node.get()));
@@ -222,7 +224,8 @@ impl Controller {
 
     /// Returns the storage nodes that should not receive new replicas now.
     pub(super) fn unavailable(&self) -> BTreeSet<NodeId> {
-        let (members, view) = (self.directory().members(), self.directory().view());
+        let members = self.directory().members();
+        let view = self.directory().view();
         let is_available = |node: &NodeId| {
             matches!(self.health(*node), Health::Alive { .. }) && !view.standby.contains(node)
         };
@@ -263,7 +266,8 @@ impl Controller {
 
     /// Returns the problems that prevent this node from serving normally. Each of them makes the node unready.
     pub fn problems(&self) -> Vec<String> {
-        let (directory, state) = (self.directory(), self.assessment.borrow());
+        let directory = self.directory();
+        let state = self.assessment.borrow();
         let mut problems = Vec::new();
         if let Some(problem) = state.problem {
             let standby = "; the node is on standby, and has handed over its leadership";
@@ -294,7 +298,8 @@ impl Controller {
     pub fn warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();
         for node in self.peers() {
-            let (name, condition) = (self.name(node), self.condition_of(node));
+            let name = self.name(node);
+            let condition = self.condition_of(node);
             if condition.is_unreachable {
                 warnings.push(format!("node {name} does not respond"));
             } else if !condition.problem.is_empty() {
@@ -319,7 +324,8 @@ impl Controller {
                     ServingNode::Remote(node) => directory.is_unreachable(node),
                     ServingNode::NoLeader | ServingNode::Unknown => true,
                 };
-            let (name, all) = (&entry.name, entry.config.partitions);
+            let name = &entry.name;
+            let all = entry.config.partitions;
             if let count @ 1.. = (0..all).filter(is_leaderless).count() {
                 warnings.push(format!("log {name} has no leader for {count} of {all} partitions"));
             }

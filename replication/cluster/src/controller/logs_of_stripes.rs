@@ -10,6 +10,7 @@ use pyralog_wire::message::LogProperty;
 use pyralog_wire::{ErrorReply, LogConfig, Retention, name};
 
 use super::Controller;
+use super::logs::Replication;
 use crate::change::ChangePart;
 
 impl Controller {
@@ -51,7 +52,7 @@ impl Controller {
         .with_properties(&[property]);
         self.core.catalog.borrow().check(&creation).ok()?;
         self.core.catalog.borrow().check_size(&creation).ok()?;
-        let quorums = members.placement_of(owner.id).map(|it| (it.replicas(), it.writes))?;
+        let quorums = members.placement_of(owner.id).map(Replication::of)?;
         let place = self.choose_placement(None, partitions, quorums).ok()?.encode();
         Some(ChangePart::Placed { creation, place })
     }
@@ -60,7 +61,7 @@ impl Controller {
     /// a restore or a recovery.
     fn new_quorums(&self, owner: &LogEntry, stripes: &LogEntry) -> Option<ChangePart> {
         let members = self.directory().members();
-        let quorums = |log| members.placement_of(log).map(|it| (it.replicas(), it.writes));
+        let quorums = |log| members.placement_of(log).map(Replication::of);
         let wanted = quorums(owner.id).filter(|it| Some(*it) != quorums(stripes.id))?;
         Some(ChangePart::Members(self.set_stripes(owner.id, wanted).ok()??.encode()))
     }
@@ -69,7 +70,7 @@ impl Controller {
     pub(super) fn set_stripes(
         &self,
         owner: LogId,
-        quorums: (u32, u32),
+        quorums: Replication,
     ) -> Result<Option<Command>, ErrorReply> {
         let catalog = self.core.catalog.borrow();
         let Some(stripes) = log_of_stripes(&catalog, owner) else { return Ok(None) };

@@ -1,40 +1,32 @@
-//! Membership in the global Raft group: joining nodes, the choice of voters, and the placement of logs.
+//! Membership in the global Raft group: joining nodes, and the choice of voters.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
-use std::slice;
 use std::time::Duration;
 
 use futures_util::future::select_all;
-use pyralog_catalog::stripes::{has_stripes, log_of_stripes};
-use pyralog_catalog::{self as catalog, Applied, Catalog, LogEntry};
+use pyralog_catalog::{Applied, Catalog};
 use pyralog_links::{LinkError, LinkReply, NodeAddress};
-use pyralog_log::ids::{LogId, PartitionId};
 use pyralog_replication::failover::Health;
-use pyralog_replication::ids::{NodeId, PartitionKey};
+use pyralog_replication::ids::NodeId;
 use pyralog_replication::limits::MEMBERS_MAX;
-use pyralog_replication::members::{Command, LogPlacement, Member, Members, NodeInfo, NodeLimits};
+use pyralog_replication::members::{Command, Member, Members, NodeInfo, NodeLimits};
 use pyralog_replication::placement;
 use pyralog_replication::raft::{Group, ProposeError, StateMachine};
-use pyralog_runtime::lifecycle::Phase;
 use pyralog_runtime::net::PeerKey;
 use pyralog_runtime::time;
 use pyralog_wire::error::busy;
 use pyralog_wire::message::{
-    ClusterNode, DescribeCluster, DescribeLog, JoinCluster, NodeAbilities, ShardAddress,
+    ClusterNode, DescribeCluster, JoinCluster, NodeAbilities, ShardAddress,
 };
-use pyralog_wire::{ErrorCode, ErrorReply, Integrity, LogConfig, LogStorage, Request, Response};
+use pyralog_wire::{ErrorCode, ErrorReply, Response};
 
 use super::Controller;
-use crate::ServingNode;
 use crate::bootstrap::{self, KnownMember};
 use crate::change::{self, ChangePart};
-use crate::limits::{CALL_WAIT, LEADER_LOOK, LEADER_WAIT};
 use crate::message::CoreRequest;
-use crate::server::{NodeAddresses, Reply};
+use crate::server::NodeAddresses;
 
-/// The default number of replicas of a new log.
-pub(super) const REPLICAS_DEFAULT: u32 = 3;
 /// The backoff before a node retries announcing its address or changing the voters.
 pub(super) const MEMBERSHIP_RETRY_BACKOFF: Duration = Duration::from_millis(500);
 
@@ -49,7 +41,8 @@ impl Controller {
         loop {
             let doubted = self.links.membership_rejected();
             let changed = self.changed.listen();
-            let (me, abilities) = (self.describe_node(), self.abilities());
+            let me = self.describe_node();
+            let abilities = self.abilities();
             let directory = self.directory();
             let info = info_of(&me, abilities);
             let is_known =
@@ -161,7 +154,8 @@ impl Controller {
         let known: BTreeSet<u64> = self.addresses().iter().map(|it| it.node.get()).collect();
         let new = members.filter(|it| it.node != self.host.node.get() && !known.contains(&it.node));
         let new = new.map(|it| {
-            let (node, key) = (NodeId::new(it.node), PeerKey(it.key));
+            let node = NodeId::new(it.node);
+            let key = PeerKey(it.key);
             KnownMember::of(&NodeAddress { node, address: it.address, key })
         });
         let mut first = self.first.borrow_mut();
@@ -197,7 +191,8 @@ impl Controller {
         node: &ClusterNode,
         abilities: NodeAbilities,
     ) -> Result<(), ErrorReply> {
-        let (info, node) = (info_of(node, abilities), NodeId::new(node.node));
+        let info = info_of(node, abilities);
+        let node = NodeId::new(node.node);
         if let Some(text) = release_incompatibility(&self.directory().members(), &info) {
             return Err(ErrorReply::new(ErrorCode::InvalidConfig, text));
         }
@@ -250,7 +245,8 @@ impl Controller {
     pub(super) fn addresses(&self) -> Vec<NodeAddress> {
         let first = self.first.borrow();
         let remembered: Vec<_> = {
-            let (members, known) = (self.directory().members(), first.members.iter());
+            let members = self.directory().members();
+            let known = first.members.iter();
             let known = known.filter_map(KnownMember::address);
             known.filter(|it| !members.removed().contains(&it.node)).collect()
         };
@@ -287,7 +283,8 @@ impl Controller {
             return;
         }
         let members = {
-            let (first, directory) = (self.first.borrow(), self.directory());
+            let first = self.first.borrow();
+            let directory = self.directory();
             let known = first.members.iter().map(|it| (it.node, it.clone()));
             // This node's committed state may lack the newest members, so the members that are already known are kept.
             let agreed = self.agreed_addresses();
@@ -407,160 +404,12 @@ impl Controller {
         confirmed.map_err(|_| busy("the node has no quorum, and nothing was changed"))?;
         self.commit_change(parts).await
     }
-
-    /// Executes a client's catalog change through the global Raft group. `command` translates the request, and is polled
-    /// only after all earlier changes.
-    pub fn change_logs<'a>(
-        &'a self,
-        request: &'a Request,
-        command: Reply<'a, catalog::Command>,
-    ) -> Reply<'a, Applied> {
-        Box::pin(self.commit_catalog_change(request, command))
-    }
-
-    async fn commit_catalog_change(
-        &self,
-        request: &Request,
-        command: Reply<'_, catalog::Command>,
-    ) -> Result<Applied, ErrorReply> {
-        let turn = self.placement_lock.take().await;
-        let command = command.await?;
-        let created = command.creation(LogId::ZERO).map(|(entry, _)| entry.config);
-        let part = match *command.without_properties() {
-            _ if let (Some(config), Request::CreateReplicatedSpace(it)) = (created, request) => {
-                let place = self.choose_placement(None, config.partitions, (it.replicas, 0))?;
-                ChangePart::Placed { creation: command, place: place.encode() }
-            }
-            // An in-memory log gets replicas only on request.
-            _ if let Some(config) =
-                created.filter(|it| it.storage == LogStorage::Durable && can_have_replicas(it)) =>
-            {
-                let place = self.place_new(config.partitions)?.encode();
-                ChangePart::Placed { creation: command, place }
-            }
-            catalog::Command::Alter { id, config }
-                if self.directory().is_replicated(id) && !can_have_replicas(&config) =>
-            {
-                return Err(cannot_be_shared());
-            }
-            _ => ChangePart::Log(command),
-        };
-        let mut parts = vec![part];
-        parts.extend(
-            self.placement_change_for(&parts[0])?
-                .map(|change| ChangePart::Members(change.encode())),
-        );
-        let applied = self.commit_admin_change(&parts).await?.ok_or(ErrorCode::Internal)?;
-        if let (Applied::Created(entry), Request::CreateReplicatedSpace(_)) = (&applied, request)
-            && let Some(fix) = self.fix_replicas(entry.id)
-        {
-            self.commit_change(&[ChangePart::Members(fix.encode())]).await?;
-        }
-        drop(turn);
-        if let Applied::Created(entry) | Applied::Extended(entry) = &applied {
-            let directory = self.directory();
-            let is_led = |partition| {
-                directory.serving_node(entry.id, partition) != ServingNode::NoLeader
-                    || directory.lacks_majority(PartitionKey { log: entry.id, partition })
-            };
-            self.until(|| (0..entry.config.partitions).map(PartitionId::new).all(is_led)).await;
-        }
-        if let Applied::Created(entry) = &applied {
-            let log = entry.id;
-            let is_complete =
-                |it: &Catalog| !has_stripes(it, log) || log_of_stripes(it, log).is_some();
-            self.until(|| is_complete(&self.core.catalog.borrow())).await;
-        }
-        if let Applied::Altered(entry) = &applied {
-            self.until_leaders_applied(entry).await?;
-        }
-        Ok(applied)
-    }
-
-    /// Waits until all nodes that lead partitions of a log have applied its new configuration, just as a standalone
-    /// server waits for all its cores.
-    ///
-    /// # Errors
-    /// Fails on timeout, or if this node is stopping. The nodes still apply the change later.
-    async fn until_leaders_applied(&self, entry: &LogEntry) -> Result<(), ErrorReply> {
-        let (failed_over, deadline) = (time::now() + LEADER_WAIT, time::now() + CALL_WAIT);
-        while time::now() < deadline && self.core.phase() < Phase::Quiesced {
-            // Use the current configuration, because another client may have altered the log in the meantime.
-            let config = self.core.catalog.borrow().get(entry.id).map(|entry| entry.config);
-            let Some(config) = config else { return Ok(()) };
-            let describe = DescribeLog { name: entry.name.clone() };
-            let answers = self.core.query_leaders(slice::from_ref(entry), describe.into()).await;
-            let follows = |answer: &Result<Response, LinkError>| match answer {
-                Ok(answer) => matches!(answer, Response::DescribeLog(it) if it.config == config),
-                // Stop waiting for an unreachable leader once enough time for a failover has passed. If no other
-                // replica has taken over by then, the partition is unavailable, and its leader applies the change when
-                // it returns.
-                Err(LinkError::Unreachable(_)) => time::now() > failed_over,
-                Err(_) => false,
-            };
-            if answers.iter().all(follows) {
-                return Ok(());
-            }
-            time::sleep(LEADER_LOOK).await;
-        }
-        let text = "the change is committed, but not all nodes that lead partitions of the log have applied it yet";
-        Err(ErrorReply::new(ErrorCode::DeadlineExceeded, text))
-    }
-
-    /// Returns the placement change that must accompany a change to a log, if any.
-    fn placement_change_for(&self, part: &ChangePart) -> Result<Option<Command>, ErrorReply> {
-        let members = self.directory().members();
-        Ok(match part {
-            ChangePart::Log(catalog::Command::Delete { id }) => {
-                let is_known =
-                    members.records_fixed_replicas() || members.placement_of(*id).is_some();
-                is_known.then_some(Command::RemovePlacement { log: *id })
-            }
-            ChangePart::Log(catalog::Command::AddPartitions { id, partitions }) => {
-                let Some(place) = members.placement_of(*id) else { return Ok(None) };
-                let counts = (place.replicas(), place.writes);
-                let place = self.choose_placement(Some(*id), *partitions, counts)?;
-                Some(Command::SetPlacement { log: *id, place })
-            }
-            _ => None,
-        })
-    }
-
-    fn place_new(&self, partitions: u32) -> Result<LogPlacement, ErrorReply> {
-        let nodes = self.directory().members().by_slot().len();
-        let replicas = REPLICAS_DEFAULT.min(u32::try_from(nodes).unwrap_or(u32::MAX));
-        self.choose_placement(None, partitions, (replicas, 0))
-    }
-
-    /// Chooses a placement for a log. A `writes` of 0 means a majority of the replicas.
-    pub(super) fn choose_placement(
-        &self,
-        log: Option<LogId>,
-        partitions: u32,
-        (replicas, writes): (u32, u32),
-    ) -> Result<LogPlacement, ErrorReply> {
-        let writes = if writes == 0 { replicas / 2 + 1 } else { writes };
-        let (members, unavailable) = (self.directory().members(), self.unavailable());
-        members.compute_placement(log, partitions, (replicas, writes), &unavailable).map_err(
-            |nodes| {
-                let text = format!(
-                    "{replicas} replicas were requested, but only {nodes} nodes can hold one: add \
-                 nodes, or use fewer replicas"
-                );
-                ErrorReply::new(ErrorCode::InvalidConfig, text)
-            },
-        )
-    }
-}
-
-/// Returns whether a log with this configuration can be replicated.
-pub(super) fn can_have_replicas(config: &LogConfig) -> bool {
-    !config.is_tiered || can_be_shared(config)
 }
 
 /// Returns an error message if a node's release is too old for it to become a member.
 fn release_incompatibility(members: &Members, info: &NodeInfo) -> Option<String> {
-    let (theirs, limits) = (info.limits, members.limits());
+    let theirs = info.limits;
+    let limits = members.limits();
     if members.is_compatible(info) {
         return None;
     }
@@ -591,16 +440,4 @@ fn info_of(node: &ClusterNode, abilities: NodeAbilities) -> NodeInfo {
         limits: NodeLimits { batch_bytes: batch_bytes_max, partitions: partitions_max },
         has_store,
     }
-}
-
-/// Returns whether the replicas of a tiered log can share the same objects. Replicas of a compacted log cannot: they
-/// compact at different times, so one replica's object could bring back records that another has removed. Replicas of a
-/// log with proofs cannot either, because each needs every record for its Merkle tree.
-fn can_be_shared(config: &LogConfig) -> bool {
-    !config.compaction.is_on && config.integrity == Integrity::None
-}
-
-pub(super) fn cannot_be_shared() -> ErrorReply {
-    let text = "a log in the object store cannot have replicas if it is compacted or has proofs";
-    ErrorReply::new(ErrorCode::InvalidConfig, text)
 }

@@ -77,9 +77,10 @@ impl Controller {
         place: &LogPlacement,
         to: &[NodeId],
     ) -> Result<(), ErrorReply> {
-        let (directory, unavailable) = (self.directory(), self.unavailable());
-        let (members, current) =
-            (directory.members(), &place.partitions[key.partition.get() as usize]);
+        let directory = self.directory();
+        let unavailable = self.unavailable();
+        let members = directory.members();
+        let current = &place.partitions[key.partition.get() as usize];
         let count = current.order.len();
         if to.len() != count || to.iter().collect::<BTreeSet<_>>().len() != count {
             return Err(refused(format!(
@@ -131,7 +132,8 @@ impl Controller {
             }
             MoveSelection::Rebalance => {
                 let members = self.directory().members().clone();
-                let (mut active, unavailable) = (self.unavailable(), self.unavailable());
+                let mut active = self.unavailable();
+                let unavailable = self.unavailable();
                 active.retain(|it| members.is_active(*it));
                 let planned = plan(members, rebalance::rebalance).await?;
                 // A drained node keeps its replicas, and their moves would wait for it.

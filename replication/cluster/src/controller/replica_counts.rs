@@ -17,7 +17,8 @@ use pyralog_wire::message::LogProperty;
 use pyralog_wire::name::{is_internal, is_of_stripes};
 
 use super::Controller;
-use super::members::{MEMBERSHIP_RETRY_BACKOFF, REPLICAS_DEFAULT, can_have_replicas};
+use super::logs::{REPLICAS_DEFAULT, Replication, can_have_replicas};
+use super::members::MEMBERSHIP_RETRY_BACKOFF;
 use crate::change::ChangePart;
 
 /// The maximum number of logs that grow in one command. The placements of this many of the largest logs take 1 MiB.
@@ -51,11 +52,12 @@ impl Controller {
 
     /// Returns new placements for the logs that have fewer replicas than the available nodes allow.
     fn missing_replicas(&self) -> Vec<ChangePart> {
-        let (members, unavailable) = (self.directory().members(), self.unavailable());
+        let members = self.directory().members();
+        let unavailable = self.unavailable();
         // Wait until the cluster has three nodes. With two replicas, the loss of either node would stop the log.
         // With three replicas, one node may be unavailable.
-        let (nodes, available) =
-            (members.by_slot().len(), members.by_slot().len() - unavailable.len());
+        let nodes = members.by_slot().len();
+        let available = members.by_slot().len() - unavailable.len();
         if nodes < 3 || available < 2 {
             return Vec::new();
         }
@@ -79,7 +81,8 @@ impl Controller {
             let wanted = catalog.property(entry.id, LogProperty::QUORUM_MIN);
             let raised =
                 wanted.and_then(|it| it.parse::<u32>().ok()).filter(|it| *it > replicas / 2);
-            let (log, counts) = (entry.id, (replicas, raised.map_or(0, |it| it.min(replicas))));
+            let log = entry.id;
+            let counts = Replication { replicas, writes: raised.map_or(0, |it| it.min(replicas)) };
             let place = self.choose_placement(Some(log), entry.config.partitions, counts).ok()?;
             let stripes = self.set_stripes(log, counts).ok()?;
             Some([Command::SetPlacement { log, place }].into_iter().chain(stripes))

@@ -21,7 +21,7 @@ use pyralog_wire::message::{
 use pyralog_wire::{ErrorCode, ErrorReply, LogStorage, Request, Response};
 
 use super::Controller;
-use super::members::{can_have_replicas, cannot_be_shared};
+use super::logs::{Replication, can_have_replicas, cannot_be_shared};
 use crate::change::ChangePart;
 use crate::cluster_core::no_coordinator;
 use crate::limits::CALL_WAIT;
@@ -109,7 +109,8 @@ impl Controller {
     }
 
     fn describe(&self) -> ClusterDescription {
-        let (members, status) = (self.directory().members(), self.global.status());
+        let members = self.directory().members();
+        let status = self.global.status();
         let member = |(node, member): (NodeId, &Member)| ClusterMember {
             slot: member.slot,
             node: node_of(node, member),
@@ -287,7 +288,7 @@ impl Controller {
         let turn = self.placement_lock.take().await;
         let mut changes = Vec::from_iter(self.fix_replicas(entry.id));
         if replicas > 1 || self.directory().is_replicated(entry.id) {
-            let counts = (replicas, quorum);
+            let counts = Replication { replicas, writes: quorum };
             let place = self.choose_placement(Some(entry.id), entry.config.partitions, counts)?;
             changes.push(Command::SetPlacement { log: entry.id, place });
             changes.extend(self.set_stripes(entry.id, counts)?);
@@ -412,7 +413,8 @@ impl Controller {
 
     /// Returns the name of an unreplicated log whose files exist only on `node`.
     pub(super) fn only_log_of(&self, node: NodeId) -> Option<String> {
-        let (members, catalog) = (self.directory().members(), self.core.catalog.borrow());
+        let members = self.directory().members();
+        let catalog = self.core.catalog.borrow();
         let is_here = |entry: &&LogEntry| {
             entry.config.storage == LogStorage::Durable && members.placement_of(entry.id).is_none()
         };
@@ -447,7 +449,9 @@ impl Controller {
             MemberChange::Remove => {
                 let moving = self.move_of_only_replica(node).await?;
                 if let Some(it) = moving.as_ref().filter(|it| it.to == [node.get()]) {
-                    let (log, partition, name) = (&it.name, it.partition, self.name(node));
+                    let log = &it.name;
+                    let partition = it.partition;
+                    let name = self.name(node);
                     return Err(refused(format!(
                         "the only replica of {log}/{partition} is moving to node {name}: start that node again, or first run `pyralog partition move {log} {partition} --to CURRENT-LEADER --no-wait`"
                     )));

@@ -28,7 +28,8 @@ impl Controller {
         &self,
         node: NodeId,
     ) -> Result<Vec<PlannedMove>, ErrorReply> {
-        let (members, name) = (self.directory().members().clone(), self.name(node));
+        let members = self.directory().members().clone();
+        let name = self.name(node);
         if members.get(node).is_none() {
             return Err(refused(format!("node {name} is not a member")));
         }
@@ -114,7 +115,8 @@ impl Controller {
         &self,
         node: NodeId,
     ) -> Result<Option<PartitionMove>, ErrorReply> {
-        let (removed, mut after) = (self.directory().members().removed().clone(), None);
+        let removed = self.directory().members().removed().clone();
+        let mut after = None;
         loop {
             let list = ListMoves { selection: MoveSelection::InProgress, after };
             let moves = self.list_moves(list).await?.moves;

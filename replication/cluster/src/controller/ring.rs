@@ -13,7 +13,8 @@ use super::Controller;
 
 impl Controller {
     pub(super) fn describe_ring(&self) -> RingDescription {
-        let (members, gossip) = (self.directory().members(), self.gossip.borrow());
+        let members = self.directory().members();
+        let gossip = self.gossip.borrow();
         let mut replicas = BTreeMap::<NodeId, u64>::new();
         for node in members.partitions().flat_map(|(_, place)| &place.order) {
             *replicas.entry(*node).or_default() += 1;

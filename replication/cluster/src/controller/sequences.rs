@@ -162,7 +162,9 @@ impl Controller {
             let found = stream::iter(names).map(|name| async move {
                 let found = obelisk_file::survey(folder, name).await?;
                 Ok(found.map(|it| {
-                    let (mode, value, is_behind) = (it.mode, it.value, it.is_behind);
+                    let mode = it.mode;
+                    let value = it.value;
+                    let is_behind = it.is_behind;
                     (name.clone(), CounterReservation { mode, value, is_behind })
                 }))
             });

@@ -93,8 +93,8 @@ impl StateMachine for GlobalStateMachine {
     }
 
     fn save(&self) -> Vec<u8> {
-        let (catalog, counters) =
-            (self.core.catalog.borrow().clone(), self.counters.borrow().clone());
+        let catalog = self.core.catalog.borrow().clone();
+        let counters = self.counters.borrow().clone();
         GlobalState { catalog, members: self.core.directory.members().clone(), counters }.save()
     }
 

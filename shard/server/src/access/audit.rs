@@ -32,7 +32,7 @@ use crate::limits::{
 use crate::metrics::Counter;
 use crate::service::Outcome;
 use crate::service::local_requests::submit_request;
-use crate::shard::{Phase, Shard};
+use crate::shard::{CoreContext, Phase, Shard};
 
 /// A core's queue of records for the audit log.
 #[derive(Debug, Default)]
@@ -62,12 +62,12 @@ impl AuditedChange {
     /// records or counter values. On a server without accounts, also returns `None` for every request other than an
     /// account change.
     pub(crate) fn of(
-        shard: &Shard,
+        core: &CoreContext,
         visitor: &Principal,
         request: &Request,
         payload: &[u8],
     ) -> Option<Box<Self>> {
-        let catalog = shard.catalog.borrow();
+        let catalog = core.catalog.borrow();
         let what = match request {
             Request::ChangeAccount(change) => change.to_string(),
             _ if catalog.accounts().has_no_users() => return None,
@@ -76,14 +76,14 @@ impl AuditedChange {
             | Request::AppendFenced(AppendFenced { log, .. }) => {
                 catalog.get(*log).filter(|log| log.name == POSITIONS_LOG)?;
                 let groups = groups_with_deleted_offsets(payload)?;
-                return Some(Box::new(Self::new(shard, visitor, "DeleteGroupOffsets", &groups)));
+                return Some(Box::new(Self::new(core, visitor, "DeleteGroupOffsets", &groups)));
             }
             Request::AskCoordinator(_) => {
                 if visitor.protocol == "kafka" && payload.starts_with(&INIT_PRODUCER_ID_KEY) {
                     return None;
                 }
                 let asked = CoordinatorChange::of(payload)?;
-                let mut change = Self::new(shard, visitor, asked.request, &asked.what);
+                let mut change = Self::new(core, visitor, asked.request, &asked.what);
                 change.coordinator = Some(asked);
                 return Some(Box::new(change));
             }
@@ -124,11 +124,11 @@ impl AuditedChange {
             Request::RenewToken(_) => String::new(),
             _ => return None,
         };
-        Some(Box::new(Self::new(shard, visitor, request.kind().name(), &what)))
+        Some(Box::new(Self::new(core, visitor, request.kind().name(), &what)))
     }
 
-    fn new(shard: &Shard, visitor: &Principal, request: &str, what: &str) -> Self {
-        let mut record = event(shard, visitor, "change");
+    fn new(core: &CoreContext, visitor: &Principal, request: &str, what: &str) -> Self {
+        let mut record = event(core, visitor, "change");
         (record["request"], record["what"]) = (shortened(request), shortened(what));
         Self { record, coordinator: None }
     }
@@ -147,8 +147,8 @@ impl AuditedChange {
     /// Writes the change and its outcome to the audit log. Resolves when the record is in the log, or after a timeout.
     pub(crate) async fn record(self, shard: &Rc<Shard>, error: Option<String>) {
         let (audit, mut record) = (&shard.access.audit, self.record);
-        let has_log = shard.catalog.borrow().by_name(AUDIT_LOG).is_some();
-        if !has_log && shard.catalog.borrow().accounts().has_no_users() {
+        let has_log = shard.core.catalog.borrow().by_name(AUDIT_LOG).is_some();
+        if !has_log && shard.core.catalog.borrow().accounts().has_no_users() {
             return;
         }
         if let Some(error) = error {
@@ -179,12 +179,12 @@ fn groups_with_deleted_offsets(payload: &[u8]) -> Option<String> {
 pub(crate) async fn record_action(shard: &Rc<Shard>, visitor: &Principal, action: GuestAction) {
     let GuestAction { request, what, error } = action;
     match error {
-        _ if shard.catalog.borrow().accounts().has_no_users() => {}
+        _ if shard.core.catalog.borrow().accounts().has_no_users() => {}
         Some(error) if error.is(ErrorCode::Denied) => {
             write_denial(shard, visitor, Some(&request), &error);
         }
         error => {
-            let change = AuditedChange::new(shard, visitor, &request, &what);
+            let change = AuditedChange::new(&shard.core, visitor, &request, &what);
             change.record(shard, error.map(|it| it.message)).await;
         }
     }
@@ -192,21 +192,22 @@ pub(crate) async fn record_action(shard: &Rc<Shard>, visitor: &Principal, action
 
 pub(super) fn logged_in(shard: &Rc<Shard>, visitor: &Principal) {
     let weight = u64::from(!visitor.repeats_login.get());
-    write_deduplicated(shard, &event(shard, visitor, "login"), weight);
+    write_deduplicated(shard, &event(&shard.core, visitor, "login"), weight);
 }
 
 /// Audits a principal's login by client certificate, once. Does nothing as long as the core has no accounts, because
 /// the certificate has no effect until then.
 pub(crate) fn certificate_login(shard: &Rc<Shard>, visitor: &Principal) {
-    if !visitor.has_unaudited_certificate.get() || shard.catalog.borrow().accounts().has_no_users()
+    if !visitor.has_unaudited_certificate.get()
+        || shard.core.catalog.borrow().accounts().has_no_users()
     {
         return;
     }
     match visitor.current_authorization(shard) {
         Ok(_) => logged_in(shard, visitor),
         Err(error) if error.is(ErrorCode::LoginRequired) => {
-            shard.metrics.add(Counter::LoginsFailed, 1);
-            write_deduplicated(shard, &event(shard, visitor, "login_failed"), 1);
+            shard.core.metrics.add(Counter::LoginsFailed, 1);
+            write_deduplicated(shard, &event(&shard.core, visitor, "login_failed"), 1);
         }
         Err(_retriable) => return,
     }
@@ -214,9 +215,9 @@ pub(crate) fn certificate_login(shard: &Rc<Shard>, visitor: &Principal) {
 }
 
 pub(super) fn login_failed(shard: &Rc<Shard>, visitor: &Principal, name: &str) {
-    let mut record = event(shard, visitor, "login_failed");
+    let mut record = event(&shard.core, visitor, "login_failed");
     // An unknown account name is not recorded, because it may be a password typed into the wrong field.
-    record["account"] = shard.catalog.borrow().accounts().get(name).map(|_| name).into();
+    record["account"] = shard.core.catalog.borrow().accounts().get(name).map(|_| name).into();
     write_deduplicated(shard, &record, 1);
 }
 
@@ -227,14 +228,14 @@ pub(super) fn record_denial(
     kind: Kind,
     error: &ErrorReply,
 ) {
-    if error.is(ErrorCode::Denied) && !shard.catalog.borrow().accounts().has_no_users() {
+    if error.is(ErrorCode::Denied) && !shard.core.catalog.borrow().accounts().has_no_users() {
         write_denial(shard, visitor, (kind != Kind::WhoAmI).then_some(kind.name()), error);
     }
 }
 
 fn write_denial(shard: &Rc<Shard>, visitor: &Principal, request: Option<&str>, error: &ErrorReply) {
-    shard.metrics.add(Counter::Denied, 1);
-    let mut record = event(shard, visitor, "denied");
+    shard.core.metrics.add(Counter::Denied, 1);
+    let mut record = event(&shard.core, visitor, "denied");
     record["request"] = request.map(shortened).into();
     record["error"] = error.message.split(": an admin").next().map(shortened).into();
     write_deduplicated(shard, &record, 1);
@@ -255,18 +256,19 @@ pub(super) fn tick(shard: &Rc<Shard>) {
         write(shard, format!("{{\"again\":{again},{}", &record[1..]));
     }
     if let untold @ 1.. = audit.dropped.take() {
-        let record = json!({ "event": "untold", "again": untold, "node": shard.config.node_name });
+        let record =
+            json!({ "event": "untold", "again": untold, "node": shard.core.config.node_name });
         write(shard, record.to_string());
     }
 }
 
-fn event(shard: &Shard, visitor: &Principal, event: &str) -> Value {
+fn event(core: &CoreContext, visitor: &Principal, event: &str) -> Value {
     json!({
         "event": event,
         "account": visitor.name(),
         "from": visitor.peer.map(|peer| peer.ip().to_canonical().to_string()),
         "protocol": visitor.protocol,
-        "node": shard.config.node_name,
+        "node": core.config.node_name,
     })
 }
 
@@ -288,20 +290,20 @@ fn write_deduplicated(shard: &Rc<Shard>, record: &Value, weight: u64) {
 
 fn write(shard: &Rc<Shard>, record: String) {
     let audit = &shard.access.audit;
-    if !shard.config.role.stores_records() {
+    if !shard.core.config.role.stores_records() {
         return tracing::info!("audit: {record}");
     }
     if audit.waiting.borrow().len() >= AUDIT_WAITING_MAX {
-        return report_lost_record(shard, &record);
+        return report_lost_record(&shard.core, &record);
     }
-    audit.waiting.borrow_mut().push((shard.wall(), record));
+    audit.waiting.borrow_mut().push((shard.core.wall(), record));
     if !audit.is_writing.replace(true) {
         spawn(write_all(Rc::clone(shard))).detach(); // Ends when the queue is empty or the core stops.
     }
 }
 
-fn report_lost_record(shard: &Shard, record: &str) {
-    shard.metrics.add(Counter::AuditRecordsLost, 1);
+fn report_lost_record(core: &CoreContext, record: &str) {
+    core.metrics.add(Counter::AuditRecordsLost, 1);
     tracing::warn!("could not write this record to the audit log: {record}");
 }
 
@@ -311,15 +313,15 @@ async fn write_all(shard: Rc<Shard>) {
         let (count, batch) = first_batch(&audit.waiting.borrow());
         let appended = Box::pin(append(&shard, batch)).await;
         if let Err(error) = &appended
-            && shard.phase() < Phase::Quiesced
+            && shard.core.phase() < Phase::Quiesced
         {
             tracing::debug!(%error, "cannot append to the audit log; will retry");
-            time::timeout(AUDIT_RETRY, shard.lifecycle.changed()).await.ok(); // Retry after the backoff, or when the core's lifecycle phase changes.
+            time::timeout(AUDIT_RETRY, shard.core.lifecycle.changed()).await.ok(); // Retry after the backoff, or when the core's lifecycle phase changes.
             continue;
         }
         for (_, record) in audit.waiting.borrow_mut().drain(..count) {
             if appended.is_err() {
-                report_lost_record(&shard, &record);
+                report_lost_record(&shard.core, &record);
             }
         }
         audit.written.update(|written| written + count);
@@ -339,7 +341,7 @@ fn first_batch(records: &[(Timestamp, String)]) -> (usize, Vec<u8>) {
 }
 
 async fn append(shard: &Rc<Shard>, batch: Vec<u8>) -> Result<(), ErrorReply> {
-    let find = || shard.catalog.borrow().by_name(AUDIT_LOG).map(|entry| entry.id);
+    let find = || shard.core.catalog.borrow().by_name(AUDIT_LOG).map(|entry| entry.id);
     if find().is_none() {
         // The default configuration is a placeholder: the server replaces it with the configuration of the audit log.
         // An error is ignored: either another core created the log first, or the caller retries.

@@ -68,7 +68,7 @@ pub(super) async fn step(
     login: &Login,
 ) -> Result<LoginStep, ErrorReply> {
     visitor.check_remote_access(shard)?;
-    if shard.catalog.borrow().accounts().has_no_users() {
+    if shard.core.catalog.borrow().accounts().has_no_users() {
         return Err(ErrorCode::NoAccounts.into());
     }
     let malformed = || {
@@ -120,14 +120,14 @@ impl<'a> LoginAttempt<'a> {
     }
 
     fn verifier(&self) -> Result<Verifier, ErrorReply> {
-        let verifier = self.shard.catalog.borrow().accounts().verifier(self.name);
+        let verifier = self.shard.core.catalog.borrow().accounts().verifier(self.name);
         verifier.ok_or_else(|| ErrorCode::NoAccounts.into())
     }
 
     /// If this login comes from `pyralog user recover`, returns the temporary credentials that the command has written
     /// to the data directory.
     async fn recovery_login(&self) -> Option<MachineLogin> {
-        let DataConfig::Dir(data) = &self.shard.config.data else { return None };
+        let DataConfig::Dir(data) = &self.shard.core.config.data else { return None };
         if self.name != MACHINE_ACCOUNT || !self.principal.is_local() {
             return None;
         }
@@ -135,7 +135,7 @@ impl<'a> LoginAttempt<'a> {
         let read = spawn_blocking(move || file::blocking::read_start(&path, 1024)).await;
         // If the file does not exist, the recovery account's name is treated like any other unknown account name.
         let login = MachineLogin::decode(&read.ok()?.ok()?)?;
-        (self.shard.wall() < login.expires).then_some(login)
+        (self.shard.core.wall() < login.expires).then_some(login)
     }
 
     fn paused_until(&self) -> Option<Monotonic> {
@@ -181,7 +181,7 @@ impl<'a> LoginAttempt<'a> {
         let fits = spawn_blocking(move || verifier.fits(&password)).await;
         let fits = fits.map_err(|_panicked| ErrorCode::Internal)?;
         if fits {
-            let catalog = self.shard.catalog.borrow();
+            let catalog = self.shard.core.catalog.borrow();
             let mut right = logins.verified.borrow_mut();
             right.retain(|name, _| catalog.accounts().get(name).is_some());
             right.insert(self.name.to_owned(), fingerprint);
@@ -216,7 +216,7 @@ impl<'a> LoginAttempt<'a> {
         }
         principal.set_proof(None);
         self.pause();
-        shard.metrics.add(Counter::LoginsFailed, 1);
+        shard.core.metrics.add(Counter::LoginsFailed, 1);
         audit::login_failed(shard, principal, name);
         time::sleep(LOGIN_PAUSE).await;
         Err(ErrorCode::LoginFailed.into())

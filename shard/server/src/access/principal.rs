@@ -17,7 +17,7 @@ use pyralog_wire::{ErrorCode, ErrorReply};
 use super::quota::{ConnectionPermit, Meter};
 use crate::config::missing_protection;
 use crate::service::busy;
-use crate::shard::Shard;
+use crate::shard::{CoreContext, Shard};
 
 /// The authentication state of one connection, or of one HTTP request.
 #[derive(Debug, Default)]
@@ -90,10 +90,10 @@ impl Principal {
 
     /// Records that the Service has just authorized these commands. A quota or an expiry requires a new decision for
     /// each request, so nothing is recorded for such an account.
-    pub(super) fn remember_grant(&self, shard: &Shard, asked: AskSpace) {
+    pub(super) fn remember_grant(&self, core: &CoreContext, asked: AskSpace) {
         let known = self.authorization.borrow();
         let lasting = known.as_ref().filter(|(version, it)| {
-            *version == shard.catalog.borrow().version()
+            *version == core.catalog.borrow().version()
                 && it.meter.is_none()
                 && it.expires.is_none()
         });
@@ -101,8 +101,8 @@ impl Principal {
     }
 
     /// Returns whether the Service has authorized such commands since the catalog last changed.
-    pub(crate) fn was_granted(&self, shard: &Shard, asked: AskSpace) -> bool {
-        self.grant.get() == Some((shard.catalog.borrow().version(), asked.log, asked.may_write))
+    pub(crate) fn was_granted(&self, core: &CoreContext, asked: AskSpace) -> bool {
+        self.grant.get() == Some((core.catalog.borrow().version(), asked.log, asked.may_write))
     }
 
     /// Returns the authenticated account name, if any.
@@ -120,11 +120,11 @@ impl Principal {
 
     /// Fails if the client is on another host, and the server lacks accounts or a certificate and is not `insecure`.
     pub(super) fn check_remote_access(&self, shard: &Shard) -> Result<(), ErrorReply> {
-        if self.is_local() || shard.config.insecure {
+        if self.is_local() || shard.core.config.insecure {
             return Ok(());
         }
-        let has_accounts = !shard.catalog.borrow().accounts().has_no_users();
-        match missing_protection(has_accounts, shard.certificates.current().is_some()) {
+        let has_accounts = !shard.core.catalog.borrow().accounts().has_no_users();
+        match missing_protection(has_accounts, shard.connections.certificates.current().is_some()) {
             None => Ok(()),
             Some(remedy) => Err(ErrorReply::new(
                 ErrorCode::Denied,
@@ -146,13 +146,13 @@ impl Principal {
         &self,
         shard: &Shard,
     ) -> Result<Rc<AccountAuthorization>, ErrorReply> {
-        let version = shard.catalog.borrow().version();
+        let version = shard.core.catalog.borrow().version();
         let known = self.authorization.borrow().clone().filter(|(of, _)| *of == version);
         let standing = match known {
             Some((_, standing)) => standing,
             None => Rc::new(self.look_up(shard)?),
         };
-        if standing.expires.is_some_and(|expires| expires <= shard.wall()) {
+        if standing.expires.is_some_and(|expires| expires <= shard.core.wall()) {
             return Err(ErrorReply::new(ErrorCode::LoginRequired, "the account has expired"));
         }
         self.authorization.replace(Some((version, Rc::clone(&standing))));
@@ -160,11 +160,11 @@ impl Principal {
     }
 
     fn look_up(&self, shard: &Shard) -> Result<AccountAuthorization, ErrorReply> {
-        if shard.is_catching_up() {
+        if shard.core.is_catching_up() {
             return Err(busy("this node has not received the accounts of its cluster yet"));
         }
         self.check_remote_access(shard)?;
-        let catalog = shard.catalog.borrow();
+        let catalog = shard.core.catalog.borrow();
         let accounts = catalog.accounts();
         let ended = |text: String| ErrorReply::new(ErrorCode::LoginRequired, text);
         let (rights, expires) = match &*self.proof.borrow() {

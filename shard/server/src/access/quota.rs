@@ -25,8 +25,8 @@ use crate::catalog::Accounts;
 use crate::catalog::stripes::owner_of;
 use crate::limits::{QUOTA_BURST, QUOTA_WAIT};
 use crate::metrics::Counter;
-use crate::shard::Shard;
 use crate::shard::message::Message;
+use crate::shard::{CoreContext, Shard};
 
 /// A core's usage meters, by user.
 #[derive(Debug, Default)]
@@ -92,7 +92,7 @@ impl Meter {
     /// Admits a request with a payload of `bytes`. Waits first if the user is slightly over the rate limit.
     pub(super) async fn admit(
         &self,
-        shard: &Shard,
+        core: &CoreContext,
         visitor: &Principal,
         request: &Request,
         bytes: usize,
@@ -103,8 +103,7 @@ impl Meter {
         | Request::AppendInTransaction(AppendInTransaction { log, .. }) = request
         {
             let (most, stored) = (self.quota.get().stored_bytes, self.sum(|it| it.stored_bytes));
-            let counts =
-                || shard.catalog.borrow().get(*log).is_none_or(|it| !is_internal(&it.name));
+            let counts = || core.catalog.borrow().get(*log).is_none_or(|it| !is_internal(&it.name));
             if most > 0 && stored >= most && counts() {
                 let text = format!(
                     "the logs that the user may write to hold {stored} bytes, and the storage \
@@ -119,7 +118,7 @@ impl Meter {
         }
         let deadline = time::now() + QUOTA_WAIT;
         while let Some(debt) = self.debt(Cost::Records) {
-            shard.metrics.add(Counter::QuotaWaits, 1);
+            core.metrics.add(Counter::QuotaWaits, 1);
             if time::now() >= deadline {
                 let ms = u64::try_from(debt.as_millis()).unwrap_or(u64::MAX).max(1);
                 let text = format!(
@@ -207,7 +206,7 @@ pub(crate) fn throttle_request(shard: &Shard, visitor: &Principal, cost: Cost) -
     let meter = standing.meter.as_ref()?;
     let debt = meter.debt(cost);
     match debt {
-        Some(_) => shard.metrics.add(Counter::QuotaWaits, 1),
+        Some(_) => shard.core.metrics.add(Counter::QuotaWaits, 1),
         None => meter.charge(0, 1),
     }
     debt
@@ -228,7 +227,7 @@ pub(crate) fn command_delay(shard: &Shard, visitor: &Principal) -> Option<Durati
 
 /// Measures the bytes that each user stores on this core, and reports the usage to the other cores.
 pub(super) fn tick(shard: &Shard) {
-    let catalog = shard.catalog.borrow();
+    let catalog = shard.core.catalog.borrow();
     let (accounts, meters) = (catalog.accounts(), &shard.access.meters);
     let is_limited = |name: &str| accounts.get(name).is_some_and(|it| it.quota != Quota::default());
     meters.0.borrow_mut().retain(|user, _| is_limited(user));
@@ -246,19 +245,19 @@ pub(super) fn tick(shard: &Shard) {
         meter.local.set(Usage { bytes: 0, requests: 0, ..usage });
         used.push((user.name.clone(), usage));
     }
-    for to in (0..shard.shards).filter(|to| *to != shard.index && !used.is_empty()) {
-        shard.lanes.post(to, Message::QuotaUsage(used.clone()));
+    for to in (0..shard.core.shards).filter(|to| *to != shard.core.index && !used.is_empty()) {
+        shard.core.lanes.post(to, Message::QuotaUsage(used.clone()));
     }
 }
 
 /// Returns the bytes that this core stores for each log, including those in the object store and in stripes.
 fn sizes_of_logs(shard: &Shard) -> BTreeMap<String, u64> {
     let mut sizes = BTreeMap::new();
-    let catalog = shard.catalog.borrow();
+    let catalog = shard.core.catalog.borrow();
     for owned in shard.partitions.all() {
         let log = catalog.get(owner_of(&catalog, owned.log()).unwrap_or(owned.log()));
         if let Some(log) = log.filter(|it| !is_internal(&it.name)) {
-            let snapshot = owned.snapshot(shard.index);
+            let snapshot = owned.snapshot(shard.core.index);
             *sizes.entry(log.name.clone()).or_default() +=
                 snapshot.bytes + snapshot.tier.remote_only_bytes;
         }

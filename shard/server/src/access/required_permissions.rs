@@ -23,7 +23,7 @@ use pyralog_wire::{ErrorCode, ErrorReply, Request};
 use super::Principal;
 use crate::catalog::replies::unknown_id;
 use crate::service::busy;
-use crate::shard::Shard;
+use crate::shard::{CoreContext, Shard};
 
 type Allowed = Result<(), ErrorReply>;
 
@@ -39,7 +39,7 @@ pub(super) fn check(
         Request::Append(Append { log, .. })
         | Request::AppendIf(AppendIf { log, .. })
         | Request::AppendFenced(AppendFenced { log, .. })
-            if let Some(what) = written_by_server(shard, *log) =>
+            if let Some(what) = written_by_server(&shard.core, *log) =>
         {
             Err(ErrorReply::new(ErrorCode::Denied, format!("only the server writes to {what}")))
         }
@@ -47,7 +47,7 @@ pub(super) fn check(
         | Request::AppendIf(AppendIf { log, .. })
         | Request::AppendFenced(AppendFenced { log, .. })
         | Request::TruncateLog(TruncateLog { log, .. })
-            if shard.catalog.borrow().space(*log).is_some() =>
+            if shard.core.catalog.borrow().space(*log).is_some() =>
         {
             PermissionChecker { shard, rights }.by_id(*log, |name| {
                 let text =
@@ -59,7 +59,7 @@ pub(super) fn check(
         | Request::AppendInTransaction(AppendInTransaction { log, .. })
         | Request::AppendFenced(AppendFenced { log, .. })
         | Request::TruncateLog(TruncateLog { log, .. })
-            if bypasses_database(shard, *log, request) =>
+            if bypasses_database(&shard.core, *log, request) =>
         {
             PermissionChecker { shard, rights }.by_id(*log, |name| {
                 let text = format!("{name} is the log of a database: change it with SQL");
@@ -89,11 +89,11 @@ pub(super) fn check(
 
 /// Checks that the account may still read a log that it was allowed to read when its request was admitted. The error
 /// names the log even if the account has no permission left on it, because the account already knows the log.
-pub(super) fn recheck_read_permission(shard: &Shard, rights: &Rights, log: LogId) -> Allowed {
+pub(super) fn recheck_read_permission(core: &CoreContext, rights: &Rights, log: LogId) -> Allowed {
     if rights.are_unlimited() {
         return Ok(());
     }
-    match &*shard.catalog.borrow().get(log).ok_or_else(|| unknown_id(log))?.name {
+    match &*core.catalog.borrow().get(log).ok_or_else(|| unknown_id(log))?.name {
         name if has_offsets(name) => Ok(()),
         name => rights.require(Read, Scope::Log, name),
     }
@@ -106,8 +106,8 @@ pub(super) fn lease_resource(lease: &str) -> String {
 }
 
 /// Returns the description of a log to which no client may append.
-fn written_by_server(shard: &Shard, log: LogId) -> Option<&'static str> {
-    match &*shard.catalog.borrow().get(log)?.name {
+fn written_by_server(core: &CoreContext, log: LogId) -> Option<&'static str> {
+    match &*core.catalog.borrow().get(log)?.name {
         AUDIT_LOG => Some("the audit log"),
         COORDINATORS_LOG => Some("the log of the coordinators"),
         _ => None,
@@ -116,8 +116,8 @@ fn written_by_server(shard: &Shard, log: LogId) -> Option<&'static str> {
 
 /// Returns whether a request changes the log of a database and is not part of a commit. Commits are conditional
 /// appends, or transactions with the id `db.NAME`. Compaction would let any other record replace a row.
-fn bypasses_database(shard: &Shard, log: LogId, request: &Request) -> bool {
-    shard.catalog.borrow().get(log).is_some_and(|entry| {
+fn bypasses_database(core: &CoreContext, log: LogId, request: &Request) -> bool {
+    core.catalog.borrow().get(log).is_some_and(|entry| {
         entry.config.compaction.is_on
             && entry.name.starts_with("_db.")
             && !matches!(request, Request::AppendInTransaction(it) if it.id == entry.name[1..])
@@ -296,10 +296,10 @@ impl PermissionChecker<'_> {
 
     /// Authorizes a request that identifies a log by its id.
     fn by_id(&self, log: LogId, judge: impl FnOnce(&str) -> Allowed) -> Allowed {
-        let catalog = self.shard.catalog.borrow();
+        let catalog = self.shard.core.catalog.borrow();
         match catalog.get(log) {
             Some(entry) if self.check_log_visible(&entry.name).is_ok() => judge(&entry.name),
-            None if self.shard.cluster.is_some() && !catalog.has_allocated_id(log) => {
+            None if self.shard.core.cluster.is_some() && !catalog.has_allocated_id(log) => {
                 Err(busy("the node does not know this log yet"))
             }
             _ => Err(unknown_id(log)),

@@ -58,7 +58,8 @@ pub(super) fn tick(shard: &Rc<Shard>) {
     for read in shard.access.waiting_reads.0.borrow().iter().filter(|it| !it.is_revoked.get()) {
         let Some(principal) = read.caller.visitor() else { continue };
         let rights = principal.rights(shard);
-        if let Err(error) = rights.and_then(|it| recheck_read_permission(shard, &it, read.log))
+        if let Err(error) =
+            rights.and_then(|it| recheck_read_permission(&shard.core, &it, read.log))
             && (error.is(ErrorCode::Denied) || error.is(ErrorCode::LoginRequired))
         {
             read.is_revoked.set(true);

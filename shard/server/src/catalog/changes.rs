@@ -61,7 +61,7 @@ pub(crate) fn serve(shard: &Rc<Shard>, log: CatalogLog) -> Task<()> {
 async fn run(mut changes: ChangeExecutor, mut line: Receiver<QueuedChange>) {
     // The sender is dropped when the core drains, which ends this loop.
     while let Some(QueuedChange { request, sender }) = line.recv().await {
-        let outcome = if changes.shard.phase() >= Phase::Draining {
+        let outcome = if changes.shard.core.phase() >= Phase::Draining {
             Err(ErrorCode::ShuttingDown.into())
         } else {
             changes.execute_change(&request).await
@@ -85,7 +85,7 @@ impl ChangeExecutor {
     }
 
     async fn execute_change(&mut self, request: &Request) -> Result<Response, ErrorReply> {
-        let applied = match self.shard.controller() {
+        let applied = match self.shard.core.controller() {
             Some(controller) => {
                 let command = Box::pin(propose::command(&self.shard, request));
                 controller.change_logs(request, command).await?

@@ -77,9 +77,9 @@ impl CatalogLog {
     /// Returns a one-sentence message if the log cannot be read to its end. The server must not run with a partial
     /// catalog, because it would allocate ids twice.
     pub(crate) async fn open(shard: &Rc<Shard>) -> Result<(Self, CatalogReplay), String> {
-        let DataConfig::Dir(data) = &shard.config.data else {
+        let DataConfig::Dir(data) = &shard.core.config.data else {
             let mut replayed = CatalogReplay::default();
-            if let Some(path) = &shard.config.admin_password_file {
+            if let Some(path) = &shard.core.config.admin_password_file {
                 add_admin(&mut replayed.catalog, path).await?;
             }
             return Ok((Self::in_memory(), replayed));
@@ -128,7 +128,7 @@ impl CatalogLog {
 
     async fn append(&self, shard: &Shard, command: &Command) -> Result<(), ErrorReply> {
         let Some(partition) = &self.partition else { return Ok(()) };
-        let batch = command_batch(command, shard.wall())?;
+        let batch = command_batch(command, shard.core.wall())?;
         let (sender, receiver) = oneshot();
         let key = shard.operations.insert(PendingOperation::Internal(sender));
         match partition.append(&batch, Durability::Synced, PendingOperation::ticket(key)) {
@@ -228,7 +228,7 @@ async fn replay(partition: &Partition) -> Result<CatalogReplay, String> {
 /// node was disconnected from its cluster at the time. A directory whose id the catalog has not allocated is kept: it
 /// either results from an operator's mistake, or belongs to a log that the node has not learned of yet.
 pub(crate) async fn remove_leftovers(shard: &Shard, catalog: &Catalog) {
-    let DataConfig::Dir(data) = &shard.config.data else { return };
+    let DataConfig::Dir(data) = &shard.core.config.data else { return };
     let logs = logs_with_folders(data).await;
     let logs = logs.inspect_err(|problem| tracing::warn!("{problem}")).unwrap_or_default();
     let is_deleted = |log: &LogId| {

@@ -45,7 +45,7 @@ impl ActiveCoordinator {
         &self,
         mut request: GroupHeartbeat,
     ) -> Result<GroupAssignment, ErrorReply> {
-        if !self.shard.catalog.borrow().has_allocated_id(request.log) {
+        if !self.shard.core.catalog.borrow().has_allocated_id(request.log) {
             return Err(busy("the node does not know this log yet"));
         }
         let logs = self.host().logs(vec![request.name.clone()]).await?;
@@ -96,7 +96,7 @@ impl MemberRequest<'_> {
     async fn commit(&self, epoch: i32, positions: &[GroupPosition]) -> Result<(), ErrorReply> {
         let offsets: Vec<_> =
             positions.iter().map(|it| (self.key(it.partition), it.next)).collect();
-        let mut batch = OffsetBatch::new(self.coordinator.shard.wall());
+        let mut batch = OffsetBatch::new(self.coordinator.shard.core.wall());
         for (partition, next) in &offsets {
             let key = offset_key(&self.request.group, *partition);
             batch.push(&key, Some((*next, ""))).map_err(|_full| ErrorCode::Internal)?;

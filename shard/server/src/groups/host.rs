@@ -67,7 +67,7 @@ impl Host for LocalHost {
                 (None, visitor) => Ok(submit_request_as(&shard, visitor, request, payload).await),
             };
             let answer: ResponseFuture = Box::pin(async move {
-                let (response, records) = asked?.await?.into_sendable(&shard);
+                let (response, records) = asked?.await?.into_sendable(&shard.core);
                 Ok((response, Pieces(records)))
             });
             answer
@@ -79,7 +79,7 @@ impl Host for LocalHost {
     }
 
     fn now(&self) -> Timestamp {
-        self.shard.wall()
+        self.shard.core.wall()
     }
 
     fn sleep(&self, duration: Duration) -> LocalBoxFuture<'static, ()> {
@@ -87,19 +87,19 @@ impl Host for LocalHost {
     }
 
     fn binds_producer_ids(&self) -> bool {
-        !self.shard.catalog.borrow().accounts().has_no_users()
+        !self.shard.core.catalog.borrow().accounts().has_no_users()
     }
 
     fn coordinators_log(&self) -> LocalBoxFuture<'_, Option<(LogId, u32)>> {
         Box::pin(async {
             spread_if_due(&self.shard).await;
-            let catalog = self.shard.catalog.borrow();
+            let catalog = self.shard.core.catalog.borrow();
             catalog.by_name(COORDINATORS_LOG).map(|log| (log.id, log.config.partitions))
         })
     }
 
     fn log_client_error(&self, client: &str, problem: &str) {
-        if self.shard.kafka.error_log_limiter.is_due(client, time::now()) {
+        if self.shard.connections.error_log_limiter.is_due(client, time::now()) {
             tracing::info!(client, "rejected a request from a Kafka client: {problem}");
         }
     }

@@ -19,7 +19,7 @@ use crate::config::DataConfig;
 use crate::connection::run_until_interrupted;
 use crate::metrics::Counter;
 use crate::service::PendingRequest;
-use crate::shard::{Phase, Shard};
+use crate::shard::{CoreContext, Phase, Shard};
 
 /// The leases of the cluster, on the core that leads the offsets log. An instance serves one coordinator term at most.
 #[derive(Debug)]
@@ -48,7 +48,7 @@ impl ActiveCoordinator {
             _ => None,
         };
         let mut outcome =
-            coordinator.leases.borrow_mut().execute(&name, action, lease_time(&self.shard));
+            coordinator.leases.borrow_mut().execute(&name, action, lease_time(&self.shard.core));
         if let (Ok(0), Some((claim, wait_ms))) = (&outcome, waiter) {
             // Store the claim before waiting, so that it keeps its place in the queue after a failover.
             coordinator.store(&self.shard).await?;
@@ -62,15 +62,18 @@ impl ActiveCoordinator {
     /// Returns a page of the leases.
     pub(super) async fn list_leases(&self, list: ListLeases) -> Result<LeasePage, ErrorReply> {
         let coordinator = self.lease_coordinator().await?;
-        let page =
-            coordinator.leases.borrow().page(&list.prefix, &list.after, lease_time(&self.shard));
+        let page = coordinator.leases.borrow().page(
+            &list.prefix,
+            &list.after,
+            lease_time(&self.shard.core),
+        );
         coordinator.settle(&self.shard).await.map(|()| page)
     }
 
     /// Returns the lease coordinator, and loads it on first use.
     async fn lease_coordinator(&self) -> Result<Rc<LeaseCoordinator>, ErrorReply> {
         let shard = &self.shard;
-        if matches!(shard.config.data, DataConfig::MemoryOnly { .. }) {
+        if matches!(shard.core.config.data, DataConfig::MemoryOnly { .. }) {
             let text = "a memory-only server would forget the holders of leases when it restarts: \
                         start the server with a data directory";
             return Err(ErrorReply::new(ErrorCode::DurabilityUnavailable, text));
@@ -125,8 +128,8 @@ impl LeaseCoordinator {
             self.close(&shard.coordinators.at(self.term.home.partition));
             return Err(unavailable(error));
         }
-        shard.metrics.add(Counter::LeaseGrants, changes.grants);
-        shard.metrics.add(Counter::LeaseExpirations, changes.expirations);
+        shard.core.metrics.add(Counter::LeaseGrants, changes.grants);
+        shard.core.metrics.add(Counter::LeaseExpirations, changes.expirations);
         for name in &changes.names {
             if let Some(event) = self.changed.borrow_mut().remove(name) {
                 event.notify_all();
@@ -142,7 +145,7 @@ impl LeaseCoordinator {
             && time::now() < deadline
             && !self.is_closed.get()
             && !pending.is_leaving()
-            && pending.shard().phase() < Phase::Quiesced
+            && pending.shard().core.phase() < Phase::Quiesced
         {
             let changed = self.changed.borrow_mut().entry(name.to_owned()).or_default().listen();
             pending.wait_for(changed, deadline).await;
@@ -153,9 +156,9 @@ impl LeaseCoordinator {
     async fn expire_claims(self: Rc<Self>, shard: Rc<Shard>) {
         // A claim that is added during a sleep of this length cannot expire before the sleep ends.
         let sleep_max = Duration::from_millis(LEASE_TTL_MS_MIN.into());
-        while self.term.is_current(&shard) && shard.phase() < Phase::Quiesced {
-            let (stopping, latest) = (shard.lifecycle.changed(), now() + sleep_max);
-            let next = self.leases.borrow_mut().expire(lease_time(&shard));
+        while self.term.is_current(&shard) && shard.core.phase() < Phase::Quiesced {
+            let (stopping, latest) = (shard.core.lifecycle.changed(), now() + sleep_max);
+            let next = self.leases.borrow_mut().expire(lease_time(&shard.core));
             if self.store(&shard).await.is_err() {
                 break;
             }
@@ -166,8 +169,8 @@ impl LeaseCoordinator {
     }
 }
 
-fn lease_time(shard: &Shard) -> LeaseTime {
-    LeaseTime { monotonic: now(), wall: shard.wall() }
+fn lease_time(core: &CoreContext) -> LeaseTime {
+    LeaseTime { monotonic: now(), wall: core.wall() }
 }
 
 /// Returns the error for a failed read or write of the offsets log. The request may have taken effect.

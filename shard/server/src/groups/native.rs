@@ -104,7 +104,7 @@ impl ActiveCoordinator {
     async fn check_additions(&self, request: &Transact) -> Result<(), ErrorReply> {
         for it in &request.partitions {
             self.check_partition(it.log, it.partition)?;
-            check_log(&self.shard, it.log)?;
+            check_log(&self.shard.core, it.log)?;
         }
         request.offsets.iter().try_for_each(|it| self.check_partition(it.log, it.partition))?;
         let group = &request.group;
@@ -126,7 +126,7 @@ impl ActiveCoordinator {
     }
 
     fn check_partition(&self, log: LogId, partition: PartitionId) -> Result<(), ErrorReply> {
-        let catalog = self.shard.catalog.borrow();
+        let catalog = self.shard.core.catalog.borrow();
         match catalog.get(log) {
             Some(entry) if partition.get() < entry.config.partitions => Ok(()),
             Some(entry) => Err(unknown_partition(entry, partition)),

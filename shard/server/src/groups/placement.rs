@@ -77,7 +77,8 @@ pub(crate) async fn create_logs_and_resubmit(
 ) -> Result<Response, ErrorReply> {
     let host = LocalHost::for_client(shard, None);
     host.placement().await?;
-    let known = async || placement(shard).ok_or_else(|| busy("the offsets log is being created"));
+    let known =
+        async || placement(&shard.core).ok_or_else(|| busy("the offsets log is being created"));
     host.retry_while_busy(known, |_| true).await?;
     Ok(submit_request(shard, request, Vec::new()).await.await?.response)
 }
@@ -85,10 +86,10 @@ pub(crate) async fn create_logs_and_resubmit(
 /// Creates the coordinators log if this node is part of a cluster that supports it. After a failure, the leader of the
 /// offsets log remains the only coordinator.
 pub(super) async fn spread_if_due(shard: &Rc<Shard>) {
-    let is_missing = shard.catalog.borrow().by_name(COORDINATORS_LOG).is_none();
+    let is_missing = shard.core.catalog.borrow().by_name(COORDINATORS_LOG).is_none();
     let next = &shard.coordinators.next_creation;
     let is_due = is_missing
-        && shard.directory().is_some_and(|it| it.members().level() >= SPREAD_FEATURE_LEVEL)
+        && shard.core.directory().is_some_and(|it| it.members().level() >= SPREAD_FEATURE_LEVEL)
         && next.get().is_none_or(|next| next <= time::now());
     if is_due {
         next.set(Some(time::now() + CREATION_BACKOFF));
@@ -106,7 +107,7 @@ pub(super) async fn spread(shard: &Rc<Shard>) {
         }
         _ => {
             let known =
-                async || shard.catalog.borrow().by_name(COORDINATORS_LOG).map(drop).ok_or(());
+                async || shard.core.catalog.borrow().by_name(COORDINATORS_LOG).map(drop).ok_or(());
             host.retry_while_busy(known, |()| true).await.ok(); // The caller reads the catalog again.
         }
     }

@@ -27,7 +27,7 @@ impl ActiveCoordinator {
         let broker = server_broker(shard);
         let answer =
             broker.handle_share_request(&shares, frame.into(), &coordinator.groups, now()).await;
-        shard.metrics.add(Counter::ShareRecordsGivenUp, shares.take_dropped());
+        shard.core.metrics.add(Counter::ShareRecordsGivenUp, shares.take_dropped());
         if !coordinator.has_watched_shares.replace(true) {
             spawn(watch(Rc::clone(shard), Rc::clone(coordinator))).detach(); // The task ends when no share group queue is left or the core is quiesced.
         }
@@ -38,11 +38,12 @@ impl ActiveCoordinator {
 /// Releases expired record locks. Runs for as long as any share group queue is loaded.
 async fn watch(shard: Rc<Shard>, coordinator: Rc<Coordinator>) {
     loop {
-        run_until_interrupted(shard.lifecycle.changed(), time::sleep(LOCK_EXPIRY_INTERVAL)).await;
+        run_until_interrupted(shard.core.lifecycle.changed(), time::sleep(LOCK_EXPIRY_INTERVAL))
+            .await;
         let known = coordinator.shares.borrow().clone();
-        let Some(shares) = known.filter(|_| shard.phase() < Phase::Quiesced) else { break };
+        let Some(shares) = known.filter(|_| shard.core.phase() < Phase::Quiesced) else { break };
         let has_queues = shares.run_maintenance(&coordinator.groups, now()).await;
-        shard.metrics.add(Counter::ShareRecordsGivenUp, shares.take_dropped());
+        shard.core.metrics.add(Counter::ShareRecordsGivenUp, shares.take_dropped());
         if !has_queues {
             break;
         }

@@ -30,7 +30,8 @@ pub(super) struct CoordinatorTerm {
 
 impl CoordinatorTerm {
     pub(super) fn current(shard: &Shard, partition: AskCoordinator) -> Result<Self, ErrorReply> {
-        let placement = placement(shard).ok_or_else(|| busy("the offsets log is being created"))?;
+        let placement =
+            placement(&shard.core).ok_or_else(|| busy("the offsets log is being created"))?;
         if partition.log != placement.offsets && placement.homes().all(|home| home != partition) {
             let text = "a coordinator request must be addressed to the offsets log";
             return Err(ErrorReply::new(ErrorCode::InvalidRequest, text));
@@ -82,8 +83,8 @@ impl CoordinatorTerm {
         // Without this lock, a later append could overtake one that is waiting for buffer space.
         let coordinator = shard.coordinators.at(self.home.partition);
         let _turn = coordinator.appending.take().await;
-        while shard.phase() < Phase::Quiesced {
-            let relief = shard.capacity_released();
+        while shard.core.phase() < Phase::Quiesced {
+            let relief = shard.core.capacity_released();
             if let Some(asked) = append_here(shard, &*self.partition(shard)?, append, &payload) {
                 return Ok(asked);
             }

@@ -79,8 +79,8 @@ impl ActiveCoordinator {
 /// Ends transactions that have timed out, and keeps running while any transaction is open. This is a separate task
 /// because slow partitions can stall it, and that must not delay consumer group members.
 async fn watch(shard: Rc<Shard>, coordinator: Rc<Coordinator>) {
-    while shard.phase() < Phase::Quiesced {
-        let stopping = shard.lifecycle.changed();
+    while shard.core.phase() < Phase::Quiesced {
+        let stopping = shard.core.lifecycle.changed();
         let known = coordinator.transactions.borrow().clone();
         let Some(transactions) = known else { break };
         let Some(wait) = transactions.run_timeouts().await else { break };

@@ -32,35 +32,36 @@ use crate::partitions::{
 use crate::shard::message::{
     AdvertisedAddresses, BootInfo, BootResult, ShardRequest, ShardResponse,
 };
-use crate::shard::{Phase, Shard};
+use crate::shard::{CoreContext, Phase, Shard};
 use crate::spaces;
 
 /// Starts the node from shard 0. Resolves when every shard accepts connections. The returned task executes catalog
 /// changes.
 pub(crate) async fn boot_node(shard: &Rc<Shard>) -> Result<(StartedNode, Task<()>), StartError> {
-    let address = listen(shard, ListenerKind::Clients, shard.config.listen, true)?;
-    let for_nodes = shard.cluster.as_ref().map(|cluster| {
-        let mut address = shard.config.cluster.listen;
+    let address = listen(shard, ListenerKind::Clients, shard.core.config.listen, true)?;
+    let for_nodes = shard.core.cluster.as_ref().map(|cluster| {
+        let mut address = shard.core.config.cluster.listen;
         if address.port() == 0 {
             address.set_port(cluster.links.port());
         }
         listen(shard, ListenerKind::Nodes, address, true)
     });
     let for_nodes = for_nodes.transpose()?;
-    let kafka = shard.config.kafka.as_ref();
+    let kafka = shard.core.config.kafka.as_ref();
     let kafka =
         kafka.map(|kafka| listen(shard, ListenerKind::Kafka, kafka.listen, true)).transpose()?;
     let redis = shard
+        .core
         .config
         .redis
         .map(|it| listen(shard, ListenerKind::Redis, it.listen, true))
         .transpose()?;
-    make_folders(shard).await.map_err(|problem| StartError::Shard { shard: 0, problem })?;
+    make_folders(&shard.core).await.map_err(|problem| StartError::Shard { shard: 0, problem })?;
     let OpenedCatalog { log, catalog, bootstrap } =
         open_catalog(shard).await.map_err(StartError::Catalog)?;
     command_log::remove_leftovers(shard, &catalog).await;
-    refuse_logs(shard, &catalog).map_err(StartError::Catalog)?;
-    let members = shard.directory().map(|directory| directory.members().clone());
+    refuse_logs(&shard.core, &catalog).map_err(StartError::Catalog)?;
+    let members = shard.core.directory().map(|directory| directory.members().clone());
     let key = signing_key(shard).await;
     let key = key.map_err(|problem| StartError::Shard { shard: 0, problem })?;
     let (public, key) = (key.public(), Box::new(key));
@@ -80,12 +81,12 @@ pub(crate) async fn boot_node(shard: &Rc<Shard>) -> Result<(StartedNode, Task<()
     let own: Vec<SocketAddr> = booted.iter().filter_map(|booted| booted.address).collect();
     let addresses =
         Addresses { listen: address, shards: own, nodes: for_nodes, http: None, kafka, redis };
-    let mut told = listening(shard, &addresses, &booted);
-    told.endpoints = endpoints::of_this_node(&shard.config, &addresses, &told);
+    let mut told = listening(&shard.core, &addresses, &booted);
+    told.endpoints = endpoints::of_this_node(&shard.core.config, &addresses, &told);
     let recovery = booted.into_iter().flat_map(|booted| booted.recovery).collect();
     let changes = changes::serve(shard, log);
-    for to in 1..shard.shards {
-        if shard.lanes.call(to, ShardRequest::Serve(told.clone())).await.is_none() {
+    for to in 1..shard.core.shards {
+        if shard.core.lanes.call(to, ShardRequest::Serve(told.clone())).await.is_none() {
             return Err(StartError::Shard {
                 shard: to,
                 problem: "the shard does not respond".into(),
@@ -93,11 +94,11 @@ pub(crate) async fn boot_node(shard: &Rc<Shard>) -> Result<(StartedNode, Task<()
         }
     }
     serve(shard, told);
-    if let Some(cluster) = shard.controller() {
+    if let Some(cluster) = shard.core.controller() {
         cluster.run(bootstrap);
     }
     deleted_logs::start(&shard.partitions);
-    let has_accounts = !shard.catalog.borrow().accounts().has_no_users();
+    let has_accounts = !shard.core.catalog.borrow().accounts().has_no_users();
     let is_outdated = std::sync::Arc::default();
     Ok((StartedNode { addresses, recovery, key: public, has_accounts, is_outdated }, changes))
 }
@@ -113,11 +114,11 @@ struct OpenedCatalog {
 /// Opens the catalog. A cluster member uses the catalog that the global Raft group has committed.
 async fn open_catalog(shard: &Rc<Shard>) -> Result<OpenedCatalog, String> {
     if cluster::open_controller(shard).await?.is_some_and(|it| !it.is_bootstrapping()) {
-        let catalog = shard.catalog.borrow().clone();
+        let catalog = shard.core.catalog.borrow().clone();
         return Ok(OpenedCatalog { log: CatalogLog::in_memory(), catalog, bootstrap: None });
     }
     let (log, replayed) = CatalogLog::open(shard).await?;
-    let bootstrap = shard.cluster.is_some().then(|| replayed.catalog.clone());
+    let bootstrap = shard.core.cluster.is_some().then(|| replayed.catalog.clone());
     Ok(OpenedCatalog { log, catalog: replayed.catalog, bootstrap })
 }
 
@@ -126,7 +127,8 @@ async fn signing_key(shard: &Rc<Shard>) -> Result<NodeKey, String> {
     if let Some(key) = shard.partitions.own_key() {
         return Ok(key.clone());
     }
-    let (Some(cluster), DataConfig::Dir(data)) = (shard.controller(), &shard.config.data) else {
+    let (Some(cluster), DataConfig::Dir(data)) = (shard.core.controller(), &shard.core.config.data)
+    else {
         return Err("the node has no signing key".into());
     };
     let key = cluster.fetch_signing_key().await;
@@ -137,10 +139,10 @@ async fn signing_key(shard: &Rc<Shard>) -> Result<NodeKey, String> {
 }
 
 /// Fails if the data directory has logs but the node's role does not store records. Such a node would hide those logs.
-fn refuse_logs(shard: &Shard, catalog: &Catalog) -> Result<(), String> {
-    let (role, logs) = (shard.config.role, catalog.len());
+fn refuse_logs(core: &CoreContext, catalog: &Catalog) -> Result<(), String> {
+    let (role, logs) = (core.config.role, catalog.len());
     // The catalog of an obelisk node in a cluster lists logs that other nodes store.
-    if role.stores_records() || logs == 0 || shard.controller().is_some_and(|it| it.is_obelisk()) {
+    if role.stores_records() || logs == 0 || core.controller().is_some_and(|it| it.is_obelisk()) {
         return Ok(());
     }
     let plural = if logs == 1 { "log" } else { "logs" };
@@ -152,13 +154,13 @@ fn refuse_logs(shard: &Shard, catalog: &Catalog) -> Result<(), String> {
 
 /// Starts all shards concurrently. Returns their results in shard order.
 async fn boot_all(shard: &Rc<Shard>, order: BootInfo) -> Result<Vec<BootResult>, StartError> {
-    let questions = (0..shard.shards).map(|to| {
+    let questions = (0..shard.core.shards).map(|to| {
         let order = order.clone();
         async move {
-            if to == shard.index {
+            if to == shard.core.index {
                 return boot_shard(shard, order).await;
             }
-            match shard.lanes.call_within(to, ShardRequest::Boot(order), BOOT_WAIT).await {
+            match shard.core.lanes.call_within(to, ShardRequest::Boot(order), BOOT_WAIT).await {
                 Some(ShardResponse::Booted(outcome)) => outcome,
                 _ => Err("the shard does not respond".into()),
             }
@@ -171,7 +173,11 @@ async fn boot_all(shard: &Rc<Shard>, order: BootInfo) -> Result<Vec<BootResult>,
 }
 
 /// Returns the shard addresses that are advertised to clients and other nodes.
-fn listening(shard: &Shard, addresses: &Addresses, booted: &[BootResult]) -> AdvertisedAddresses {
+fn listening(
+    core: &CoreContext,
+    addresses: &Addresses,
+    booted: &[BootResult],
+) -> AdvertisedAddresses {
     let told = |own: &mut dyn Iterator<Item = SocketAddr>, host: Option<&String>| {
         let host = host.cloned().unwrap_or_default();
         let told = own.enumerate().map(|(index, address)| ShardAddress {
@@ -181,14 +187,14 @@ fn listening(shard: &Shard, addresses: &Addresses, booted: &[BootResult]) -> Adv
         });
         told.collect()
     };
-    let cluster = &shard.config.cluster;
+    let cluster = &core.config.cluster;
     let own_for_nodes = &mut booted.iter().filter_map(|booted| booted.address_for_nodes);
     let node_address = addresses.nodes.map(|address| match &cluster.advertised {
         Some(host) => format!("{host}:{}", address.port()),
         None => address.to_string(),
     });
     AdvertisedAddresses {
-        for_clients: told(&mut addresses.shards.iter().copied(), shard.config.advertised.as_ref()),
+        for_clients: told(&mut addresses.shards.iter().copied(), core.config.advertised.as_ref()),
         for_nodes: told(own_for_nodes, cluster.advertised.as_ref()),
         for_kafka: booted.iter().filter_map(|booted| booted.port_for_kafka).collect(),
         for_redis: booted.iter().filter_map(|booted| booted.port_for_redis).collect(),
@@ -200,44 +206,44 @@ fn listening(shard: &Shard, addresses: &Addresses, booted: &[BootResult]) -> Adv
 /// Starts this shard: binds its listeners, and opens its ids, counters and partitions.
 pub(crate) async fn boot_shard(shard: &Rc<Shard>, order: BootInfo) -> Result<BootResult, String> {
     let listen_on = |port, shared, configured| {
-        if shard.index != CATALOG_SHARD {
+        if shard.core.index != CATALOG_SHARD {
             listen(shard, port, shared, true)?;
         }
-        listen(shard, port, own_address(configured, shard.index), false)
+        listen(shard, port, own_address(configured, shard.core.index), false)
     };
     let told = |error: StartError| error.to_string();
     let address =
-        listen_on(ListenerKind::Clients, order.listen, shard.config.listen).map_err(told)?;
+        listen_on(ListenerKind::Clients, order.listen, shard.core.config.listen).map_err(told)?;
     let for_nodes = order.listen_for_nodes;
-    let for_nodes =
-        for_nodes.map(|shared| listen_on(ListenerKind::Nodes, shared, shard.config.cluster.listen));
+    let for_nodes = for_nodes
+        .map(|shared| listen_on(ListenerKind::Nodes, shared, shard.core.config.cluster.listen));
     let address_for_nodes = for_nodes.transpose().map_err(told)?;
     // This closure listens on a protocol's shared port. If each shard has its own port for the protocol, it also
     // listens there and returns that port.
     let listen_too = |port, all: Option<SocketAddr>, own: Option<SocketAddr>| {
-        let all = all.filter(|_| shard.index != CATALOG_SHARD);
+        let all = all.filter(|_| shard.core.index != CATALOG_SHARD);
         all.map(|all| listen(shard, port, all, true)).transpose()?;
-        own.map(|own| Ok(listen(shard, port, own_address(own, shard.index), false)?.port()))
+        own.map(|own| Ok(listen(shard, port, own_address(own, shard.core.index), false)?.port()))
             .transpose()
     };
-    let kafka = shard.config.kafka.as_ref().filter(|it| it.has_core_ports).map(|it| it.listen);
+    let kafka = shard.core.config.kafka.as_ref().filter(|it| it.has_core_ports).map(|it| it.listen);
     let port_for_kafka =
         listen_too(ListenerKind::Kafka, order.listen_for_kafka, kafka).map_err(told)?;
-    let redis = shard.config.redis.filter(|it| it.has_core_ports).map(|it| it.listen);
+    let redis = shard.core.config.redis.filter(|it| it.has_core_ports).map(|it| it.listen);
     let port_for_redis =
         listen_too(ListenerKind::Redis, order.listen_for_redis, redis).map_err(told)?;
-    make_folders(shard).await?;
+    make_folders(&shard.core).await?;
     shard.partitions.set_signing_key(*order.key);
     shard.ids.open().await;
     shard.counters.load_names().await?;
     let logs: Vec<_> = order.catalog.iter().cloned().collect();
-    *shard.catalog.borrow_mut() = order.catalog;
-    if let (Some(cluster), Some(members)) = (&shard.cluster, order.members) {
+    *shard.core.catalog.borrow_mut() = order.catalog;
+    if let (Some(cluster), Some(members)) = (&shard.core.cluster, order.members) {
         cluster.directory.replace_members(members);
         cluster.open_partition_groups().await?;
     }
     let recovery = shard.partitions.open_logs(&logs).await;
-    tracing::info!(shard = shard.index, %address, partitions = shard.partitions.len(), "ready");
+    tracing::info!(shard = shard.core.index, %address, partitions = shard.partitions.len(), "ready");
     Ok(BootResult {
         address: Some(address),
         address_for_nodes,
@@ -248,8 +254,8 @@ pub(crate) async fn boot_shard(shard: &Rc<Shard>, order: BootInfo) -> Result<Boo
 }
 
 /// Creates the directory for recycled segment files.
-async fn make_folders(shard: &Shard) -> Result<(), String> {
-    let DataConfig::Dir(data) = &shard.config.data else { return Ok(()) };
+async fn make_folders(core: &CoreContext) -> Result<(), String> {
+    let DataConfig::Dir(data) = &core.config.data else { return Ok(()) };
     let folder = recycle_directory(data);
     file::create_dir_all(&folder).await.map_err(|error| error.to_string())
 }
@@ -257,8 +263,8 @@ async fn make_folders(shard: &Shard) -> Result<(), String> {
 /// Starts accepting connections, and starts the background tasks.
 pub(crate) fn serve(shard: &Rc<Shard>, listening: AdvertisedAddresses) {
     *shard.listening.borrow_mut() = listening;
-    shard.lifecycle.advance(Phase::Serving);
-    for (port, listener) in shard.listeners.borrow_mut().drain(..) {
+    shard.core.lifecycle.advance(Phase::Serving);
+    for (port, listener) in shard.connections.listeners.borrow_mut().drain(..) {
         spawn(accept::run(Rc::clone(shard), listener, port)).detach(); // Ends when the core is quiesced.
     }
     spawn(watchdog::run(Rc::clone(shard))).detach(); // Ends with the core.
@@ -292,7 +298,7 @@ fn listen(
     let listener = Listener::bind(address, options)
         .map_err(|error| StartError::Listen { address, problem: error.to_string() })?;
     let address = local(&listener)?;
-    shard.listeners.borrow_mut().push((port, listener));
+    shard.connections.listeners.borrow_mut().push((port, listener));
     Ok(address)
 }
 

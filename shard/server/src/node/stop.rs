@@ -17,16 +17,16 @@ use pyralog_runtime::{Task, time};
 
 use crate::limits::{CALL_WAIT, LINGER, STOP_WAIT};
 use crate::shard::message::{ShardRequest, ShardResponse};
-use crate::shard::{Phase, Shard};
+use crate::shard::{CoreContext, Phase, Shard};
 
 /// Shuts the node down from shard 0. `changes` is the task that executes catalog changes, if startup got that far.
 pub(crate) async fn stop_node(shard: &Rc<Shard>, changes: Option<Task<()>>) {
     tracing::info!("stopping: draining connections and syncing partitions");
-    if let Some(cluster) = shard.controller() {
+    if let Some(cluster) = shard.core.controller() {
         cluster.resign().await;
     }
     quiesce(shard);
-    call_other_shards(shard, || ShardRequest::Quiesce).await;
+    call_other_shards(&shard.core, || ShardRequest::Quiesce).await;
     shard.changes.borrow_mut().take();
     // A timeout means that another core is unresponsive. It is safe to stop anyway, because the next start applies the
     // commands in the catalog's command log.
@@ -35,19 +35,19 @@ pub(crate) async fn stop_node(shard: &Rc<Shard>, changes: Option<Task<()>>) {
     {
         tracing::warn!("a catalog change is still in progress");
     }
-    join(drain(shard), drain_others(shard)).await;
-    if let Some(cluster) = shard.controller() {
+    join(drain(shard), drain_others(&shard.core)).await;
+    if let Some(cluster) = shard.core.controller() {
         cluster.stop().await;
     }
-    join(finish_connections(shard), call_other_shards(shard, || ShardRequest::Close)).await;
-    shard.lifecycle.advance(Phase::Closed);
+    join(finish_connections(shard), call_other_shards(&shard.core, || ShardRequest::Close)).await;
+    shard.core.lifecycle.advance(Phase::Closed);
 }
 
 /// Sends a call to all other shards, and waits for their responses for at most [`STOP_WAIT`].
-async fn call_other_shards(shard: &Rc<Shard>, question: impl Fn() -> ShardRequest) {
-    let questions = (0..shard.shards).filter(|to| *to != shard.index).map(|to| {
+async fn call_other_shards(core: &CoreContext, question: impl Fn() -> ShardRequest) {
+    let questions = (0..core.shards).filter(|to| *to != core.index).map(|to| {
         let question = question();
-        async move { (to, shard.lanes.call_within(to, question, STOP_WAIT).await) }
+        async move { (to, core.lanes.call_within(to, question, STOP_WAIT).await) }
     });
     for (to, answer) in join_all(questions).await {
         if answer.is_none() {
@@ -57,14 +57,14 @@ async fn call_other_shards(shard: &Rc<Shard>, question: impl Fn() -> ShardReques
 }
 
 /// Makes all other shards sync everything to stable storage, and waits for them.
-async fn drain_others(shard: &Rc<Shard>) {
-    let draining = (0..shard.shards).filter(|to| *to != shard.index).map(|to| async move {
+async fn drain_others(core: &CoreContext) {
+    let draining = (0..core.shards).filter(|to| *to != core.index).map(|to| async move {
         let left =
-            async || match shard.lanes.call_within(to, ShardRequest::Snapshot, CALL_WAIT).await {
+            async || match core.lanes.call_within(to, ShardRequest::Snapshot, CALL_WAIT).await {
                 Some(ShardResponse::Snapshot(snapshot)) => Some(snapshot.unwritten_bytes),
                 _ => None,
             };
-        if !until_drained(shard.lanes.call_reliably(to, ShardRequest::Drain), left).await {
+        if !until_drained(core.lanes.call_reliably(to, ShardRequest::Drain), left).await {
             tracing::error!(
                 shard = to,
                 "a shard is making no progress with its writes during shutdown"
@@ -90,23 +90,21 @@ async fn until_drained(drained: impl Future, left: impl AsyncFn() -> Option<u64>
 
 /// Stops accepting new connections and new requests.
 pub(crate) fn quiesce(shard: &Shard) {
-    shard.lifecycle.advance(Phase::Quiesced);
-    for connection in shard.connections.borrow().iter() {
-        connection.drain();
-    }
+    shard.core.lifecycle.advance(Phase::Quiesced);
+    shard.connections.for_each(|responder| responder.quiesce());
 }
 
 /// Syncs everything to stable storage, and completes every append.
 pub(crate) async fn drain(shard: &Rc<Shard>) {
-    shard.lifecycle.advance(Phase::Draining);
+    shard.core.lifecycle.advance(Phase::Draining);
     // After a timeout, closing the partitions rejects the remaining appends.
-    time::timeout(shard.config.limits.shutdown_grace, shard.partitions.waiting.until_empty())
+    time::timeout(shard.core.config.limits.shutdown_grace, shard.partitions.waiting.until_empty())
         .await
         .ok();
     shard.partitions.close_all().await;
     shard.counters.close_all().await;
     shard.ids.close().await;
-    if let Some(cluster) = &shard.cluster {
+    if let Some(cluster) = &shard.core.cluster {
         cluster.close_partition_groups().await;
     }
 }
@@ -114,42 +112,31 @@ pub(crate) async fn drain(shard: &Rc<Shard>) {
 /// Closes this shard's connections and ends the shard.
 pub(crate) async fn close(shard: &Rc<Shard>) {
     finish_connections(shard).await;
-    shard.lifecycle.advance(Phase::Closed);
+    shard.core.lifecycle.advance(Phase::Closed);
 }
 
 /// Gives clients a bounded time to read their last responses.
 async fn finish_connections(shard: &Shard) {
-    let finish_all = || {
-        for connection in shard.connections.borrow().iter() {
-            connection.finish();
-        }
-    };
-    let open = || {
-        let (kafka, redis) = (shard.kafka.connections.get(), shard.spaces.connections.get());
-        shard.connections.borrow().len() + kafka + redis
-    };
     let emptied = || async {
         loop {
-            let relief = shard.capacity_released();
-            if open() == 0 {
+            let relief = shard.core.capacity_released();
+            if shard.connections.count_all() == 0 {
                 return;
             }
             relief.await;
         }
     };
-    finish_all();
-    if time::timeout(shard.config.limits.shutdown_grace, emptied()).await.is_ok() {
+    shard.connections.for_each(|responder| responder.connection().finish());
+    if time::timeout(shard.core.config.limits.shutdown_grace, emptied()).await.is_ok() {
         return;
     }
-    let left = open();
+    let left = shard.connections.count_all();
     tracing::warn!(
-        shard = shard.index,
+        shard = shard.core.index,
         left,
         "some clients did not read their last responses in time"
     );
-    for connection in shard.connections.borrow().iter() {
-        connection.close_immediately();
-    }
+    shard.connections.for_each(|responder| responder.connection().close_immediately());
     // After a timeout, the remaining connections are cancelled when the core ends.
     time::timeout(LINGER * 2, emptied()).await.ok();
 }

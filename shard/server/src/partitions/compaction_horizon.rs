@@ -49,7 +49,8 @@ impl Partitions {
             return Some(known);
         }
         let (epoch, others) = self.other_replicas(owned.key())?;
-        let (mut horizon, mut is_confirmed) = (own, others.is_empty());
+        let mut horizon = own;
+        let mut is_confirmed = others.is_empty();
         for node in others {
             match self.compaction_on(node, owned.key(), epoch).await {
                 Some(PeerCompaction { is_on: false, .. }) => return None,

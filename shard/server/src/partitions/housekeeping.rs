@@ -22,13 +22,13 @@ use super::aging::AgingClock;
 use crate::groups::transactions;
 use crate::metrics::Counter;
 use crate::partitions::OwnedPartition;
-use crate::shard::{Phase, Shard};
+use crate::shard::{CoreContext, Phase, Shard};
 use crate::stripes;
 
 /// Starts the housekeeping tasks, which run until the core stops serving.
 pub(crate) fn start(shard: &Rc<Shard>) {
     let newest = opened_partitions(shard).filter_map(|(_, it)| it.last_append_time()).max();
-    let clock = Rc::new(RefCell::new(AgingClock::new(shard.wall(), time::now(), newest)));
+    let clock = Rc::new(RefCell::new(AgingClock::new(shard.core.wall(), time::now(), newest)));
     // Both tasks end when the core is quiesced.
     spawn_into(Class::Background, run_retention(Rc::clone(shard), Rc::clone(&clock))).detach();
     spawn_into(Class::Background, compact_all(Rc::clone(shard), clock)).detach();
@@ -36,42 +36,42 @@ pub(crate) fn start(shard: &Rc<Shard>) {
 
 /// Rolls segments and enforces retention on all partitions, round after round.
 async fn run_retention(shard: Rc<Shard>, clock: Rc<RefCell<AgingClock>>) {
-    while shard.phase() < Phase::Quiesced {
+    while shard.core.phase() < Phase::Quiesced {
         let due = shard.partitions.housekeeping_due.listen();
         for (owned, partition) in opened_partitions(&shard) {
             owned.sample_growth();
-            let now = clock.borrow_mut().now(shard.wall(), time::now());
+            let now = clock.borrow_mut().now(shard.core.wall(), time::now());
             partition.roll_if_older(now).await;
             retain(&owned, &partition, now).await;
             stripes::reclaim::start(&shard, &owned);
             // Skip key-value spaces, because they end their own transactions.
-            if shard.catalog.borrow().space(owned.log()).is_none() {
+            if shard.core.catalog.borrow().space(owned.log()).is_none() {
                 transactions::abort_abandoned_transactions(&shard, &owned, &partition, now).await;
             }
             pyralog_runtime::yield_if_needed().await;
-            if shard.phase() >= Phase::Quiesced {
+            if shard.core.phase() >= Phase::Quiesced {
                 return;
             }
         }
         shard.partitions.keep_reserve().await;
-        shard.metrics.add(Counter::HousekeepingRounds, 1);
-        wait_for_next_round(&shard, due).await;
+        shard.core.metrics.add(Counter::HousekeepingRounds, 1);
+        wait_for_next_round(&shard.core, due).await;
     }
 }
 
 /// Compacts the partitions of compacted logs.
 async fn compact_all(shard: Rc<Shard>, clock: Rc<RefCell<AgingClock>>) {
-    while shard.phase() < Phase::Quiesced {
+    while shard.core.phase() < Phase::Quiesced {
         let due = shard.partitions.housekeeping_due.listen();
         for (owned, partition) in opened_partitions(&shard) {
-            let now = clock.borrow_mut().now(shard.wall(), time::now());
+            let now = clock.borrow_mut().now(shard.core.wall(), time::now());
             compact(&shard, &owned, &partition, now).await;
             pyralog_runtime::yield_if_needed().await;
-            if shard.phase() >= Phase::Quiesced {
+            if shard.core.phase() >= Phase::Quiesced {
                 return;
             }
         }
-        wait_for_next_round(&shard, due).await;
+        wait_for_next_round(&shard.core, due).await;
     }
 }
 
@@ -85,15 +85,16 @@ fn opened_partitions(
 }
 
 /// Resolves when the next round is due, or the core stops.
-async fn wait_for_next_round(shard: &Shard, due: Listener) {
-    let woken = select(due, shard.lifecycle.changed());
+async fn wait_for_next_round(core: &CoreContext, due: Listener) {
+    let woken = select(due, core.lifecycle.changed());
     // An error means that the interval has elapsed.
-    time::timeout(shard.config.housekeeping.interval, woken).await.ok();
+    time::timeout(core.config.housekeeping.interval, woken).await.ok();
 }
 
 /// Removes superseded records from a partition of a compacted log, if enough of it is dirty.
 async fn compact(shard: &Shard, owned: &OwnedPartition, partition: &Partition, now: Timestamp) {
-    let (config, settings) = (owned.config().compaction, shard.config.housekeeping);
+    let config = owned.config().compaction;
+    let settings = shard.core.config.housekeeping;
     if !config.is_on {
         return;
     }
@@ -113,11 +114,13 @@ async fn compact(shard: &Shard, owned: &OwnedPartition, partition: &Partition, n
     let before = partition.compaction_stats();
     let outcome = Box::pin(partition.compact(&policy, &shard.partitions.limiter)).await;
     let after = partition.compaction_stats();
-    let (log, number) = (owned.name(), owned.number().get());
+    let log = owned.name();
+    let number = owned.number().get();
     if after.passes > before.passes {
         let records = after.removed_records - before.removed_records;
         let tombstones = after.removed_tombstones - before.removed_tombstones;
-        let (passes, clean) = (after.passes - before.passes, after.clean);
+        let passes = after.passes - before.passes;
+        let clean = after.clean;
         tracing::info!(log, partition = number, records, tombstones, passes, %clean, "compaction");
     }
     if let Err(error) = outcome {

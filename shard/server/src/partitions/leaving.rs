@@ -100,7 +100,8 @@ impl Partitions {
     fn remove_moved_replica(self: &Rc<Self>, owned: Rc<OwnedPartition>) {
         let partitions = Rc::clone(self);
         let removing = async move {
-            let (log, number) = (owned.log, owned.partition);
+            let log = owned.log;
+            let number = owned.partition;
             let _turn = owned.opening.take().await;
             let is_there = partitions.get(log, number).is_some_and(|it| Rc::ptr_eq(&it, &owned));
             // An error means that the partition could not be opened. The next start retries.

@@ -222,7 +222,8 @@ impl OwnedPartition {
             ..PartitionSnapshot::default()
         };
         let State::Open(partition) = &*self.state.borrow() else { return empty };
-        let (watermarks, stats) = (partition.watermarks(), partition.stats());
+        let watermarks = partition.watermarks();
+        let stats = partition.stats();
         PartitionSnapshot {
             low: watermarks.low,
             high: watermarks.high,

@@ -97,7 +97,8 @@ pub(crate) async fn compare_and_repair(
 ) {
     repair_partition(partitions, owned, &scrubbed.corrupt_ranges).await;
     if let Err(error) = comparing::compare(&partitions.core, owned, pace).await {
-        let (log, number) = (owned.name(), owned.number().get());
+        let log = owned.name();
+        let number = owned.number().get();
         tracing::debug!(log, partition = number, %error, "not all records were compared");
     }
     repair_partition(partitions, owned, &[]).await;
@@ -127,7 +128,8 @@ async fn repair_partition(
             }
         }
         Err(error) => {
-            let (log, number) = (owned.name(), owned.number().get());
+            let log = owned.name();
+            let number = owned.number().get();
             tracing::warn!(log, partition = number, %error, "corrupt records could not be repaired yet");
         }
     }

@@ -89,8 +89,9 @@ mod tests {
     #[test]
     fn a_copy_is_rejected_until_an_operator_accepts_it() {
         let all = tempfile::tempdir().unwrap();
-        let (data, copy, moved) =
-            (all.path().join("data"), all.path().join("copy"), all.path().join("moved"));
+        let data = all.path().join("data");
+        let copy = all.path().join("copy");
+        let moved = all.path().join("moved");
         claim_object_ownership(&data, false).unwrap();
         claim_object_ownership(&data, false).unwrap();
         if blocking::created_ns(&data).unwrap().is_none_or(|made| made == 0) {

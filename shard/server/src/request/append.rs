@@ -22,8 +22,8 @@ use crate::partitions::{LeaderEpoch, OwnedPartition};
 use crate::protocols::kafka::conversion;
 use crate::sequencers::ids::IdShortage;
 use crate::service::PendingRequest;
-use crate::shard::Shard;
 use crate::shard::in_flight::PendingOperation;
+use crate::shard::{CoreContext, Shard};
 use crate::stripes;
 
 /// An append that cannot be accepted at the moment. It has had no effect, and can be retried.
@@ -91,7 +91,7 @@ pub(crate) fn submit_batches(
         }
     };
     let (payload, is_verified) = (replaced.as_deref().unwrap_or(payload), is_made || key.is_some());
-    if let Err(error) = check_batches(&shard, owned, payload) {
+    if let Err(error) = check_batches(&shard.core, owned, payload) {
         pending.refuse(error);
         return Ok(());
     }
@@ -166,17 +166,21 @@ fn reject(shard: Rc<Shard>, owned: &OwnedPartition, key: u64, error: AppendError
 }
 
 /// Checks that the log and every node of the cluster accept these batches.
-fn check_batches(shard: &Shard, owned: &OwnedPartition, payload: &[u8]) -> Result<(), ErrorReply> {
-    mirror::check_writer(shard, owned, payload)?;
+fn check_batches(
+    core: &CoreContext,
+    owned: &OwnedPartition,
+    payload: &[u8],
+) -> Result<(), ErrorReply> {
+    mirror::check_writer(core, owned, payload)?;
     if has_large_records(payload) {
-        return large_records::check_allowed(shard, owned);
+        return large_records::check_allowed(core, owned);
     }
-    oversized_batch_error(shard, payload).map_or(Ok(()), Err)
+    oversized_batch_error(core, payload).map_or(Ok(()), Err)
 }
 
 /// Returns an error if a batch is too large for an older node of the cluster to replicate.
-fn oversized_batch_error(shard: &Shard, payload: &[u8]) -> Option<ErrorReply> {
-    let most = shard.directory()?.members().limits().batch_bytes as usize;
+fn oversized_batch_error(core: &CoreContext, payload: &[u8]) -> Option<ErrorReply> {
+    let most = core.directory()?.members().limits().batch_bytes as usize;
     if payload.len() <= most {
         return None;
     }

@@ -69,7 +69,7 @@ async fn check_fence(
         Ok(_) if epoch.is_some() && epoch == served_epoch() => Ok(()),
         Ok(_) => Err(busy("the partition is changing its leader")),
         Err(error) if error.retry == Retry::Never => {
-            shard.metrics.add(Counter::StaleFences, error.is(ErrorCode::LeaseLost).into());
+            shard.core.metrics.add(Counter::StaleFences, error.is(ErrorCode::LeaseLost).into());
             Err(error)
         }
         // Nothing was appended, so do not pass on an error that reports an unknown outcome.

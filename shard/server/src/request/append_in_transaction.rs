@@ -15,7 +15,7 @@ use pyralog_wire::{ErrorCode, ErrorReply, Integrity, LogStorage};
 use super::append::submit_to_partition;
 use crate::partitions::OwnedPartition;
 use crate::service::{PendingRequest, busy};
-use crate::shard::Shard;
+use crate::shard::CoreContext;
 
 /// Executes the append on the core that owns the partition. The response is sent asynchronously.
 pub(crate) fn handle(
@@ -26,7 +26,7 @@ pub(crate) fn handle(
 ) {
     let AppendInTransaction { log, partition, .. } = *request;
     if let Err(error) =
-        check_log(pending.shard(), log).and_then(|()| check_batches(request, payload))
+        check_log(&pending.shard().core, log).and_then(|()| check_batches(request, payload))
     {
         return pending.refuse(error);
     }
@@ -40,8 +40,8 @@ pub(crate) fn handle(
 }
 
 /// Checks that transactions may write to a log.
-pub(crate) fn check_log(shard: &Shard, log: LogId) -> Result<(), ErrorReply> {
-    let catalog = shard.catalog.borrow();
+pub(crate) fn check_log(core: &CoreContext, log: LogId) -> Result<(), ErrorReply> {
+    let catalog = core.catalog.borrow();
     let Some(entry) = catalog.get(log) else { return Ok(()) };
     let kind = match entry.config.integrity {
         _ if is_internal(&entry.name) => "an internal log",

@@ -95,8 +95,8 @@ async fn read_stored(
     let payload = Payload::Slices(slices);
     let bytes = payload.len() as u64;
     hold.resize(bytes);
-    shard.metrics.read(bytes, time::now().since(started));
-    shard.metrics.add(Counter::ReadsAhead, is_ahead.into());
+    shard.core.metrics.read(bytes, time::now().since(started));
+    shard.core.metrics.add(Counter::ReadsAhead, is_ahead.into());
     let (low, high) = (watermarks.low, watermarks.high);
     let response = Response::Fetch(Fetched { first_offset, next_offset, low, high });
     Ok(CoreReply { response, payload, reservation: Some(hold) })
@@ -112,6 +112,7 @@ pub(super) async fn read_encrypted(
     // data, so that the last surviving node can be backed up.
     let is_cut_off = pending
         .shard()
+        .core
         .directory()
         .is_some_and(|it| it.is_cut_off_from(fetch.log, fetch.partition));
     let level = if is_cut_off { ReadLevel::Eventual } else { ReadLevel::Committed };

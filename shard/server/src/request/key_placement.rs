@@ -11,16 +11,16 @@ use pyralog_wire::{ErrorCode, ErrorReply, LogOptions, Request};
 
 use crate::catalog::replies::refusal;
 use crate::catalog::{Catalog, CatalogError};
-use crate::shard::Shard;
+use crate::shard::CoreContext;
 
 /// Checks a request of a native client that supports protocol versions up to `version`.
 pub(crate) fn check(
-    shard: &Shard,
+    core: &CoreContext,
     version: u16,
     request: &Request,
     payload: &[u8],
 ) -> Result<(), ErrorReply> {
-    let catalog = shard.catalog.borrow();
+    let catalog = core.catalog.borrow();
     match *request {
         Request::Append(Append { log, partition, .. })
         | Request::AppendIf(AppendIf { log, partition, .. })

@@ -34,7 +34,7 @@ pub(super) async fn look_up(
     let payload = Payload::Slices(slices);
     let bytes = payload.len() as u64;
     hold.resize(bytes);
-    pending.shard().metrics.read(bytes, time::now().since(started));
+    pending.shard().core.metrics.read(bytes, time::now().since(started));
     let response = Response::FetchKey(KeyFetched {
         found: offset.is_some(),
         offset: offset.unwrap_or_default(),

@@ -6,14 +6,14 @@ use pyralog_wire::{ErrorCode, ErrorReply, Integrity, Response};
 
 use crate::partitions::OwnedPartition;
 use crate::service::{CoreReply, Payload};
-use crate::shard::Shard;
+use crate::shard::CoreContext;
 
 /// Checks that a log accepts large records. A log can have properties only if all nodes support large records.
-pub(super) fn check_allowed(shard: &Shard, owned: &OwnedPartition) -> Result<(), ErrorReply> {
+pub(super) fn check_allowed(core: &CoreContext, owned: &OwnedPartition) -> Result<(), ErrorReply> {
     let name = owned.name();
     let cause = if owned.config().integrity != Integrity::None {
         format!("{name} has proofs, which do not support large records")
-    } else if !LogProperty::allow_large_records(shard.catalog.borrow().properties(owned.log())) {
+    } else if !LogProperty::allow_large_records(core.catalog.borrow().properties(owned.log())) {
         format!("allow large records with `pyralog log alter {name} --large-records on`")
     } else {
         return Ok(());

@@ -21,19 +21,19 @@ use crate::ownership;
 use crate::ownership::shard_number;
 use crate::partitions::Partitions;
 use crate::service::busy;
-use crate::shard::Shard;
 use crate::shard::message::{ShardRequest, ShardResponse};
+use crate::shard::{CoreContext, Shard};
 
 /// Returns the shard that serves each partition of the requested logs.
 pub(super) fn metadata(shard: &Shard, metadata: &Metadata) -> Response {
     let (mut logs, mut unknown) = (Vec::new(), Vec::new());
-    let catalog = shard.catalog.borrow();
-    let directory = shard.directory();
+    let catalog = shard.core.catalog.borrow();
+    let directory = shard.core.directory();
     for name in &metadata.names {
         match catalog.by_name(name) {
             Some(entry) => logs.push(match directory {
                 Some(directory) => directory.route(entry),
-                None => route(entry, shard.shards),
+                None => route(entry, shard.core.shards),
             }),
             None => unknown.push(name.clone()),
         }
@@ -43,11 +43,11 @@ pub(super) fn metadata(shard: &Shard, metadata: &Metadata) -> Response {
 }
 
 /// Returns the shards that hold a replica of a partition, for reads that any replica may serve.
-pub(super) fn find_replicas(shard: &Shard, find: FindReplicas) -> Response {
+pub(super) fn find_replicas(core: &CoreContext, find: FindReplicas) -> Response {
     let FindReplicas { log, partition } = find;
-    let shards = match shard.directory() {
+    let shards = match core.directory() {
         Some(directory) => directory.replicas(log, partition),
-        None => vec![shard_number(ownership::owner(log, partition, shard.shards))],
+        None => vec![shard_number(ownership::owner(log, partition, core.shards))],
     };
     Response::FindReplicas(ReplicasFound { shards })
 }
@@ -65,23 +65,23 @@ fn route(entry: &LogEntry, shards: usize) -> LogRoute {
 }
 
 /// Returns the wrapped encryption key of a log.
-pub(super) fn describe_key(shard: &Shard, name: &str) -> Result<Response, ErrorReply> {
-    let catalog = shard.catalog.borrow();
+pub(super) fn describe_key(core: &CoreContext, name: &str) -> Result<Response, ErrorReply> {
+    let catalog = core.catalog.borrow();
     let log = catalog.by_name(name).ok_or_else(|| unknown_log(name))?.id;
     Ok(Response::DescribeKey(KeyDescription { log, key: catalog.key(log).cloned() }))
 }
 
 /// Returns the properties of a log.
-pub(super) fn properties(shard: &Shard, name: &str) -> Result<Response, ErrorReply> {
-    let catalog = shard.catalog.borrow();
+pub(super) fn properties(core: &CoreContext, name: &str) -> Result<Response, ErrorReply> {
+    let catalog = core.catalog.borrow();
     let entry = catalog.by_name(name).ok_or_else(|| unknown_log(name))?;
     let (log, properties) = (entry.id, catalog.properties(entry.id).to_vec());
     Ok(Response::DescribeProperties(LogProperties { log, config: entry.config, properties }))
 }
 
 /// Returns one page of the list of logs.
-pub(super) fn list(shard: &Shard, list: &ListLogs) -> Response {
-    let catalog = shard.catalog.borrow();
+pub(super) fn list(core: &CoreContext, list: &ListLogs) -> Response {
+    let catalog = core.catalog.borrow();
     let (page, more) = catalog.page(&list.prefix, &list.after, list.limit);
     let logs = page.into_iter().map(|entry| description(entry, Vec::new())).collect();
     Response::ListLogs(LogPage { logs, more })
@@ -93,7 +93,7 @@ pub(super) async fn describe(
     name: &str,
     is_from_node: bool,
 ) -> Result<Response, ErrorReply> {
-    let entry = shard.catalog.borrow().by_name(name).cloned();
+    let entry = shard.core.catalog.borrow().by_name(name).cloned();
     let entry = entry.ok_or_else(|| unknown_log(name))?;
     full_description(shard, &entry, is_from_node).await.map(Response::DescribeLog)
 }
@@ -113,7 +113,7 @@ async fn full_description(
         return Ok(description);
     }
     let name = &entry.name;
-    if shard.cluster.is_some() {
+    if shard.core.cluster.is_some() {
         return Err(busy(&format!(
             "a partition of log {name} has no leader that responds (see `pyralog partition list {name}`)"
         )));
@@ -137,7 +137,7 @@ pub(crate) async fn available_description(
     loop {
         let partitions = newest_of_each(collect_partition_infos(shard, entry, is_from_node).await?);
         let is_complete = is_from_node || partitions.len() == entry.config.partitions as usize;
-        let may_elect = shard.directory().is_some_and(|it| it.view().has_quorum());
+        let may_elect = shard.core.directory().is_some_and(|it| it.view().has_quorum());
         if is_complete || !may_elect || time::now() > give_up {
             return Ok(description(entry, partitions));
         }
@@ -157,7 +157,7 @@ async fn collect_partition_infos(
             _ => None,
         });
     let mut partitions = partitions.await?.concat();
-    if let Some(cluster) = shard.cluster.as_ref().filter(|_| !is_from_node) {
+    if let Some(cluster) = shard.core.cluster.as_ref().filter(|_| !is_from_node) {
         let describe = DescribeLog { name: entry.name.clone() };
         // Errors are skipped. An error means that a leader has just failed, and another node is taking over.
         let others = cluster.query_leaders(std::slice::from_ref(entry), describe.into()).await;
@@ -204,15 +204,15 @@ pub(super) async fn measure(
     all: &[String],
     is_from_node: bool,
 ) -> Result<Response, ErrorReply> {
-    let (names, logs) = first_logs(shard, all);
+    let (names, logs) = first_logs(&shard.core, all);
     let partitions =
         shard.call_all_shards(ShardRequest::Usage(logs.clone()), |answer| match answer {
             ShardResponse::Usage(partitions) => Some(partitions),
             _ => None,
         });
     let mut partitions = partitions.await?.concat();
-    if let Some(cluster) = shard.cluster.as_ref().filter(|_| !is_from_node) {
-        let entry = |log: &LogId| shard.catalog.borrow().get(*log).cloned();
+    if let Some(cluster) = shard.core.cluster.as_ref().filter(|_| !is_from_node) {
+        let entry = |log: &LogId| shard.core.catalog.borrow().get(*log).cloned();
         let entries: Vec<_> = logs.iter().filter_map(entry).collect();
         let measure = MeasureLogs { names: all.iter().take(names as usize).cloned().collect() };
         // After an error, that leader's partitions are unavailable and are omitted.
@@ -229,8 +229,8 @@ pub(super) async fn measure(
 
 /// Returns how many of the leading names fit in one response. Also returns the log ids for those names, skipping logs
 /// that do not exist.
-fn first_logs(shard: &Shard, names: &[String]) -> (u32, BTreeSet<LogId>) {
-    let catalog = shard.catalog.borrow();
+fn first_logs(core: &CoreContext, names: &[String]) -> (u32, BTreeSet<LogId>) {
+    let catalog = core.catalog.borrow();
     let (mut logs, mut partitions) = (BTreeSet::new(), 0);
     for (taken, name) in (0..).zip(names) {
         let Some(entry) = catalog.by_name(name) else { continue };

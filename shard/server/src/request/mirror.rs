@@ -5,15 +5,15 @@ use pyralog_wire::message::LogProperty;
 use pyralog_wire::{ErrorCode, ErrorReply};
 
 use crate::partitions::OwnedPartition;
-use crate::shard::Shard;
+use crate::shard::CoreContext;
 
 /// Checks that the properties of a log allow these batches. A log with both properties accepts no records.
 pub(super) fn check_writer(
-    shard: &Shard,
+    core: &CoreContext,
     owned: &OwnedPartition,
     payload: &[u8],
 ) -> Result<(), ErrorReply> {
-    let catalog = shard.catalog.borrow();
+    let catalog = core.catalog.borrow();
     let source = catalog.property(owned.log(), LogProperty::MIRROR);
     let is_promoted = catalog.property(owned.log(), LogProperty::PROMOTED).is_some();
     if source.is_none() && !is_promoted {
@@ -22,19 +22,19 @@ pub(super) fn check_writer(
     let name = owned.name();
     for batch in Items::new(payload).batches().flatten() {
         let header = batch.header();
-        let (code, text) = match source {
+        let (refusal, text) = match source {
             _ if header.is_sealed() && is_promoted => {
                 (ErrorCode::Denied, format!("{name} was promoted, and is no longer a mirror"))
             }
             Some(source) if !header.is_sealed() && !ends_transaction(owned, header)? => {
                 // A marker would take an offset that belongs to the source. After this code, a coordinator omits the marker.
-                let code =
+                let refusal =
                     header.outcome().map_or(ErrorCode::Denied, |_| ErrorCode::InvalidRequest);
-                (code, format!("{name} is read-only, because it mirrors {source}"))
+                (refusal, format!("{name} is read-only, because it mirrors {source}"))
             }
             _ => continue,
         };
-        return Err(ErrorReply::new(code, text));
+        return Err(ErrorReply::new(refusal, text));
     }
     Ok(())
 }

@@ -9,6 +9,7 @@ use pyralog_wire::message::{Gauge, NodeHealth, NodeStats, ShardStats};
 use pyralog_wire::name::is_internal;
 use pyralog_wire::{ErrorCode, ErrorReply, Response};
 
+use crate::connection::ListenerKind;
 use crate::limits::PROBLEMS_TOLD_MAX;
 use crate::metrics::{Counter, NodeSnapshot, ShardSnapshot};
 use crate::ownership::shard_number;
@@ -22,11 +23,11 @@ pub(crate) async fn stats(shard: &Rc<Shard>) -> Result<NodeStats, ErrorReply> {
         _ => None,
     });
     let shards = shards.await?;
-    let uptime = time::now().since(shard.started).as_millis();
-    let logs = shard.catalog.borrow().iter().filter(|log| !is_internal(&log.name)).count();
+    let uptime = time::now().since(shard.core.started).as_millis();
+    let logs = shard.core.catalog.borrow().iter().filter(|log| !is_internal(&log.name)).count();
     Ok(NodeStats {
-        node: shard.identity.node_id,
-        server_time: shard.wall(),
+        node: shard.core.identity.node_id,
+        server_time: shard.core.wall(),
         uptime_ms: u64::try_from(uptime).unwrap_or(u64::MAX),
         logs: u32::try_from(logs).unwrap_or(u32::MAX),
         server_version: env!("CARGO_PKG_VERSION").into(),
@@ -36,15 +37,16 @@ pub(crate) async fn stats(shard: &Rc<Shard>) -> Result<NodeStats, ErrorReply> {
 
 /// Returns the statistics of this core.
 pub(crate) fn stats_local(shard: &Shard) -> ShardStats {
-    let metrics = &shard.metrics;
+    let metrics = &shard.core.metrics;
     let latency = metrics.histograms().write_latency_all();
     let at = |latency: &Histogram<u64>, quantile| {
         if latency.is_empty() { 0 } else { latency.value_at_quantile(quantile) }
     };
     ShardStats {
-        shard: shard_number(shard.index),
+        shard: shard_number(shard.core.index),
         partitions: u32::try_from(shard.partitions.len()).unwrap_or(u32::MAX),
-        connections: u32::try_from(shard.connections.borrow().len()).unwrap_or(u32::MAX),
+        connections: u32::try_from(shard.connections.count(ListenerKind::Clients))
+            .unwrap_or(u32::MAX),
         requests: metrics.get(Counter::Requests),
         refusals: metrics.failures_all(),
         busy_refusals: metrics.failures(ErrorCode::Busy),
@@ -56,7 +58,7 @@ pub(crate) fn stats_local(shard: &Shard) -> ShardStats {
         fetched_bytes: metrics.get(Counter::ReadBytes),
         in_flight_bytes: shard.budgets.in_flight.held(),
         memory_bytes: buffer::in_use_bytes() as u64,
-        memory_bytes_max: shard.config.memory.io_bytes as u64,
+        memory_bytes_max: shard.core.config.memory.io_bytes as u64,
         append_p50_us: at(&latency, 0.5),
         append_p99_us: at(&latency, 0.99),
         append_p999_us: at(&latency, 0.999),
@@ -76,21 +78,23 @@ pub(crate) async fn snapshots(shard: &Rc<Shard>) -> Result<Vec<ShardSnapshot>, E
 /// Returns the node's problems, warnings and gauges.
 pub(super) async fn health(shard: &Rc<Shard>) -> Result<Response, ErrorReply> {
     let snapshot = NodeSnapshot {
-        node: shard.config.node_name.clone(),
-        node_id: shard.identity.node_id,
-        cluster_id: shard.identity.cluster_id,
-        uptime_seconds: time::now().since(shard.started).as_secs(),
+        node: shard.core.config.node_name.clone(),
+        node_id: shard.core.identity.node_id,
+        cluster_id: shard.core.identity.cluster_id,
+        uptime_seconds: time::now().since(shard.core.started).as_secs(),
         shards: snapshots(shard).await?,
         ..NodeSnapshot::default()
     };
     // The warning about exposed ports is kept out of the snapshot's problems, because any entry there makes the node
     // fail its readiness check.
-    let has_accounts = !shard.catalog.borrow().accounts().has_no_users();
-    let exposure =
-        shard.config.exposure_warning(has_accounts, shard.certificates.current().is_some());
+    let has_accounts = !shard.core.catalog.borrow().accounts().has_no_users();
+    let exposure = shard
+        .core
+        .config
+        .exposure_warning(has_accounts, shard.connections.certificates.current().is_some());
     let mut problems = [
         Vec::from_iter(exposure),
-        shard.certificates.warnings(),
+        shard.connections.certificates.warnings(),
         snapshot.problems(),
         snapshot.warnings(),
     ]
@@ -101,7 +105,7 @@ pub(super) async fn health(shard: &Rc<Shard>) -> Result<Response, ErrorReply> {
         problems.push(format!("and {untold} more: see /status on the HTTP port"));
     }
     let mut gauges = gauges(&snapshot.shards);
-    if shard.config.data.path().is_none() && shard.config.admin_password_file.is_none() {
+    if shard.core.config.data.path().is_none() && shard.core.config.admin_password_file.is_none() {
         gauges.push(Gauge { name: "restarts_without_accounts".to_owned(), value: 1 });
     }
     Ok(Response::Health(NodeHealth { problems, gauges }))

@@ -1,7 +1,6 @@
 //! Requests for signed checkpoints, proofs and Merkle tree nodes. The partition's owning core serves them from the
 //! published tree.
 
-use std::rc::Rc;
 use std::time::Duration;
 
 use pyralog_log::merkle::{NODE_BYTES, Node};
@@ -21,7 +20,7 @@ use super::replicas::replica_error;
 use crate::admission::BudgetReservation;
 use crate::partitions::OwnedPartition;
 use crate::service::{CoreReply, Outcome, Payload, PendingRequest, busy};
-use crate::shard::Shard;
+use crate::shard::{CoreContext, Shard};
 
 /// The polling interval while a Merkle tree is opening. Opening takes one or two reads, and happens only after a start.
 const OPENING_POLL: Duration = Duration::from_millis(1);
@@ -163,7 +162,7 @@ fn with_nodes(response: Response, nodes: &[Node], mut hold: BudgetReservation) -
 /// Stores a checkpoint from the leader. If the request has none, returns the latest checkpoint that this replica
 /// stores.
 pub(super) async fn keep_checkpoint(
-    shard: &Rc<Shard>,
+    core: &CoreContext,
     owned: &OwnedPartition,
     keep: KeepCheckpoint,
 ) -> Result<Response, ErrorReply> {
@@ -179,7 +178,7 @@ pub(super) async fn keep_checkpoint(
     let kept = time::timeout(CHECKPOINT_STORE_WAIT, kept).await;
     if partition.is_missing_nodes() {
         let key = PartitionKey { log: owned.log(), partition: owned.number() };
-        shard.member().spawn_tree_copy(partition.clone(), key);
+        core.member().spawn_tree_copy(partition.clone(), key);
     }
     let kept = kept
         .map_err(|_elapsed| busy("the replica has not yet hashed all records of the checkpoint"))?;

@@ -64,7 +64,7 @@ pub(crate) async fn confirm(
     pending: &PendingRequest,
     owned: &OwnedPartition,
 ) -> Result<(), ErrorReply> {
-    let directory = pending.shard().directory();
+    let directory = pending.shard().core.directory();
     if !directory.is_some_and(|directory| directory.is_replicated(owned.log())) {
         return Ok(());
     }

@@ -27,7 +27,7 @@ use super::read_level::CATCH_UP_WAIT;
 use crate::partitions::OwnedPartition;
 use crate::service::local_requests::submit_request;
 use crate::service::{PendingRequest, busy};
-use crate::shard::Shard;
+use crate::shard::{CoreContext, Shard};
 
 /// The time that a read waits for the commit point before it queries the leader. Under load, the leader's next batches
 /// bring the commit point within one synced write. An idle leader would send it only after 50 ms.
@@ -56,7 +56,7 @@ pub(super) async fn wait_until_fresh(
     position: Offset,
 ) -> Result<(), ErrorReply> {
     let shard = pending.shard();
-    if !shard.directory().is_some_and(|it| it.is_replicated(owned.log())) {
+    if !shard.core.directory().is_some_and(|it| it.is_replicated(owned.log())) {
         return Ok(());
     }
     let known = if let ReadLevel::Bounded { staleness_ms } = level {
@@ -114,9 +114,9 @@ async fn query_leader(shard: &Rc<Shard>, owned: &OwnedPartition) -> Result<Offse
 /// any quorum set can commit a record, so the read needs a read quorum of each set.
 async fn read_quorum_end(shard: &Shard, owned: &OwnedPartition) -> Option<Offset> {
     let key = PartitionKey { log: owned.log(), partition: owned.number() };
-    let (directory, mut responded) = (&shard.member().directory, Vec::new());
+    let (directory, mut responded) = (&shard.core.member().directory, Vec::new());
     let leadership = directory.leadership(key)?;
-    let mut end = probe(shard, owned, leadership.epoch).ok()?.end;
+    let mut end = probe(&shard.core, owned, leadership.epoch).ok()?.end;
     responded.push(directory.local_node);
     let mut others: Vec<_> = leadership.quorums.iter().flat_map(|it| &it.replicas).collect();
     others.sort_unstable();
@@ -126,7 +126,7 @@ async fn read_quorum_end(shard: &Shard, owned: &OwnedPartition) -> Option<Offset
         async |node: &NodeId| (*node, probe_remote(shard, *node, key, leadership.epoch).await);
     // The probes are sent when they are first polled, so a read quorum of one replica sends none.
     let mut probes: FuturesUnordered<_> = others.into_iter().map(&call).collect();
-    while !leadership.quorums.iter().all(|set| is_read_quorum(shard, key, set, &responded)) {
+    while !leadership.quorums.iter().all(|set| is_read_quorum(&shard.core, key, set, &responded)) {
         if let (node, Some(theirs)) = probes.next().await? {
             responded.push(node);
             end = end.max(theirs);
@@ -135,10 +135,10 @@ async fn read_quorum_end(shard: &Shard, owned: &OwnedPartition) -> Option<Offset
     Some(end)
 }
 
-fn is_read_quorum(shard: &Shard, key: PartitionKey, set: &Quorum, nodes: &[NodeId]) -> bool {
+fn is_read_quorum(core: &CoreContext, key: PartitionKey, set: &Quorum, nodes: &[NodeId]) -> bool {
     let count = |it| u32::try_from(it).expect("a quorum set has at most seven replicas");
     let (replicas, writes) = (count(set.replicas.len()), count(set.writes));
-    let reads = Quorums::of_log(replicas, writes, shard.catalog.borrow().properties(key.log)).reads;
+    let reads = Quorums::of_log(replicas, writes, core.catalog.borrow().properties(key.log)).reads;
     count(set.replicas.iter().filter(|node| nodes.contains(node)).count()) >= reads
 }
 
@@ -150,7 +150,7 @@ pub(crate) async fn probe_remote(
     PartitionKey { log, partition }: PartitionKey,
     epoch: Epoch,
 ) -> Option<Offset> {
-    let links = &shard.cluster.as_ref().filter(|it| !it.directory.is_unreachable(node))?.links;
+    let links = &shard.core.cluster.as_ref().filter(|it| !it.directory.is_unreachable(node))?.links;
     let call = links.call(node, ProbeReplica { log, partition, epoch }.into(), Vec::new());
     // The reason of a failure does not matter, because the caller then relies on other replicas.
     match time::timeout(PROBE_WAIT, call).await.ok()?.ok()?.response {
@@ -165,11 +165,11 @@ pub(crate) async fn probe_remote(
 /// Fails if the replica may have lost records, or is not in `epoch`. The next epoch may have other replicas or another
 /// write quorum, and a node that is cut off would not learn of that epoch.
 pub(super) fn probe(
-    shard: &Shard,
+    core: &CoreContext,
     owned: &OwnedPartition,
     epoch: Epoch,
 ) -> Result<ReplicaProbed, ErrorReply> {
-    let directory = &shard.member().directory;
+    let directory = &core.member().directory;
     directory.require_confirmed()?;
     let partition = owned.partition()?;
     let history = partition.history();

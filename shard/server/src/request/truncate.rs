@@ -8,12 +8,12 @@ use pyralog_wire::{ErrorCode, ErrorReply, Response, name};
 use super::errors::{append_error, read_error};
 use crate::partitions::{LeaderEpoch, OwnedPartition};
 use crate::service::busy;
-use crate::shard::Shard;
+use crate::shard::CoreContext;
 
 /// Removes the records before an offset. For a replicated partition, the response is delayed until enough replicas have
 /// removed the records, so that no later leader can expose them again.
 pub(super) async fn truncate(
-    shard: &Shard,
+    core: &CoreContext,
     owned: &OwnedPartition,
     before: Offset,
 ) -> Result<Response, ErrorReply> {
@@ -24,7 +24,7 @@ pub(super) async fn truncate(
     let partition = owned.partition()?;
     let leading = owned.led_epoch().as_ref().map(LeaderEpoch::leading);
     let was = partition.watermarks().low;
-    let is_replicated = shard.directory().is_some_and(|it| it.is_replicated(owned.log()));
+    let is_replicated = core.directory().is_some_and(|it| it.is_replicated(owned.log()));
     if let Some(leading) = leading {
         partition.permit_truncation(before).await.map_err(|error| truncate_error(&error))?;
         leading.remove_before(before);

@@ -158,7 +158,7 @@ async fn serve(shard: Rc<Shard>, key: (LogId, PartitionId), leader_changed: Even
             let deadline = pending.started().max(available_at) + LEADER_WAIT;
             let wakeup = if is_unavailable(&route)
                 && time::now() < deadline
-                && shard.phase() < Phase::Draining
+                && shard.core.phase() < Phase::Draining
             {
                 leader_changed.listen()
             } else {
@@ -171,7 +171,7 @@ async fn serve(shard: Rc<Shard>, key: (LogId, PartitionId), leader_changed: Even
                     break;
                 }
                 (pending, available_at) = (deferred.pending, time::now());
-                shard.capacity_released()
+                shard.core.capacity_released()
             };
             time::timeout(recheck, wakeup).await.ok(); // Recheck after a timeout too.
         }

@@ -20,7 +20,7 @@ use super::{Caller, Outcome, PendingRequest, RequestRoute};
 use crate::access::audit::AuditedChange;
 use crate::access::{CompletionAction, Principal};
 use crate::partitions::OwnedPartition;
-use crate::shard::{Phase, Shard};
+use crate::shard::{CoreContext, Phase, Shard};
 use crate::{request, spaces};
 
 #[derive(Debug)]
@@ -65,7 +65,7 @@ pub(crate) async fn submit_request_for(
     request: Request,
     payload: Vec<u8>,
 ) -> ResponseFuture {
-    let change = AuditedChange::of(shard, client, &request, &payload);
+    let change = AuditedChange::of(&shard.core, client, &request, &payload);
     let on_completion = change.map_or_default(CompletionAction::Record);
     submit(shard, None, on_completion, request, payload).await
 }
@@ -85,7 +85,7 @@ async fn submit(
     let admitted = request.admit(payload.as_ref().len(), &ProtocolConfig::default().limits);
     match admitted {
         Err(error) => pending.refuse(error),
-        Ok(()) if shard.phase() >= Phase::Quiesced && !may_cancel => {
+        Ok(()) if shard.core.phase() >= Phase::Quiesced && !may_cancel => {
             pending.refuse(ErrorCode::ShuttingDown);
         }
         Ok(()) => super::handle_request(pending, request, payload.as_ref()).await,
@@ -115,7 +115,10 @@ pub(crate) fn try_execute_commands(
     commands: &[u8],
 ) -> Option<Either<PartitionResponse, ResponseFuture>> {
     let is_plain = asked.client == 0 && commands.len() <= COMMAND_BYTES_MAX;
-    if !(is_plain && shard.phase() == Phase::Serving && principal.was_granted(shard, asked)) {
+    if !(is_plain
+        && shard.core.phase() == Phase::Serving
+        && principal.was_granted(&shard.core, asked))
+    {
         return None;
     }
     let RequestRoute::Partition(owned) =
@@ -126,7 +129,7 @@ pub(crate) fn try_execute_commands(
     let started = time::now();
     Some(match spaces::try_execute(shard, &owned, asked, commands)? {
         Ok(response) => {
-            shard.metrics.record_request(Kind::AskSpace, time::now().since(started));
+            shard.core.metrics.record_request(Kind::AskSpace, time::now().since(started));
             Either::Left(response)
         }
         Err(held) => {
@@ -198,7 +201,7 @@ impl Caller for LocalCaller {
         self.sender.borrow().as_ref().is_none_or(OnceSender::is_closed)
     }
 
-    fn changed(&self, _shard: &Shard) -> Listener {
+    fn changed(&self, _core: &CoreContext) -> Listener {
         self.cancelled.listen()
     }
 }

@@ -10,10 +10,10 @@ use std::pin::pin;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use pyralog_links::limits::COPY_BYTES_MAX;
 use pyralog_log::ids::LogId;
 use pyralog_runtime::buffer::{self, Slice};
 use pyralog_runtime::channel::{Event, Listener};
+use pyralog_runtime::limits::COPY_BYTES_MAX;
 use pyralog_runtime::spawn;
 use pyralog_runtime::time::{self, Monotonic};
 use pyralog_wire::limits::LARGE_RECORDS_VERSION;
@@ -28,7 +28,7 @@ use crate::metrics::Counter;
 use crate::protocols::kafka::conversion;
 use crate::request::large_records;
 use crate::shard::message::Forward;
-use crate::shard::{Phase, Shard};
+use crate::shard::{CoreContext, Phase, Shard};
 
 /// The sender of requests and receiver of responses: a connection of this core, another core, or a thread.
 pub(crate) trait Caller: fmt::Debug {
@@ -71,8 +71,8 @@ pub(crate) trait Caller: fmt::Debug {
     }
 
     /// Resolves when [`Caller::is_leaving`] may have changed.
-    fn changed(&self, shard: &Shard) -> Listener {
-        shard.lifecycle.changed()
+    fn changed(&self, core: &CoreContext) -> Listener {
+        core.lifecycle.changed()
     }
 }
 
@@ -144,10 +144,10 @@ impl Drop for LentBudgetGuard {
 impl CoreReply {
     /// Converts the response to a form that can be sent to another thread. A small payload is copied. A large payload
     /// is lent, so that the other thread reads it in place.
-    pub(crate) fn into_sendable(self, shard: &Shard) -> (Response, Vec<Bytes>) {
+    pub(crate) fn into_sendable(self, core: &CoreContext) -> (Response, Vec<Bytes>) {
         let Self { response, payload, reservation } = self;
         let lent =
-            LentBudgetGuard { _held: reservation, capacity_freed: shard.capacity_freed.clone() };
+            LentBudgetGuard { _held: reservation, capacity_freed: core.capacity_freed.clone() };
         let len = payload.len();
         let payload = match payload {
             Payload::Bytes(pieces) => pieces,
@@ -312,7 +312,7 @@ impl PendingRequest {
             {
                 return Err(ErrorCode::Denied.into()); // The caller already has its response.
             }
-            let relief = shard.capacity_released();
+            let relief = shard.core.capacity_released();
             let most =
                 (shard.budgets.fetched.free() / FETCH_GRANT_SHARE).max(FETCH_GRANT_BYTES_MIN);
             let bytes = u32::try_from(most).unwrap_or(u32::MAX).min(wanted);
@@ -356,8 +356,8 @@ impl PendingRequest {
         let mut event = pin!(time::timeout_at(deadline, event));
         loop {
             let (stopping, changed) =
-                (self.shard.lifecycle.changed(), self.caller.changed(&self.shard));
-            if self.shard.phase() >= Phase::Quiesced || self.caller.is_leaving() {
+                (self.shard.core.lifecycle.changed(), self.caller.changed(&self.shard.core));
+            if self.shard.core.phase() >= Phase::Quiesced || self.caller.is_leaving() {
                 return;
             }
             if run_until_interrupted(stopping, run_until_interrupted(changed, event.as_mut()))
@@ -429,7 +429,7 @@ impl PendingRequest {
             return;
         }
         if !self.was_forwarded {
-            let metrics = &self.shard.metrics;
+            let metrics = &self.shard.core.metrics;
             match &outcome {
                 Ok(_) => metrics.record_request(self.kind, time::now().since(self.started)),
                 Err(error) => {

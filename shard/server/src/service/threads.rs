@@ -25,7 +25,7 @@ use crate::access::{self, Principal};
 use crate::limits::{THREAD_APPEND_BYTES_MAX, THREAD_REQUESTS_MAX};
 use crate::ownership::CATALOG_SHARD;
 use crate::shard::message::Message;
-use crate::shard::{Phase, Shard};
+use crate::shard::{CoreContext, Phase, Shard};
 
 type ThreadOutcome = Result<ServiceReply, ErrorReply>;
 
@@ -188,7 +188,7 @@ pub(crate) fn handle_thread_request(shard: &Rc<Shard>, request: ThreadRequest) {
     let pending = PendingRequest::new(shard, thread, number, request.kind());
     // Allow `WhoAmI` during shutdown. Metrics are served until shutdown completes, and their permission check needs
     // that request.
-    if shard.phase() >= Phase::Quiesced
+    if shard.core.phase() >= Phase::Quiesced
         && !matches!(request, Request::WhoAmI(_))
         && action.is_none()
     {
@@ -231,7 +231,7 @@ impl Caller for ThreadCaller {
     fn answer(&self, shard: &Shard, number: u64, outcome: Outcome) {
         shard.threads.borrow_mut().remove(&number);
         let outcome = outcome.map(|reply| {
-            let (response, payload) = reply.into_sendable(shard);
+            let (response, payload) = reply.into_sendable(&shard.core);
             ServiceReply { response, payload }
         });
         if let Some(sender) = self.sender.take() {
@@ -248,7 +248,7 @@ impl Caller for ThreadCaller {
         self.sender.borrow().as_ref().is_none_or(oneshot::Sender::is_closed)
     }
 
-    fn changed(&self, _shard: &Shard) -> Listener {
+    fn changed(&self, _core: &CoreContext) -> Listener {
         self.cancelled.listen()
     }
 }

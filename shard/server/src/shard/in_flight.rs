@@ -69,16 +69,20 @@ impl Completions for ShardEvents {
 
     fn wrote(&self, sample: WriteSample) {
         if let Some(shard) = self.0.upgrade() {
-            shard.metrics.record_group_write(sample.bytes as u64, sample.duration, sample.synced);
+            shard.core.metrics.record_group_write(
+                sample.bytes as u64,
+                sample.duration,
+                sample.synced,
+            );
             // Appends that were acknowledged with `memory` durability release their memory budget only now that they
             // are written.
-            shard.notify_capacity_released();
+            shard.core.notify_capacity_released();
         }
     }
 
     fn freed_memory(&self) {
         if let Some(shard) = self.0.upgrade() {
-            shard.notify_capacity_released();
+            shard.core.notify_capacity_released();
         }
     }
 
@@ -104,7 +108,7 @@ impl Completions for ShardEvents {
     fn is_short(&self) -> bool {
         let shard = self.0.upgrade();
         shard.is_some_and(|shard| {
-            let most = shard.config.memory.io_bytes as u64 + shard.budgets.unwritten.held();
+            let most = shard.core.config.memory.io_bytes as u64 + shard.budgets.unwritten.held();
             buffer::in_use_bytes() as u64 > most
         })
     }

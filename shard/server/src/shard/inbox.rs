@@ -19,8 +19,8 @@ use crate::shard::{Phase, Shard};
 /// Receives messages until the core is closed.
 pub(crate) async fn run(shard: Rc<Shard>, mut inbox: Inbox<Message>) {
     let mut messages = Vec::new();
-    while shard.phase() < Phase::Closed {
-        let closed = shard.lifecycle.changed();
+    while shard.core.phase() < Phase::Closed {
+        let closed = shard.core.lifecycle.changed();
         // `None` means that the phase changed, which the loop condition checks.
         crate::connection::run_until_interrupted(closed, inbox.recv_many(&mut messages)).await;
         for (origin, message) in messages.drain(..) {
@@ -43,7 +43,7 @@ pub(crate) fn receive(shard: &Rc<Shard>, origin: Origin, message: Message) {
             let shard = Rc::clone(shard);
             let mut answering = Box::pin(async move {
                 let response = Box::new(handle_shard_request(&shard, *question).await);
-                shard.lanes.post(from, Message::Response { call, response });
+                shard.core.lanes.post(from, Message::Response { call, response });
             });
             // Poll the handler once before spawning it, so that updates take effect in lane order. For example, an
             // older leader update must not overwrite a newer one.
@@ -51,7 +51,9 @@ pub(crate) fn receive(shard: &Rc<Shard>, origin: Origin, message: Message) {
                 spawn(answering).detach(); // The task ends when it has sent the response, or when the core ends.
             }
         }
-        (Message::Response { call, response }, _) => shard.lanes.complete_call(call, *response),
+        (Message::Response { call, response }, _) => {
+            shard.core.lanes.complete_call(call, *response);
+        }
         (Message::Snapshot(reply), _) => {
             // An error means that the requester has stopped waiting.
             reply.0.send(shard.snapshot()).ok();
@@ -93,7 +95,7 @@ pub(crate) async fn handle_shard_request(
             return ShardResponse::Applied(adopt(shard, catalog, members).await);
         }
         ShardRequest::Cluster(request) => {
-            return ShardResponse::Cluster(shard.member().handle(request).await);
+            return ShardResponse::Cluster(shard.core.member().handle(request).await);
         }
         ShardRequest::Progress(log) => {
             return ShardResponse::Progress(shard.partitions.progress_of(log));

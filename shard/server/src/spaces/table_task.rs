@@ -123,7 +123,7 @@ async fn append_batch(
         acks: Acks::Quorum,
     };
     loop {
-        let relief = shard.capacity_released();
+        let relief = shard.core.capacity_released();
         check(shard, table)?;
         match append_here(shard, &table.owned, append, &changes.batch) {
             Some(asked) => return Ok(asked.await.map(drop)),
@@ -147,7 +147,7 @@ async fn recover(shard: &Rc<Shard>, table: &Table) -> TableTaskResult<Offset> {
                 stored.flush(Durability::Synced).await.map_err(load_error)?;
             }
             for session in stored.open_transactions(Timestamp::MAX) {
-                let abort = Changes::marker(session, Outcome::Aborted, shard.wall());
+                let abort = Changes::marker(session, Outcome::Aborted, shard.core.wall());
                 append_batch(shard, table, &abort).await??;
             }
         }
@@ -159,7 +159,7 @@ async fn recover(shard: &Rc<Shard>, table: &Table) -> TableTaskResult<Offset> {
 async fn run_maintenance(shard: &Rc<Shard>, table: &Table) -> TableTaskResult {
     loop {
         check(shard, table)?;
-        if shard.phase() >= Phase::Draining && table.held.borrow().is_empty() {
+        if shard.core.phase() >= Phase::Draining && table.held.borrow().is_empty() {
             return Err(ErrorCode::ShuttingDown.into());
         }
         if table.is_flushed.take() {

@@ -88,7 +88,7 @@ async fn store(
 ) -> Option<Stored> {
     let (epoch, envelopes) = (serving_epoch(owned)?, envelopes(payload)?);
     let turn = striping.storing.take().await;
-    let stripes = Stripes::of(shard, owned)?;
+    let stripes = Stripes::of(&shard.core, owned)?;
     let stripe = striping.choose(shard, owned, &stripes, payload.len())?;
     // Whatever the client has requested, a reference must not survive a failure that its batch does not survive.
     let acks = if acks == Acks::All { Acks::All } else { Acks::Quorum };
@@ -137,7 +137,7 @@ async fn submit_when_possible(
         if !shard.partitions.serves(owned) || serving_epoch(owned) != epoch {
             return pending.refuse(busy("the partition is changing its leader"));
         }
-        let relief = shard.capacity_released();
+        let relief = shard.core.capacity_released();
         let Err(deferred) = submit_batches(pending, owned, append, None, batches) else { return };
         time::timeout(APPEND_WAIT, relief).await.ok(); // Retry after a timeout too.
         pending = deferred.pending;
@@ -158,8 +158,8 @@ impl Striping {
         Stripes { log, partitions }: &Stripes,
         bytes: usize,
     ) -> Option<PartitionId> {
-        let directory = shard.directory()?;
-        let mode = ReplicationMode::of_log(shard.catalog.borrow().properties(owned.log()));
+        let directory = shard.core.directory()?;
+        let mode = ReplicationMode::of_log(shard.core.catalog.borrow().properties(owned.log()));
         let rank = |stripe: &u32| {
             let key = PartitionKey { log: *log, partition: PartitionId::new(*stripe) };
             let members = directory.members();

@@ -50,7 +50,7 @@ pub(crate) async fn resolve(
         return Ok(reply);
     };
     reply.reservation.iter_mut().for_each(|hold| hold.resize(bytes as u64));
-    let mut reader = Stripes::of(shard, owned).map(|it| EnvelopeReader::new(shard, it.log));
+    let mut reader = Stripes::of(&shard.core, owned).map(|it| EnvelopeReader::new(shard, it.log));
     let (mut resolved, mut end) = (BufferMut::with_capacity(bytes), first);
     for (index, batch) in batches.iter().enumerate() {
         match copy(reader.as_mut(), &batches[index..], &mut resolved).await {

@@ -39,7 +39,7 @@ pub(crate) fn start(shard: &Rc<Shard>, owned: &Rc<OwnedPartition>) {
 async fn reclaim(shard: &Rc<Shard>, owned: &OwnedPartition, striping: &Striping) -> Option<()> {
     let (epoch, partition) = (serving_epoch(owned)?, owned.partition().ok()?);
     let (Stripes { log, partitions }, low) =
-        (Stripes::of(shard, owned)?, partition.watermarks().low);
+        (Stripes::of(&shard.core, owned)?, partition.watermarks().low);
     let mut ends = BTreeMap::new();
     for stripe in partitions.map(PartitionId::new) {
         if low <= striping.oldest_references.borrow().get(&stripe).copied().unwrap_or_default() {

@@ -88,9 +88,9 @@ impl CatalogReplicas {
         self.wait_for_all().await;
         let shard = Rc::clone(&self.shard);
         let question = ShardRequest::ReplaceCatalog(catalog.clone(), members.clone());
-        let others = (0..shard.shards).filter(|to| *to != shard.index);
+        let others = (0..shard.core.shards).filter(|to| *to != shard.core.index);
         self.lagging =
-            others.map(|to| (to, shard.lanes.call_reliably(to, question.clone()))).collect();
+            others.map(|to| (to, shard.core.lanes.call_reliably(to, question.clone()))).collect();
         for problem in adopt(&shard, catalog, members).await {
             tracing::error!("problem while applying a catalog change: {problem}");
         }
@@ -117,9 +117,9 @@ impl CatalogReplicas {
             }
         }
         let (applied, mut problems) = apply_here(&shard, &parts).await;
-        let others = (0..shard.shards).filter(|to| *to != shard.index);
+        let others = (0..shard.core.shards).filter(|to| *to != shard.core.index);
         let told = others
-            .map(|to| (to, shard.lanes.call_reliably(to, ShardRequest::Apply(parts.clone()))));
+            .map(|to| (to, shard.core.lanes.call_reliably(to, ShardRequest::Apply(parts.clone()))));
         self.lagging = told.collect();
         problems.extend(self.catch_up(CALL_WAIT).await);
         let applied = applied.map_err(|refused| refusal(&refused))?;
@@ -168,19 +168,19 @@ pub(crate) fn record(shard: &Shard, parts: &[ChangePart]) -> Result<CatalogEffec
     shard.access.changed.notify_all();
     for part in parts {
         match part {
-            ChangePart::Begin(catalog) => shard.catalog.borrow_mut().clone_from(catalog),
+            ChangePart::Begin(catalog) => shard.core.catalog.borrow_mut().clone_from(catalog),
             ChangePart::Log(command) => {
-                recorded.applied.push(shard.catalog.borrow_mut().apply(command)?);
+                recorded.applied.push(shard.core.catalog.borrow_mut().apply(command)?);
             }
             ChangePart::Placed { creation, place } => {
-                let applied = shard.catalog.borrow_mut().apply(creation)?;
+                let applied = shard.core.catalog.borrow_mut().apply(creation)?;
                 if let Applied::Created(entry) = &applied {
-                    shard.member().directory.place(entry.id, place);
+                    shard.core.member().directory.place(entry.id, place);
                 }
                 recorded.applied.push(applied);
             }
             ChangePart::Members(command) => {
-                shard.member().directory.change_members(command);
+                shard.core.member().directory.change_members(command);
                 recorded.has_moved = true;
             }
             // Counters are stored only in the global Raft group's state machine, which the cores query.
@@ -204,15 +204,15 @@ pub(crate) async fn apply_here(
     for applied in &applied {
         problems.extend(apply_to_partitions(shard, applied).await);
         if let Applied::Created(entry) | Applied::Altered(entry) = applied
-            && let Some(cluster) = &shard.cluster
+            && let Some(cluster) = &shard.core.cluster
         {
             cluster.check_groups_of(entry.id, entry.config.partitions);
         }
     }
     if has_moved {
-        let logs: Vec<_> = shard.catalog.borrow().iter().cloned().collect();
+        let logs: Vec<_> = shard.core.catalog.borrow().iter().cloned().collect();
         problems.extend(shard.partitions.open_logs(&logs).await);
-        shard.member().check_all_groups();
+        shard.core.member().check_all_groups();
     }
     (Ok(applied.pop()), problems)
 }
@@ -221,14 +221,14 @@ pub(crate) async fn apply_here(
 /// intermediate changes. Returns any problems.
 pub(crate) async fn adopt(shard: &Rc<Shard>, catalog: Catalog, members: Members) -> Vec<String> {
     let logs: Vec<_> = catalog.iter().cloned().collect();
-    shard.member().directory.replace_members(members);
-    let before = shard.catalog.replace(catalog);
+    shard.core.member().directory.replace_members(members);
+    let before = shard.core.catalog.replace(catalog);
     shard.access.changed.notify_all();
     let mut problems = Vec::new();
     for entry in before.iter() {
-        let now = shard.catalog.borrow().get(entry.id).cloned();
+        let now = shard.core.catalog.borrow().get(entry.id).cloned();
         let is_configured =
-            shard.catalog.borrow().properties(entry.id) != before.properties(entry.id);
+            shard.core.catalog.borrow().properties(entry.id) != before.properties(entry.id);
         match now {
             None => {
                 problems.extend(apply_to_partitions(shard, &Applied::Deleted(entry.clone())).await);
@@ -240,7 +240,7 @@ pub(crate) async fn adopt(shard: &Rc<Shard>, catalog: Catalog, members: Members)
         }
     }
     problems.extend(shard.partitions.open_logs(&logs).await);
-    shard.member().check_all_groups();
+    shard.core.member().check_all_groups();
     problems
 }
 
@@ -257,7 +257,7 @@ async fn apply_to_partitions(shard: &Rc<Shard>, applied: &Applied) -> Vec<String
         }
         Applied::Deleted(entry) => {
             let problems = shard.partitions.delete_log(entry).await;
-            if let DataConfig::Dir(data) = &shard.config.data {
+            if let DataConfig::Dir(data) = &shard.core.config.data {
                 remove_directory(&log_directory(data, entry.id)).await;
             }
             problems

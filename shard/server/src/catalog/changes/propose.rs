@@ -26,7 +26,7 @@ use crate::data_dir::membership::FEATURE_LEVEL;
 use crate::partitions::disk_space;
 use crate::request::key_placement::splits_compacted_keys;
 use crate::service::busy;
-use crate::shard::Shard;
+use crate::shard::{CoreContext, Shard};
 use crate::stripes;
 
 /// The first [`FEATURE_LEVEL`] that follows the partitioner of a log, and lets a compacted log gain partitions.
@@ -45,11 +45,11 @@ pub(crate) async fn command(shard: &Shard, request: &Request) -> Result<Command,
             create_command(shard, &create.name, create.config, None).await?
         }
         Request::CreateLogWith(create) => {
-            let config = create.options.over(shard.config.log_defaults);
+            let config = create.options.over(shard.core.config.log_defaults);
             create_command(shard, &create.name, config, None).await?
         }
         Request::CreateEncryptedLog(create) => {
-            let config = create.options.over(shard.config.log_defaults);
+            let config = create.options.over(shard.core.config.log_defaults);
             create_command(shard, &create.name, config, Some(&create.master)).await?
         }
         Request::CreateSpace(create)
@@ -57,17 +57,17 @@ pub(crate) async fn command(shard: &Shard, request: &Request) -> Result<Command,
             let log = create_command(
                 shard,
                 &create.name,
-                log_of_space(shard, create),
+                log_of_space(&shard.core, create),
                 create.master.as_ref(),
             )
             .await?;
             Command::CreateSpace(Box::new(log), create.config)
         }
         Request::AlterSpace(alter) => {
-            Command::AlterSpace(entry_of(shard, &alter.name)?.id, alter.config)
+            Command::AlterSpace(entry_of(&shard.core, &alter.name)?.id, alter.config)
         }
         Request::RewrapKey(rewrap) => {
-            let id = entry_of(shard, &rewrap.name)?.id;
+            let id = entry_of(&shard.core, &rewrap.name)?.id;
             Command::Rewrap {
                 id,
                 key: shard.partitions.masters.wrap_key(Some(id), &rewrap.master).await?,
@@ -75,29 +75,31 @@ pub(crate) async fn command(shard: &Shard, request: &Request) -> Result<Command,
         }
         Request::AlterLog(alter) => alter_command(shard, &alter.name, &alter.changes)?,
         Request::ConfigureLog(configure) => configure_command(shard, configure).await?,
-        Request::AddPartitions(add) => add_command(shard, add)?,
-        Request::DeleteLog(delete) => Command::Delete { id: entry_of(shard, &delete.name)?.id },
+        Request::AddPartitions(add) => add_command(&shard.core, add)?,
+        Request::DeleteLog(delete) => {
+            Command::Delete { id: entry_of(&shard.core, &delete.name)?.id }
+        }
         Request::ChangeAccount(change) => Command::Account(change.clone()),
         other => {
             let text = format!("{} is not a catalog change", other.kind());
             return Err(ErrorReply::new(ErrorCode::Internal, text));
         }
     };
-    let command = with_partitioner(shard, command)?;
-    shard.catalog.borrow().check(&command).map_err(|error| refusal(&error))?;
-    if splits_compacted_keys(&shard.catalog.borrow(), request).is_some() {
+    let command = with_partitioner(&shard.core, command)?;
+    shard.core.catalog.borrow().check(&command).map_err(|error| refusal(&error))?;
+    if splits_compacted_keys(&shard.core.catalog.borrow(), request).is_some() {
         let what = "compaction together with added partitions";
-        require_level(shard, PARTITIONER_FEATURE_LEVEL, what)?;
+        require_level(&shard.core, PARTITIONER_FEATURE_LEVEL, what)?;
     }
-    shard.catalog.borrow().check_size(&command).map_err(|error| refusal(&error))?;
-    stripes::rules::check(&shard.catalog.borrow(), &command)?;
+    shard.core.catalog.borrow().check_size(&command).map_err(|error| refusal(&error))?;
+    stripes::rules::check(&shard.core.catalog.borrow(), &command)?;
     require_space(shard, &command).await?;
     Ok(command)
 }
 
 /// Makes a new log record its partitioner, and an altered log keep its partitioner. Key-value spaces and internal logs
 /// place their keys themselves.
-fn with_partitioner(shard: &Shard, command: Command) -> Result<Command, ErrorReply> {
+fn with_partitioner(core: &CoreContext, command: Command) -> Result<Command, ErrorReply> {
     let (inner, mut properties) = match &command {
         Command::WithProperties(inner, properties) => (&**inner, properties.clone()),
         command => (command, Vec::new()),
@@ -108,14 +110,14 @@ fn with_partitioner(shard: &Shard, command: Command) -> Result<Command, ErrorRep
         Command::Create { name, .. } | Command::CreateEncrypted { name, .. }
             if !name::is_internal(name) =>
         {
-            match require_level(shard, PARTITIONER_FEATURE_LEVEL, "this partitioner") {
+            match require_level(core, PARTITIONER_FEATURE_LEVEL, "this partitioner") {
                 Ok(()) => named.unwrap_or_default(),
                 Err(error) if named == Some(KeyPartitioner::Murmur2) => return Err(error),
                 Err(_) => KeyPartitioner::Crc32c,
             }
         }
         Command::Alter { id, .. } if *inner != command => {
-            let current = LogProperty::partitioner(shard.catalog.borrow().properties(*id))?;
+            let current = LogProperty::partitioner(core.catalog.borrow().properties(*id))?;
             if named.is_some_and(|it| it != current) {
                 return Err(refusal(&CatalogError::Immutable { field: "the partitioner" }));
             }
@@ -132,13 +134,13 @@ fn with_partitioner(shard: &Shard, command: Command) -> Result<Command, ErrorRep
 
 /// Returns the configuration of the log that stores a key-value space. A durable key-value space gets a compacted log.
 /// An in-memory one gets a short log that only lists the changed keys. Its size limit does not apply to replicas.
-fn log_of_space(shard: &Shard, create: &CreateSpace) -> LogConfig {
+fn log_of_space(core: &CoreContext, create: &CreateSpace) -> LogConfig {
     let partitions = if create.partitions == 0 {
-        shard.shards.try_into().unwrap_or(1)
+        core.shards.try_into().unwrap_or(1)
     } else {
         create.partitions
     };
-    if create.durability == Durability::Memory || shard.config.data.path().is_none() {
+    if create.durability == Durability::Memory || core.config.data.path().is_none() {
         return LogConfig { partitions, memory_bytes_max: MEMORY_BYTES_MIN, ..LogConfig::memory() };
     }
     LogConfig {
@@ -149,8 +151,8 @@ fn log_of_space(shard: &Shard, create: &CreateSpace) -> LogConfig {
     }
 }
 
-fn entry_of(shard: &Shard, name: &str) -> Result<LogEntry, ErrorReply> {
-    shard.catalog.borrow().by_name(name).cloned().ok_or_else(|| unknown_log(name))
+fn entry_of(core: &CoreContext, name: &str) -> Result<LogEntry, ErrorReply> {
+    core.catalog.borrow().by_name(name).cloned().ok_or_else(|| unknown_log(name))
 }
 
 async fn create_command(
@@ -166,7 +168,7 @@ async fn create_command(
     if is_internal {
         config = if name == name::AUDIT_LOG { LogConfig::audit() } else { LogConfig::internal() };
     }
-    if matches!(shard.config.data, DataConfig::MemoryOnly { .. }) {
+    if matches!(shard.core.config.data, DataConfig::MemoryOnly { .. }) {
         if is_internal {
             config = LogConfig { key_index: true, ..LogConfig::memory() };
         }
@@ -175,17 +177,17 @@ async fn create_command(
         // An explicit memory budget is either granted in full or rejected. The default budget is capped at half of the
         // remaining memory, so that other logs fit too.
         if config.memory_bytes_max == MEMORY_BYTES_DEFAULT {
-            let half = memory_left(shard) / 2 / u64::from(config.partitions.max(1));
+            let half = memory_left(&shard.core) / 2 / u64::from(config.partitions.max(1));
             config.memory_bytes_max = MEMORY_BYTES_DEFAULT.min(half.max(MEMORY_BYTES_MIN));
         }
     }
     if name == name::COORDINATORS_LOG {
         config.partitions = COORDINATORS;
     }
-    require_memory(shard, &config, None)?;
+    require_memory(&shard.core, &config, None)?;
     require_store(shard, &config)?;
-    require_members(shard, config.partitions)?;
-    let key = match (config.storage, master, &shard.config.encryption.default) {
+    require_members(&shard.core, config.partitions)?;
+    let key = match (config.storage, master, &shard.core.config.encryption.default) {
         (LogStorage::Durable, Some(master), _) | (LogStorage::Durable, None, Some(master)) => {
             Some(shard.partitions.masters.wrap_key(None, master).await?)
         }
@@ -195,7 +197,7 @@ async fn create_command(
         }
         (_, None, _) => None,
     };
-    Ok(Command::create(name.to_owned(), config, shard.wall(), key))
+    Ok(Command::create(name.to_owned(), config, shard.core.wall(), key))
 }
 
 fn check_replication_property(property: &LogProperty) -> Result<(), ErrorReply> {
@@ -222,12 +224,12 @@ async fn configure_command(shard: &Shard, request: &ConfigureLog) -> Result<Comm
         check_replication_property(property)?;
     }
     let Some(previous) = previous else {
-        let config = options.over(shard.config.log_defaults);
+        let config = options.over(shard.core.config.log_defaults);
         let create = create_command(shard, name, config, master.as_ref()).await?;
         return Ok(create.with_properties(properties));
     };
-    let LogEntry { id, config, .. } = entry_of(shard, name)?;
-    if shard.catalog.borrow().properties(id) != previous {
+    let LogEntry { id, config, .. } = entry_of(&shard.core, name)?;
+    if shard.core.catalog.borrow().properties(id) != previous {
         return Err(busy("another request has changed the properties of the log"));
     }
     let alter = if options.changeable == LogChanges::default() {
@@ -239,12 +241,12 @@ async fn configure_command(shard: &Shard, request: &ConfigureLog) -> Result<Comm
 }
 
 fn alter_command(shard: &Shard, name: &str, changes: &LogChanges) -> Result<Command, ErrorReply> {
-    let entry = entry_of(shard, name)?;
+    let entry = entry_of(&shard.core, name)?;
     let altered = entry.config.changed(changes);
     let config =
         altered.map_err(|error| ErrorReply::new(ErrorCode::InvalidConfig, error.to_string()))?;
     require_intact_database(&entry, &config)?;
-    require_memory(shard, &config, Some(&entry.config))?;
+    require_memory(&shard.core, &config, Some(&entry.config))?;
     if !entry.config.is_tiered {
         require_store(shard, &config)?;
     }
@@ -269,8 +271,8 @@ fn require_intact_database(entry: &LogEntry, config: &LogConfig) -> Result<(), E
     Ok(())
 }
 
-fn add_command(shard: &Shard, add: &AddPartitions) -> Result<Command, ErrorReply> {
-    let LogEntry { id, config, .. } = entry_of(shard, &add.name)?;
+fn add_command(core: &CoreContext, add: &AddPartitions) -> Result<Command, ErrorReply> {
+    let LogEntry { id, config, .. } = entry_of(core, &add.name)?;
     let partitions = add.partitions;
     let is_state = name::is_internal(&add.name) && config.compaction.is_on;
     if partitions > config.partitions && (is_state || add.name.starts_with(DATABASE_LOG_PREFIX)) {
@@ -278,8 +280,8 @@ fn add_command(shard: &Shard, add: &AddPartitions) -> Result<Command, ErrorReply
             feature: "a database or internal state",
         }));
     }
-    require_memory(shard, &LogConfig { partitions, ..config }, Some(&config))?;
-    require_members(shard, partitions)?;
+    require_memory(core, &LogConfig { partitions, ..config }, Some(&config))?;
+    require_members(core, partitions)?;
     Ok(Command::AddPartitions { id, partitions })
 }
 
@@ -290,7 +292,7 @@ async fn require_space(shard: &Shard, command: &Command) -> Result<(), ErrorRepl
             disk_space::require(&shard.core, config, config.partitions).await
         }
         Command::AddPartitions { id, partitions } => {
-            let config = shard.catalog.borrow().get(*id).map(|entry| entry.config);
+            let config = shard.core.catalog.borrow().get(*id).map(|entry| entry.config);
             let Some(config) = config else { return Ok(()) };
             disk_space::require(&shard.core, &config, partitions.saturating_sub(config.partitions))
                 .await
@@ -307,10 +309,10 @@ async fn require_space(shard: &Shard, command: &Command) -> Result<(), ErrorRepl
 }
 
 /// Returns the bytes that can still be reserved for in-memory logs.
-fn memory_left(shard: &Shard) -> u64 {
+fn memory_left(core: &CoreContext) -> u64 {
     let promised: u64 =
-        shard.catalog.borrow().iter().map(|entry| reserved_memory_bytes(&entry.config)).sum();
-    shard.config.memory_log_bytes_max().saturating_sub(promised)
+        core.catalog.borrow().iter().map(|entry| reserved_memory_bytes(&entry.config)).sum();
+    core.config.memory_log_bytes_max().saturating_sub(promised)
 }
 
 fn reserved_memory_bytes(config: &LogConfig) -> u64 {
@@ -322,7 +324,7 @@ fn reserved_memory_bytes(config: &LogConfig) -> u64 {
 
 /// Rejects an in-memory log configuration that does not fit in the node's memory budget.
 fn require_memory(
-    shard: &Shard,
+    core: &CoreContext,
     config: &LogConfig,
     replaced: Option<&LogConfig>,
 ) -> Result<(), ErrorReply> {
@@ -333,7 +335,7 @@ fn require_memory(
         );
         return Err(ErrorReply::new(ErrorCode::InvalidConfig, text));
     }
-    let left = memory_left(shard) + replaced.map_or(0, reserved_memory_bytes);
+    let left = memory_left(core) + replaced.map_or(0, reserved_memory_bytes);
     let wanted = reserved_memory_bytes(config);
     if wanted <= left {
         return Ok(());
@@ -346,7 +348,7 @@ fn require_memory(
              more memory",
             config.partitions,
             config.memory_bytes_max,
-            shard.config.memory_log_bytes_max()
+            core.config.memory_log_bytes_max()
         ),
     ))
 }
@@ -362,8 +364,8 @@ fn require_store(shard: &Shard, config: &LogConfig) -> Result<(), ErrorReply> {
 }
 
 /// Rejects a feature if any node of the cluster does not support it.
-fn require_level(shard: &Shard, least: u32, what: &str) -> Result<(), ErrorReply> {
-    let level = shard.directory().map_or(FEATURE_LEVEL, |it| it.members().level());
+fn require_level(core: &CoreContext, least: u32, what: &str) -> Result<(), ErrorReply> {
+    let level = core.directory().map_or(FEATURE_LEVEL, |it| it.members().level());
     if level >= least {
         return Ok(());
     }
@@ -373,8 +375,8 @@ fn require_level(shard: &Shard, least: u32, what: &str) -> Result<(), ErrorReply
 
 /// Rejects a partition count that some node of the cluster does not support. Without this check, the other nodes could
 /// create a log that an older node is unable to create.
-fn require_members(shard: &Shard, partitions: u32) -> Result<(), ErrorReply> {
-    let members = shard.directory().map(Directory::members);
+fn require_members(core: &CoreContext, partitions: u32) -> Result<(), ErrorReply> {
+    let members = core.directory().map(Directory::members);
     let most = members.map_or(u32::MAX, |members| members.limits().partitions);
     if partitions <= most {
         return Ok(());

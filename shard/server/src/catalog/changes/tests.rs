@@ -82,7 +82,7 @@ fn a_deletion_is_acknowledged_only_when_every_core_has_made_it() {
         Box::pin(async move {
             let mut changes = ChangeExecutor::new(&shard, CatalogLog::in_memory());
             changes.execute_change(&create("a")).await.unwrap();
-            let id = shard.catalog.borrow().by_name("a").unwrap().id;
+            let id = shard.core.catalog.borrow().by_name("a").unwrap().id;
             assert_eq!(follower.shard().partitions.of_log(id).len(), 1, "a partition each");
 
             follower.deaf.set(true);
@@ -94,7 +94,7 @@ fn a_deletion_is_acknowledged_only_when_every_core_has_made_it() {
             // The next change is rejected, because the lagging core would miss it or apply it out of order.
             let refused = changes.execute_change(&create("b")).await.unwrap_err();
             assert_eq!(refused.code(), Some(ErrorCode::Busy), "{refused}");
-            assert_eq!(shard.catalog.borrow().by_name("b"), None);
+            assert_eq!(shard.core.catalog.borrow().by_name("b"), None);
 
             follower.deaf.set(false);
             while let Err(refused) = changes.execute_change(&create("b")).await {
@@ -102,7 +102,7 @@ fn a_deletion_is_acknowledged_only_when_every_core_has_made_it() {
                 time::sleep(Duration::from_millis(1)).await;
             }
             assert_eq!(follower.shard().partitions.of_log(id).len(), 0, "it has made it");
-            assert_eq!(*follower.shard().catalog.borrow(), *shard.catalog.borrow());
+            assert_eq!(*follower.shard().core.catalog.borrow(), *shard.core.catalog.borrow());
         })
     });
 }
@@ -113,7 +113,7 @@ fn every_core_opens_its_share_of_added_partitions_and_keeps_those_it_has() {
         Box::pin(async move {
             let mut changes = ChangeExecutor::new(&shard, CatalogLog::in_memory());
             changes.execute_change(&create("a")).await.unwrap();
-            let id = shard.catalog.borrow().by_name("a").unwrap().id;
+            let id = shard.core.catalog.borrow().by_name("a").unwrap().id;
             let before = shard.partitions.of_log(id);
             let add = AddPartitions { name: "a".into(), partitions: 4 };
             for _again in 0..2 {
@@ -122,7 +122,7 @@ fn every_core_opens_its_share_of_added_partitions_and_keeps_those_it_has() {
                 assert_eq!(description.partitions.len(), 4);
             }
             for core in [&shard, &follower.shard()] {
-                assert_eq!(core.partitions.of_log(id).len(), 2, "core {}", core.index);
+                assert_eq!(core.partitions.of_log(id).len(), 2, "core {}", core.core.index);
             }
             let first = shard.partitions.get(id, before[0].number()).unwrap();
             assert!(Rc::ptr_eq(&before[0], &first), "it was not opened again");
@@ -148,7 +148,7 @@ fn a_creation_that_a_core_does_not_make_in_time_is_made_once_by_it_later() {
                 time::sleep(Duration::from_millis(1)).await;
             }
             assert_eq!(follower.shard().partitions.len(), 1);
-            assert_eq!(*follower.shard().catalog.borrow(), *shard.catalog.borrow());
+            assert_eq!(*follower.shard().core.catalog.borrow(), *shard.core.catalog.borrow());
         })
     });
 }
@@ -159,7 +159,7 @@ fn a_log_that_some_cores_have_removed_is_not_described_without_their_partitions(
         Box::pin(async move {
             let mut changes = ChangeExecutor::new(&shard, CatalogLog::in_memory());
             changes.execute_change(&create("a")).await.unwrap();
-            let entry = shard.catalog.borrow().by_name("a").unwrap().clone();
+            let entry = shard.core.catalog.borrow().by_name("a").unwrap().clone();
             let describe = || {
                 request::execute_node_request(
                     &shard,

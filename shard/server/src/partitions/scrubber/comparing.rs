@@ -94,7 +94,8 @@ impl Comparison<'_> {
             if let (Some(first), Some(last)) = (differing.first(), differing.last()) {
                 let rest = others.iter().copied().filter(|other| *other != node);
                 let is_wrong = self.is_outvoted(rest, &part, &theirs, &differing).await;
-                let (partition, me) = (self.key, self.core.member().directory.local_node);
+                let partition = self.key;
+                let me = self.core.member().directory.local_node;
                 tracing::error!(%partition, %first, %last, records = differing.len(), here = %me, there = %node, is_wrong,
                     "replicas have different records; this node's copies are repaired if the \
                      other replicas agree with each other");

@@ -47,12 +47,13 @@ pub(super) struct BrokerView {
 
 impl BrokerView {
     pub(super) fn new(shard: &Rc<Shard>, reached: SocketAddr) -> Self {
-        let advertised = shard.config.kafka.as_ref().and_then(|kafka| kafka.advertised.clone());
+        let advertised =
+            shard.core.config.kafka.as_ref().and_then(|kafka| kafka.advertised.clone());
         let ports = &shard.listening.borrow().for_kafka;
         let ip = reached.ip().to_canonical().to_string();
         let published = &shard.listening.borrow().endpoints.kafka;
-        let is_on_other_network =
-            advertised.is_none() && is_on_other_network(&shard.config, published, reached.ip());
+        let is_on_other_network = advertised.is_none()
+            && is_on_other_network(&shard.core.config, published, reached.ip());
         let own = match advertised {
             _ if ports.is_empty() => vec![advertised.unwrap_or((ip, reached.port()))],
             Some((host, first)) => {
@@ -69,6 +70,7 @@ impl BrokerView {
     pub(super) fn own_id(&self) -> i32 {
         let core = self.reached.unwrap_or(0);
         self.shard
+            .core
             .directory()
             .map_or_else(|| standalone_id(core), |it| broker_id(it, it.local_node, core))
     }
@@ -85,7 +87,7 @@ impl BrokerView {
             };
             self.own.iter().cloned().enumerate().map(broker).collect()
         };
-        let Some(directory) = self.shard.directory() else { return own(&standalone_id, None) };
+        let Some(directory) = self.shard.core.directory() else { return own(&standalone_id, None) };
         let (view, members) = (directory.endpoints.borrow(), directory.members());
         let rack =
             |node| members.get(node).map(|it| it.info.rack.clone()).filter(|it| !it.is_empty());
@@ -133,7 +135,7 @@ impl BrokerView {
     pub(super) async fn leaders(&self, log: LogId, partitions: u32) -> Vec<PartitionLeader> {
         let keys =
             (0..partitions).map(|index| PartitionKey { log, partition: PartitionId::new(index) });
-        let Some(directory) = self.shard.directory() else {
+        let Some(directory) = self.shard.core.directory() else {
             let alone = |id| PartitionLeader {
                 leader: Some(id),
                 epoch: -1,
@@ -168,8 +170,8 @@ impl BrokerView {
         node: NodeId,
         log: LogId,
     ) -> BTreeMap<PartitionId, (NodeId, Option<Epoch>)> {
-        let name = self.shard.catalog.borrow().get(log).map(|entry| entry.name.clone());
-        let (Some(cluster), Some(name)) = (&self.shard.cluster, name) else {
+        let name = self.shard.core.catalog.borrow().get(log).map(|entry| entry.name.clone());
+        let (Some(cluster), Some(name)) = (&self.shard.core.cluster, name) else {
             return BTreeMap::new();
         };
         let call = cluster.links.call(node, ListReplicas { name }.into(), Vec::new());
@@ -223,7 +225,7 @@ impl BrokerView {
 
     /// Returns the broker that stands for a node in the replica list of a partition.
     pub(super) fn broker_of(&self, node: u64, log: LogId, partition: PartitionId) -> Option<i32> {
-        let (directory, node) = (self.shard.directory()?, NodeId::new(node));
+        let (directory, node) = (self.shard.core.directory()?, NodeId::new(node));
         directory.members().get(node)?;
         let brokers = if node == directory.local_node {
             self.own.len()
@@ -238,13 +240,13 @@ impl BrokerView {
     pub(super) fn node_of(&self, broker: i32) -> Option<u64> {
         let index = usize::try_from(broker).ok()?.checked_sub(1)?;
         let (core, slot) = (index / usize::from(MEMBERS_MAX), index % usize::from(MEMBERS_MAX));
-        let members = self.shard.directory()?.members();
+        let members = self.shard.core.directory()?.members();
         let found = members.by_slot().into_iter().find(|it| usize::from(it.1.slot) == slot);
         found.filter(|(_, member)| core < member.info.shards.len()).map(|(node, _)| node.get())
     }
 
     pub(super) fn locate(&self, log: LogId, partition: PartitionId) -> LeaderLocation {
-        if let Some(directory) = self.shard.directory()
+        if let Some(directory) = self.shard.core.directory()
             && let ServingNode::Remote(node) = directory.serving_node(log, partition)
             && self.peer_addresses(directory, &directory.endpoints.borrow(), node).is_some()
         {
@@ -260,7 +262,7 @@ impl BrokerView {
 
     /// Returns whether this node is in `rack`, and has a replica of a partition that another node leads.
     pub(super) fn is_follower_in(&self, rack: &str, key: PartitionKey) -> bool {
-        self.shard.directory().is_some_and(|directory| {
+        self.shard.core.directory().is_some_and(|directory| {
             self.replicas_in(rack, key).contains(&directory.local_node)
                 && directory.serving_node(key.log, key.partition) != ServingNode::Local
         })
@@ -270,7 +272,7 @@ impl BrokerView {
     /// another node.
     pub(super) fn leader_from(&self, rack: &str, key: PartitionKey) -> Option<i32> {
         let directory =
-            self.shard.directory().filter(|_| self.shard.config.cluster.rack == rack)?;
+            self.shard.core.directory().filter(|_| self.shard.core.config.cluster.rack == rack)?;
         let ServingNode::Remote(node) = directory.serving_node(key.log, key.partition) else {
             return None;
         };
@@ -287,7 +289,7 @@ impl BrokerView {
         key: PartitionKey,
         high: Offset,
     ) -> Option<i32> {
-        let (directory, nodes) = (self.shard.directory()?, self.replicas_in(rack, key));
+        let (directory, nodes) = (self.shard.core.directory()?, self.replicas_in(rack, key));
         let leadership = directory.leadership(key).filter(|it| it.leader == directory.local_node);
         let epoch = leadership.filter(|it| !nodes.contains(&it.leader))?.epoch;
         for node in nodes {
@@ -304,7 +306,7 @@ impl BrokerView {
 
     /// Returns the nodes in `rack` that have a replica of a partition.
     fn replicas_in(&self, rack: &str, key: PartitionKey) -> Vec<NodeId> {
-        let members = self.shard.member().directory.members();
+        let members = self.shard.core.member().directory.members();
         let nodes = members.partition(key).into_iter();
         let is_in_rack = |node: &NodeId| members.get(*node).is_some_and(|it| it.info.rack == rack);
         nodes.flat_map(|it| &it.order).copied().filter(is_in_rack).collect()

@@ -14,11 +14,11 @@ use pyralog_wire::message::SpaceInfo;
 
 use crate::node::endpoints::is_on_other_network;
 use crate::ownership;
-use crate::shard::Shard;
+use crate::shard::{CoreContext, Shard};
 
 /// Returns the topology for a client that has connected to `reached`.
 pub(super) fn of(shard: &Shard, space: &SpaceInfo, reached: SocketAddr) -> Topology {
-    let (nodes, me) = (nodes(shard, reached), shard.identity.node_id);
+    let (nodes, me) = (nodes(shard, reached), shard.core.identity.node_id);
     let servers = nodes.chunk_by(|one, next| one.server == next.server);
     let shards = servers.map(<[_]>::len).min().expect("this node is listed");
     let mut members = vec![Vec::new(); shards];
@@ -26,7 +26,7 @@ pub(super) fn of(shard: &Shard, space: &SpaceInfo, reached: SocketAddr) -> Topol
         let key = PartitionKey { log: space.log, partition: number.into() };
         let core = ownership::owner(key.log, key.partition, shards);
         if members[core].is_empty() {
-            let replicas = replicas(shard, key);
+            let replicas = replicas(&shard.core, key);
             let rank = |node: &RedisNode| replicas.iter().position(|it| *it == node.server);
             members[core].extend((0..nodes.len()).filter(|at| nodes[*at].core == core));
             // If the leader is down, a live node accepts the client's commands and forwards them.
@@ -44,20 +44,23 @@ pub(super) fn of(shard: &Shard, space: &SpaceInfo, reached: SocketAddr) -> Topol
 }
 
 /// Returns the size of the smallest write quorum among the partitions of a space.
-pub(super) fn write_quorum(shard: &Shard, space: &SpaceInfo) -> usize {
+pub(super) fn write_quorum(core: &CoreContext, space: &SpaceInfo) -> usize {
     let of_partition = |number: u32| {
         let key = PartitionKey { log: space.log, partition: number.into() };
-        shard.directory()?.leadership(key)?.quorums.iter().map(|it| it.writes).min()
+        core.directory()?.leadership(key)?.quorums.iter().map(|it| it.writes).min()
     };
     (0..space.partitions).map(of_partition).min().flatten().unwrap_or(1)
 }
 
 /// Returns the Redis Cluster nodes. The entries of one server are in core order.
 fn nodes(shard: &Shard, reached: SocketAddr) -> Vec<RedisNode> {
-    let (mut nodes, me) = (Vec::new(), shard.identity.node_id);
-    let is_apart =
-        is_on_other_network(&shard.config, &shard.listening.borrow().endpoints.redis, reached.ip());
-    let endpoints = shard.directory().filter(|_| !is_apart).map(|it| it.endpoints.borrow());
+    let (mut nodes, me) = (Vec::new(), shard.core.identity.node_id);
+    let is_apart = is_on_other_network(
+        &shard.core.config,
+        &shard.listening.borrow().endpoints.redis,
+        reached.ip(),
+    );
+    let endpoints = shard.core.directory().filter(|_| !is_apart).map(|it| it.endpoints.borrow());
     for (server, member) in endpoints.iter().flat_map(|all| all.iter()) {
         nodes.extend(member.addresses.redis.iter().enumerate().map(|(core, address)| RedisNode {
             server: server.get(),
@@ -87,8 +90,8 @@ fn nodes(shard: &Shard, reached: SocketAddr) -> Vec<RedisNode> {
 
 /// Returns the servers that have a replica of a partition, with the partition's leader first. The list is empty outside
 /// a cluster.
-fn replicas(shard: &Shard, key: PartitionKey) -> Vec<u64> {
-    let Some(directory) = shard.directory() else { return Vec::new() };
+fn replicas(core: &CoreContext, key: PartitionKey) -> Vec<u64> {
+    let Some(directory) = core.directory() else { return Vec::new() };
     let members = directory.members();
     let mut replicas = match members.partition(key) {
         Some(place) => place.order.clone(),

@@ -58,12 +58,12 @@ pub(crate) async fn execute_on_issuer(pending: PendingRequest, request: Request)
                 request::execute_node_request(&shard, request.clone(), is_from_node).await
             }
             ServingNode::Remote(node) if !is_from_node => {
-                forward(&shard.member().links, node, request.clone()).await
+                forward(&shard.core.member().links, node, request.clone()).await
             }
             _ => Err(superseded()),
         };
         let is_done = !matches!(&outcome, Err(error) if error.retry == Retry::AfterRefresh);
-        if is_done || is_from_node || shard.phase() >= Phase::Draining {
+        if is_done || is_from_node || shard.core.phase() >= Phase::Draining {
             return pending.answer(outcome.map(CoreReply::from));
         }
         if time::now() >= deadline {

@@ -57,7 +57,7 @@ fn a_slow_disk_delays_appends_and_refuses_none() {
             let (flushing, opening) = (Rc::clone(&shard), Rc::clone(&shard));
             // These tasks end with the simulation.
             spawn(inbox::run(Rc::clone(&shard), inbox)).detach();
-            spawn(async move { flushing.lanes.flush_queued_messages().await }).detach();
+            spawn(async move { flushing.core.lanes.flush_queued_messages().await }).detach();
             file::create_dir_all(&recycle_directory(Path::new("/data"))).await.unwrap();
             shard.ids.open().await;
             time::sleep_until(time::Monotonic::ZERO + Duration::from_mins(2)).await;
