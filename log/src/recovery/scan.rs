@@ -13,14 +13,13 @@ use crate::ids::Offset;
 use crate::layout::u32_at;
 use crate::limits::{APPEND_BYTES_MAX, GATHER_LARGE_BYTES, READ_BYTES_MAX};
 use crate::mark::{Incarnation, Mark, MarkFlags, StampKey};
-use crate::segment::FilePosition;
+use crate::segment::{BLOCK_BYTES, FilePosition};
 
-/// The maximum length of a write group in bytes: a full write buffer or a single append, whichever is larger.
-pub(crate) const GROUP_BYTES_MAX: usize = max_of(GATHER_LARGE_BYTES, APPEND_BYTES_MAX);
+/// The maximum length of a write group in bytes. The buffer of the largest append is rounded up to whole blocks, and
+/// later appends may use the rest of its last block.
+pub(crate) const GROUP_BYTES_MAX: usize = APPEND_BYTES_MAX + BLOCK_BYTES;
 
-const fn max_of(one: usize, other: usize) -> usize {
-    if one > other { one } else { other }
-}
+const _: () = assert!(GATHER_LARGE_BYTES <= GROUP_BYTES_MAX);
 
 /// The position at which the partition's last recovery started its incarnation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -8,6 +8,8 @@ use quickcheck::{Arbitrary, Gen, seeded};
 
 use super::harness::{PartitionFixture, on_core, unsealed_batches};
 use super::*;
+use crate::batch::HEADER_BYTES;
+use crate::limits::APPEND_BYTES_MAX;
 use crate::segment::{SEGMENT_HEADER_BYTES, SegmentHeader, index_name, segment_name};
 
 const CASES: usize = 150;
@@ -578,5 +580,22 @@ fn damage_found_while_an_index_is_made_again_is_reported_and_not_skipped() {
             assert!(damaged.iter().all(|range| range.end <= batch + 2), "{damaged:?}");
             partition.close().await;
         }
+    });
+}
+
+#[test]
+fn an_append_that_joins_the_write_group_of_the_largest_append_is_recovered() {
+    on_core(async |bench: PartitionFixture| {
+        let bench = bench.with(|config| config.segment_bytes = 64 << 20);
+        let (partition, _) = bench.open().await;
+        let largest = unsealed(1, APPEND_BYTES_MAX / 4 - HEADER_BYTES, 1, None).repeat(4);
+        let (_, synced) = bench.submit(&partition, &largest, Durability::Synced);
+        bench.append(&partition, &unsealed(2, 100, 1, None), Durability::Memory).await.unwrap();
+        synced.await.unwrap().unwrap();
+        partition.flush(Durability::Synced).await.unwrap();
+        let (recovered, report) = bench.crashed(true).await.open().await;
+        assert_eq!((report.end.get(), report.corrupt_ranges), (5, vec![]));
+        recovered.close().await;
+        partition.close().await;
     });
 }
