@@ -425,6 +425,11 @@ impl PartitionStateMachine {
         self.phase
     }
 
+    /// Returns whether the partition has stopped writing and acknowledging, because it is closed or poisoned.
+    pub(crate) const fn has_stopped(&self) -> bool {
+        matches!(self.phase, PartitionPhase::Closed | PartitionPhase::Poisoned(_))
+    }
+
     pub(crate) const fn is_memory(&self) -> bool {
         self.settings.memory.is_some()
     }

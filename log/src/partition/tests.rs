@@ -539,3 +539,23 @@ fn the_tail_keeps_what_waits_to_be_hashed_and_no_more_than_a_share_for_it() {
     });
     assert_eq!(most(groups(&mut world, 20)), 2 * GROUP, "nothing for a log without one");
 }
+
+#[test]
+fn a_roll_that_fails_late_does_not_revive_a_poisoned_or_deleted_partition() {
+    for phase in [PartitionPhase::Poisoned(BROKEN), PartitionPhase::Closed] {
+        let mut world = PartitionSimulation::new(Durability::Written);
+        let batch = unsealed(1, 40_000, 1, None);
+        world.append_expecting_pending(&batch, Durability::Synced, 1);
+        let write = world.start_work();
+        world.complete(write);
+        world.append_expecting_pending(&batch, Durability::Synced, 2);
+        assert!(matches!(world.start_work(), WriterOperation::Roll(_)));
+        if phase == PartitionPhase::Closed {
+            world.machine.abandon();
+        } else {
+            world.machine.poison(BROKEN);
+        }
+        world.machine.handle_no_space(FULL, world.now);
+        assert_eq!(world.machine.phase(), phase);
+    }
+}

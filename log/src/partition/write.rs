@@ -427,6 +427,9 @@ impl PartitionStateMachine {
         now: ClockReadings,
     ) -> Range<Offset> {
         let none = self.written..self.written;
+        if self.has_stopped() {
+            return none; // The partition was poisoned or deleted while the roll was in flight.
+        }
         let mark_alone = self.in_flight.as_ref().is_some_and(|flight| flight.base == flight.end);
         let owed = self.acknowledged_unwritten();
         if self.phase == PartitionPhase::Open && self.in_flight.is_none() && self.queue.is_empty() {

@@ -195,10 +195,7 @@ impl PartitionShell {
 
     /// Returns whether the partition has stopped writing and acknowledging, because it is closed or poisoned.
     fn is_closed_or_poisoned(&self) -> bool {
-        matches!(
-            self.machine.borrow().phase(),
-            PartitionPhase::Closed | PartitionPhase::Poisoned(_)
-        )
+        self.machine.borrow().has_stopped()
     }
 
     /// Handles a segment write or sync that failed outside the writer task.
