@@ -26,6 +26,9 @@ impl Recovery<'_> {
         if !said || !subject.last || subject.start == FilePosition::STREAM_START {
             return Ok(None);
         }
+        if subject.start_offset < subject.durable_offset {
+            return Ok(None); // The files are old copies: the manifest shows that the log was longer.
+        }
         let before = FilePosition::new(subject.start.get() - MARK_BYTES as u64);
         let skip = before.in_block();
         let (start, len) = (before.block_start(), skip + 2 * MARK_BYTES);

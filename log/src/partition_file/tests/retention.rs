@@ -4,7 +4,7 @@ use std::path::Path;
 
 use pyralog_runtime::sim::Crash;
 
-use super::harness::{PartitionFixture, on_core};
+use super::harness::{PartitionFixture, copy_dir, on_core};
 use super::simulated::{Host, SyncFaultSwitch, append_until, record};
 use super::*;
 use crate::limits::SMALL_FILE_BYTES_MAX;
@@ -445,5 +445,23 @@ fn appends_that_race_with_a_roll_all_arrive_in_order() {
                 partition.close().await;
             }
         }
+    });
+}
+
+#[test]
+fn old_copies_of_cleanly_closed_files_do_not_end_the_log_below_its_low_watermark() {
+    on_core(async |bench: PartitionFixture| {
+        let (partition, _) = bench.open().await;
+        bench.append(&partition, &unsealed(1, 100, 5, None), Durability::Synced).await.unwrap();
+        partition.close().await;
+        let old = bench.crashed(true).await;
+        let (partition, _) = bench.open().await;
+        bench.append(&partition, &unsealed(2, 100, 5, None), Durability::Synced).await.unwrap();
+        partition.truncate_before(Offset::new(8)).await.unwrap();
+        partition.close().await;
+        copy_dir(old.dir().to_owned(), bench.dir().to_owned()).await;
+        let (partition, report) = bench.open().await;
+        assert_eq!((report.low.get(), report.end.get(), report.clean), (8, 8, false));
+        partition.close().await;
     });
 }
