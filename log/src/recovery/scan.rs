@@ -424,8 +424,10 @@ impl Scan {
         first: Option<Mark>,
         events: &mut Vec<ScanEvent>,
     ) {
-        let later = first.is_some() || self.last_mark.is_some_and(|last| last > self.position);
         let was_durable = self.offset < self.durable_offset;
+        // Skipping synced records needs a mark that is valid now. `last_mark` may be from an incarnation that has ended.
+        let had_later = !was_durable && self.last_mark.is_some_and(|last| last > self.position);
+        let later = first.is_some() || had_later;
         let row = decide(ScanStopFacts { stop, later, was_durable, last: self.subject.last });
         match (row, first, group) {
             (RecoveryAction::End | RecoveryAction::Leftover, ..) => self.end(false),

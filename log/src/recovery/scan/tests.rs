@@ -341,3 +341,18 @@ fn arbitrary_damage_never_loses_a_synced_record_silently() {
     }
     QuickCheck::new().tests(3000).quickcheck(property as fn(_, _, _));
 }
+
+#[test]
+fn stale_marks_that_a_search_has_counted_are_not_skipped_to() {
+    let mut segment = segment(20, true);
+    // The log is truncated after three groups, and a new incarnation overwrites only the start of the rest.
+    (segment.position, segment.offset) = segment.groups[3];
+    segment.synced = segment.offset;
+    segment.incarnation = segment.incarnation.next();
+    segment.group(&[], MarkFlags::OPENING);
+    let corrupt = place(segment.groups[1].0);
+    segment.file[corrupt..corrupt + MARK_BYTES].fill(0);
+    let found = scan(&segment.file, subject(&segment));
+    assert_eq!(found.batches, vec![1000, 1001, 1004, 1005]);
+    assert_eq!(found.damages, vec![1002..1004, 1006..1038]);
+}
