@@ -384,6 +384,8 @@ impl Partition {
         if let Some(replica) = &self.shell.memory_replica {
             Box::pin(replica.create_directory()).await?;
         }
+        // The manifest write of a dropped role change may still be in flight.
+        manifest.wait_for_manifest_writes().await;
         let current = manifest.get().replica.as_ref().map_or(Epoch::ZERO, |it| it.sealed);
         match sealed.filter(|sealed| current <= *sealed) {
             Some(sealed) => Ok(RoleChangeGuard { manifest, sealed, pass, _turn: turn }),

@@ -1,5 +1,7 @@
 //! Tests which operations a replica allows as a leader, as a follower, and while it is idle.
 
+use std::task::{Context, Waker};
+
 use super::harness::{PartitionFixture, on_core};
 use super::replica::{Leader, forget_checkpoint, held};
 use super::simulated::{Host, at_level};
@@ -397,4 +399,17 @@ fn a_replica_that_lacks_records_does_so_after_an_orderly_restart_too() {
             host.lose_power();
         }
     }
+}
+
+#[test]
+fn a_role_change_respects_the_seal_of_a_dropped_call() {
+    on_core(async |bench: PartitionFixture| {
+        let (partition, _) = bench.open().await;
+        let mut sealing = Box::pin(partition.seal(Epoch::new(5)));
+        assert!(sealing.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
+        drop(sealing);
+        let refused = partition.lead(Epoch::new(4)).await;
+        assert!(matches!(refused, Err(ReplicaError::Epoch { current, .. }) if current.get() == 5));
+        partition.close().await;
+    });
 }
