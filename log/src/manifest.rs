@@ -308,10 +308,7 @@ impl Manifest {
         if !rising || !whole || self.remote.len() > REMOTE_SEGMENTS_MAX {
             return Err(FormatError::Field { field: "remote" });
         }
-        let epochs = self.replica.as_ref().map_or(&[][..], |replica| &replica.epochs);
-        let is_rising =
-            |pair: &[EpochStart]| pair[0].epoch < pair[1].epoch && pair[0].start <= pair[1].start;
-        if !epochs.windows(2).all(is_rising) || epochs.len() > EPOCHS_MAX {
+        if self.replica.as_ref().is_some_and(|it| !EpochStart::is_valid_history(&it.epochs)) {
             return Err(FormatError::Field { field: "epochs" });
         }
         match self.swap {
@@ -346,6 +343,15 @@ impl Manifest {
         let after = self.remote.partition_point(|remote| remote.base <= offset);
         let found = &self.remote[after.checked_sub(1)?];
         (offset < found.end).then_some(found)
+    }
+}
+
+impl EpochStart {
+    /// Returns whether `epochs` are in ascending order and fit in a manifest.
+    pub(crate) fn is_valid_history(epochs: &[Self]) -> bool {
+        epochs.len() <= EPOCHS_MAX
+            && epochs
+                .is_sorted_by(|left, right| left.epoch < right.epoch && left.start <= right.start)
     }
 }
 

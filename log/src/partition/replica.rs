@@ -111,6 +111,9 @@ pub enum ReplicaError {
         /// The offset below which records are committed on this replica.
         committed: Offset,
     },
+    /// The leader's epochs are too many, are out of order, or do not end with the epoch that it leads.
+    #[error("the leader's epoch history is invalid")]
+    InvalidHistory,
     /// The replica has not yet received the leader's list of objects in the object store.
     #[error("the replica has not yet received the list of objects in the object store")]
     UnknownObjects,

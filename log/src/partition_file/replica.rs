@@ -209,12 +209,9 @@ impl Partition {
     /// therefore needs `sessions`: the offset at which it restarts, and the leader's [`Self::sessions_until`] that offset.
     ///
     /// # Errors
-    /// Fails if this or a later epoch is sealed, in which case the replica is unchanged. Also fails if the replica
-    /// [needs sessions](ReplicaError::NeedsSessions), has not yet received the list of objects in the object store, the
-    /// leader is missing committed records, or the disk fails. The replica is then idle or closed.
-    ///
-    /// # Panics
-    /// Panics if `epoch` is not the newest epoch in `leader`.
+    /// Fails if this or a later epoch is sealed, or if `leader` is invalid. The replica is then unchanged. Also fails if
+    /// the replica [needs sessions](ReplicaError::NeedsSessions), has not yet received the list of objects in the object
+    /// store, the leader is missing committed records, or the disk fails. The replica is then idle or closed.
     #[must_use = "the future does nothing until it is awaited"]
     pub fn follow_leader<'a>(
         &'a self,
@@ -225,12 +222,14 @@ impl Partition {
         Box::pin(async move {
             let shell = &self.shell;
             let change = self.begin_role_change(epoch, previous_epoch(epoch)).await?;
+            let newest = leader.epochs.last().map(|newest| newest.epoch);
+            if newest != Some(epoch) || !EpochStart::is_valid_history(&leader.epochs) {
+                return Err(ReplicaError::InvalidHistory);
+            }
             self.stand_down();
             let begin = self.follower_begin(leader).await?;
             let complete_from =
                 if self.has_all_acknowledged_records() { Offset::ZERO } else { leader.end };
-            let newest = leader.epochs.last().map(|newest| newest.epoch);
-            assert_eq!(newest, Some(epoch), "the history must come from the leader of this epoch");
             // Ignore the leader's reported end offset, because its log may have grown since. All local records of this
             // epoch came from this leader.
             let leader = &History { end: Offset::MAX, ..leader.clone() };

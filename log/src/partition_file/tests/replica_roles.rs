@@ -413,3 +413,23 @@ fn a_role_change_respects_the_seal_of_a_dropped_call() {
         partition.close().await;
     });
 }
+
+#[test]
+fn a_follower_rejects_an_invalid_epoch_history() {
+    on_core(async |bench: PartitionFixture| {
+        let (partition, _) = bench.open().await;
+        let began =
+            |epoch, start| EpochStart { epoch: Epoch::new(epoch), start: Offset::new(start) };
+        for epochs in [
+            vec![began(3, 0), began(2, 0)],
+            vec![began(1, 5), began(2, 0)],
+            vec![began(1, 0)],
+            vec![],
+        ] {
+            let history = History { epochs, ..partition.history() };
+            let refused = partition.follow(Epoch::new(2), &history).await;
+            assert!(matches!(refused, Err(ReplicaError::InvalidHistory)), "{history:?}");
+        }
+        partition.close().await;
+    });
+}
