@@ -26,6 +26,7 @@ mod acks;
 mod append;
 mod config;
 mod group;
+mod invariants;
 mod memory;
 mod memory_replica;
 mod proofs;
@@ -289,7 +290,8 @@ impl PartitionStateMachine {
             "the carried-over bytes must be the partial block before position {}",
             head.position
         );
-        Self {
+        assert_eq!(head.index.base(), head.segment, "the index belongs to another segment");
+        let machine = Self {
             settings,
             phase: PartitionPhase::Open,
             role: Role::Standalone,
@@ -330,7 +332,9 @@ impl PartitionStateMachine {
             closed,
             corrupt_ranges,
             stats: PartitionStats::default(),
-        }
+        };
+        machine.check_invariants();
+        machine
     }
 
     /// Creates an empty in-memory partition.

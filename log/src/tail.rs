@@ -352,6 +352,7 @@ impl Tail {
             };
             self.first_chunk += 1;
         }
+        debug_assert!(!self.groups.is_empty() || self.used_bytes == 0, "the tail leaks memory");
     }
 }
 

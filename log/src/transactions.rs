@@ -259,6 +259,7 @@ impl Transactions {
     /// Appends the state to a recovery checkpoint.
     pub(crate) fn encode(&self, builder: &mut Builder) {
         let pieces = |builder: &mut Builder, pieces: &[Range<Offset>]| {
+            debug_assert!(are_disjoint(pieces), "recovery would reject the ranges {pieces:?}");
             builder.u64(pieces.len() as u64);
             for piece in pieces {
                 builder.u64(piece.start.get()).u64(piece.end.get());
@@ -327,13 +328,16 @@ fn decode_pieces(fields: &mut Fields<'_>) -> Result<Vec<Range<Offset>>, FormatEr
     let count = fields.count(RANGE_BYTES)?;
     let piece = |_| Ok(Offset::new(fields.u64()?)..Offset::new(fields.u64()?));
     let pieces: Vec<Range<Offset>> = (0..count).map(piece).collect::<Result<_, FormatError>>()?;
-    let is_sound = pieces.windows(2).all(|pair| pair[0].end < pair[1].start);
-    let is_sound = is_sound && pieces.iter().all(|piece| piece.start < piece.end);
-    if is_sound {
+    if are_disjoint(&pieces) {
         Ok(pieces)
     } else {
         Err(FormatError::Field { field: "transaction offset range" })
     }
+}
+
+/// Returns whether the ranges are sorted and not empty, and neither overlap nor touch.
+fn are_disjoint(pieces: &[Range<Offset>]) -> bool {
+    pieces.iter().flat_map(|it| [it.start, it.end]).is_sorted_by(|left, right| left < right)
 }
 
 /// Inserts a range into the sorted `pieces`, merging it with the ranges that it overlaps or touches.

@@ -472,6 +472,7 @@ impl PartitionStateMachine {
     fn copy_and_seal_batches(&mut self, batches: &[u8], ids: &mut dyn RecordIds, now: Monotonic) {
         let head = self.queued_segments.back_mut().unwrap_or(&mut self.head);
         let group = self.queue.back_mut().expect("`make_room` has added a write group");
+        assert_eq!(group.end, self.end, "an append must continue the last write group");
         let (epoch, append_time) = (self.settings.epoch, self.append_time);
         let first = head.times.map_or(append_time, |times| times.first);
         head.times = Some(AppendTimes { first, last: append_time });

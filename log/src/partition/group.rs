@@ -16,9 +16,10 @@ use std::ops::Range;
 use pyralog_runtime::buffer::{Buffer, BufferMut, Slice};
 use pyralog_runtime::time::Monotonic;
 
-use crate::batch::MARK_BYTES;
+use crate::batch::{Items, MARK_BYTES, verify_header};
 use crate::durability::Durability;
 use crate::ids::Offset;
+use crate::recovery::scan::GROUP_BYTES_MAX;
 use crate::segment::{BLOCK_BYTES, FilePosition};
 
 /// The segment and file position of a write group.
@@ -162,12 +163,31 @@ impl WriteGroup {
             self.prefix_bytes,
             "the carried-over bytes must be the partial block before the write group"
         );
+        assert!(self.body_len() <= GROUP_BYTES_MAX, "recovery would reject the group as too long");
+        if cfg!(debug_assertions) {
+            self.check_batches();
+        }
         let body = self.head..self.buffer.len();
         let bytes = self.buffer.as_mut_slice();
         bytes[..self.prefix_bytes].copy_from_slice(carry);
         bytes[self.prefix_bytes..self.head].copy_from_slice(mark);
         self.buffer.pad_to(BLOCK_BYTES);
         FinishedWriteGroup { buffer: self.buffer.freeze(), body }
+    }
+
+    /// Checks the batch headers as recovery does before it accepts a write group.
+    fn check_batches(&self) {
+        let mut next = self.base;
+        let mut crc = 0;
+        for batch in Items::new(self.body()).batches() {
+            let batch = batch.expect("the batch was validated when it was appended");
+            debug_assert!(verify_header(batch.header_bytes()).is_ok(), "{next} is not sealed");
+            debug_assert_eq!(batch.header().covered_from(), next, "batches must be contiguous");
+            crc = crc32c::crc32c_append(crc, batch.header_bytes());
+            next = batch.header().next_offset();
+        }
+        debug_assert_eq!(next, self.end, "the batches must end where the group ends");
+        debug_assert_eq!(crc, self.batches_crc, "the commit mark must match the batches");
     }
 
     /// Returns the batches and the capacity of their buffer, for a group that is not written to a file.

@@ -12,6 +12,7 @@ impl PartitionStateMachine {
         let Some(group) = self.queue.pop_front() else { return };
         assert!(self.queue.is_empty(), "an in-memory log has at most one pending write group");
         self.move_group_to_tail(group);
+        self.check_invariants();
     }
 
     /// Moves a write group into the tail without writing it to a file.

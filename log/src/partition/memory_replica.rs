@@ -76,19 +76,24 @@ impl PartitionStateMachine {
     pub(crate) fn truncate_memory_end(&mut self, end: Offset) {
         assert_eq!(self.role, Role::Idle, "only an idle replica truncates its log");
         self.seal_memory_group();
-        self.end = end.max(self.committed()).min(self.end);
+        let committed = self.committed();
+        self.end = end.max(committed).min(self.end);
         self.tail.truncate(self.end);
         self.sessions.roll_back(self.end);
         self.transactions.roll_back(self.end);
+        assert_eq!(self.committed(), committed, "a truncation must not move the commit point");
+        self.check_invariants();
     }
 
     /// Discards all records, and continues the log at `start`, below which the leader has removed its records.
     pub(crate) fn restart_memory_at(&mut self, start: Offset, sessions: Sessions) {
+        assert_eq!(self.role, Role::Idle, "only an idle replica restarts its log");
         assert!(self.queue.is_empty(), "the log was truncated first");
         assert!(self.committed() <= start, "the records from {start} on are not committed");
         self.tail = Tail::new(start);
         (self.low, self.end, self.leader_commit) = (start, start, start);
         // The missed records may have ended transactions and advanced producer sessions.
         (self.sessions, self.transactions) = (sessions, Transactions::default());
+        self.check_invariants();
     }
 }

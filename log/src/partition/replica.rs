@@ -185,9 +185,11 @@ impl PartitionStateMachine {
     /// Switches to `role` in `epoch`. Unless the new role is leader, uncommitted appends fail with an unknown outcome:
     /// the next leader may or may not have them.
     pub(crate) fn enter(&mut self, role: Role, epoch: Epoch) {
+        assert_ne!(role, Role::Standalone, "a replica must never commit records by itself");
+        let committed = self.committed();
         // The previous leader may have reported a commit point beyond the end of this log. Lower the commit point to
         // that end, or the records that later arrive at those offsets would wrongly count as committed.
-        let known = if self.role == Role::Standalone { self.committed() } else { self.end };
+        let known = if self.role == Role::Standalone { committed } else { self.end };
         self.leader_commit = self.leader_commit.min(known);
         if role != Role::Leader {
             self.fail_appends_above(self.leader_commit, AppendError::NotLeader);
@@ -195,6 +197,8 @@ impl PartitionStateMachine {
         (self.role, self.settings.epoch) = (role, epoch);
         self.joined.clear();
         self.settle_transactions();
+        assert_eq!(self.committed(), committed, "a role change must not move the commit point");
+        self.check_invariants();
     }
 
     /// Returns the offset range of the uncommitted multi-batch append that contains `offset`, if this replica is the
@@ -297,6 +301,7 @@ impl PartitionStateMachine {
     fn push_sealed(&mut self, batch: &Batch<'_>, now: ClockReadings) {
         let head = self.queued_segments.back_mut().unwrap_or(&mut self.head);
         let group = self.queue.back_mut().expect("`make_room` has added a write group");
+        debug_assert_eq!(group.end, self.end, "a batch must continue the last write group");
         let mut header = *batch.header();
         self.append_time = self.append_time.max(header.owner.append_time);
         let first = head.times.map_or(self.append_time, |times| times.first);

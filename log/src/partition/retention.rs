@@ -74,14 +74,10 @@ impl PartitionStateMachine {
     /// entirely below it. The caller must delete their files.
     ///
     /// # Panics
-    /// Panics if the log is not synced up to `low`. A crash could then shorten the log, and offsets below the low
-    /// watermark would be issued again.
+    /// Panics if the log is not committed and synced up to `low`. The log could then become shorter, and offsets below
+    /// the low watermark would be issued again.
     pub(crate) fn raise_low(&mut self, low: Offset) -> Vec<ClosedSegment> {
-        assert!(
-            low <= self.synced,
-            "the low watermark {low} is above the synced offset {}",
-            self.synced
-        );
+        self.assert_durably_committed(low);
         let before = self.low;
         self.low = self.low.max(low);
         let gone = self.closed.partition_point(|closed| closed.end <= self.low);
@@ -99,6 +95,7 @@ impl PartitionStateMachine {
 
     /// Raises the low watermark of an in-memory log to `low`, and releases the write groups below it.
     pub(crate) fn truncate_memory(&mut self, low: Offset) {
+        assert!(low <= self.committed(), "uncommitted records are evicted: {}", self.offsets());
         let before = self.low;
         if self.tail.end() < low {
             self.seal_memory_group();

@@ -60,7 +60,7 @@ pub(crate) enum WriterOperation {
 pub(super) struct GroupInFlight {
     /// The first offset of the group. It equals `end` if the write contains only a commit mark.
     base: Offset,
-    end: Offset,
+    pub(super) end: Offset,
     place: GroupPosition,
     end_position: FilePosition,
     synced_in_mark: Offset,
@@ -208,6 +208,7 @@ impl PartitionStateMachine {
             let flight = self.in_flight.iter_mut().map(|flight| &mut flight.acknowledged);
             groups.chain(flight).for_each(|acknowledged| *acknowledged = true);
         }
+        assert!(self.committed() >= self.seen, "committed records are hidden: {}", self.offsets());
     }
 
     /// Marks the unwritten write groups that start below `end` as acknowledged, so that a full disk does not roll them
@@ -264,6 +265,7 @@ impl PartitionStateMachine {
 
     /// Starts the write of a commit mark without records.
     fn write_mark(&mut self, flags: MarkFlags) -> WriterOperation {
+        assert_eq!(self.synced, self.end, "a clean or idle mark must follow only synced records");
         let place = GroupPosition { segment: self.head.segment, position: self.head.position };
         let group = WriteGroup::for_file(place, self.end, 0);
         let opening = if self.head.opens { MarkFlags::OPENING } else { MarkFlags::NONE };
@@ -277,10 +279,8 @@ impl PartitionStateMachine {
         level: Durability,
     ) -> WriterOperation {
         assert!(self.in_flight.is_none(), "only one write group may be in flight");
-        assert_eq!(
-            group.place.position, self.head.position,
-            "write groups must be contiguous in the file"
-        );
+        assert_eq!(group.place.segment, self.head.segment, "only the active segment is written");
+        assert_eq!(group.place.position, self.head.position, "write groups must be contiguous");
         assert_eq!(group.base, self.written, "write groups must be written in order");
         let mode = match level {
             Durability::Memory | Durability::Written => WriteMode::Plain,
@@ -342,6 +342,7 @@ impl PartitionStateMachine {
     #[inline(never)] // `perf/instructions` finds this function by its name.
     pub(crate) fn written(&mut self, now: ClockReadings) {
         let flight = self.in_flight.take().expect("a write was in flight");
+        assert!(!self.has_stopped(), "a write must not count after a failure");
         assert_eq!(flight.base, self.written, "write groups must be written in order");
         let len = flight.write.buffer.len();
         let in_block = flight.end_position.in_block();
@@ -380,17 +381,20 @@ impl PartitionStateMachine {
             self.phase = PartitionPhase::Open;
         }
         self.acknowledge_ready_appends();
+        self.check_invariants();
     }
 
     /// Handles the completion of the sync in flight.
     pub(crate) fn synced(&mut self) {
         let (end, place) = self.syncing.take().expect("a sync was in flight");
         self.stats.syncs += 1;
-        if end > self.synced && place.segment == self.head.segment {
-            self.synced = end;
-            self.synced_position = place.position;
-        }
+        assert!(!self.has_stopped(), "a sync must not count after a failure");
+        assert!(end > self.synced, "the synced offset passed a sync in flight: {}", self.offsets());
+        assert_eq!(place.segment, self.head.segment, "the segment was rolled during its sync");
+        self.synced = end;
+        self.synced_position = place.position;
         self.acknowledge_ready_appends();
+        self.check_invariants();
     }
 
     /// Switches to the newly created segment, which has `generation`. Returns the previous segment and its index, which
@@ -403,6 +407,8 @@ impl PartitionStateMachine {
             "no write or sync is in flight"
         );
         let before = std::mem::replace(&mut self.head, head);
+        assert_eq!(self.head.segment, self.written, "segments must be contiguous");
+        assert!(before.segment < self.written, "the empty segment {} is closed", before.segment);
         let closed = ClosedSegment {
             base: before.segment,
             generation: self.generation,
@@ -415,6 +421,7 @@ impl PartitionStateMachine {
         self.synced_position = self.head.position;
         self.partial_block.clear();
         self.closed.push(closed);
+        self.check_invariants();
         (closed, before.index)
     }
 
@@ -446,6 +453,7 @@ impl PartitionStateMachine {
         }
         self.phase = PartitionPhase::DiskFull(fault, now.monotonic + NO_SPACE_RETRY_AFTER);
         if owed.is_empty() {
+            assert!(self.committed() <= self.written, "committed records must not be rolled back");
             self.roll_back_unwritten(fault);
         } else if let Some(flight) = &mut self.in_flight {
             flight.needs_retry = true;
@@ -489,6 +497,7 @@ impl PartitionStateMachine {
         self.transactions.roll_back(self.end);
         self.sync_requested = self.sync_requested.min(self.end);
         self.fail_appends_above(self.end, AppendError::NoSpace(fault));
+        self.check_invariants();
     }
 
     /// Handles a failed write or sync. From now on, no append is acknowledged, and nothing is written that would
@@ -510,6 +519,7 @@ impl PartitionStateMachine {
         self.in_flight = None;
         self.syncing = None;
         self.fail_appends_above(Offset::ZERO, AppendError::Poisoned(fault));
+        self.check_invariants();
         owed
     }
 

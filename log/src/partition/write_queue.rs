@@ -12,7 +12,7 @@ use std::collections::{VecDeque, vec_deque};
 
 use pyralog_runtime::buffer::Slice;
 
-use super::group::WriteGroup;
+use super::group::{GroupPosition, WriteGroup};
 use crate::budget::{Budget, BudgetReservation};
 use crate::durability::Durability;
 use crate::ids::{Offset, Timestamp};
@@ -152,6 +152,19 @@ impl WriteGroupQueue {
     /// Returns the offset of the first batch that has a record created at or after `time`.
     pub(super) fn first_created(&self, time: Timestamp) -> Option<Offset> {
         self.groups.iter().find_map(|group| tail::first_created_in(group.body(), time))
+    }
+
+    /// Checks, in debug builds, that the groups are contiguous both in their offsets and in their segment files.
+    pub(super) fn check_invariants(&self) {
+        for (before, group) in self.groups.iter().zip(self.groups.iter().skip(1)) {
+            debug_assert_eq!(before.end, group.base, "queued groups must have contiguous offsets");
+            let next = GroupPosition { position: before.next_position(), ..before.place };
+            let rolled =
+                GroupPosition { segment: group.base, position: FilePosition::STREAM_START };
+            debug_assert!([next, rolled].contains(&group.place), "{:?} is misplaced", group.place);
+        }
+        let awaited = self.groups.iter().map(|group| group.awaited_bytes);
+        debug_assert_eq!(self.awaited_bytes, awaited.sum(), "the backpressure count is wrong");
     }
 
     /// Returns the index of the group that contains `offset`, or the number of groups if the offset is after all of

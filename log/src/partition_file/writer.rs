@@ -215,6 +215,7 @@ async fn roll(shell: &Rc<PartitionShell>, files: &PartitionFiles, base: Offset) 
             let key = next.header().key();
             let generation = next.header().generation;
             let (closed, index) = shell.machine.borrow_mut().rolled(generation, key);
+            assert_eq!(next.header().base_offset, Some(closed.end), "the new file is misnamed");
             let before = files.head.replace(Rc::new(next));
             shell.checkpoint_position.set(0);
             shell.finish_segment(closed, index, before);
