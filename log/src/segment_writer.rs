@@ -214,6 +214,9 @@ impl SegmentWriter {
     ///
     /// # Errors
     /// Fails if the file system fails. The file must then be discarded.
+    ///
+    /// # Panics
+    /// Never panics: the index and the file receive every batch.
     pub async fn finish(mut self, dir: &Path) -> Result<WrittenSegment, IoError> {
         self.end_group();
         let position = self.position();
@@ -223,6 +226,8 @@ impl SegmentWriter {
         let end_position = self.position();
         self.buffered.resize(self.buffered.len().next_multiple_of(BLOCK_BYTES), 0);
         self.write_blocks().await?;
+        assert!(self.written >= end_position, "the segment is only written to {}", self.written);
+        assert_eq!(self.index.end_offset(), self.end, "the index must cover the whole segment");
         self.file.sync_data().await?;
         self.file.close().await?;
         file::sync_dir(dir).await?;

@@ -40,7 +40,7 @@ impl ManifestStore {
     /// reopened.
     ///
     /// # Panics
-    /// Panics if the low watermark would decrease or the manifest would be inconsistent.
+    /// Panics if the manifest would be inconsistent, or its low watermark, sealed epoch or commit point would decrease.
     pub(crate) async fn update<T>(
         &self,
         change: impl FnOnce(&mut Manifest) -> T,
@@ -50,8 +50,7 @@ impl ManifestStore {
         let mut next = before.clone();
         let made = change(&mut next);
         next.advance_committed_past_removed();
-        assert!(before.low <= next.low, "the low watermark must not decrease to {}", next.low);
-        assert_eq!(next.check(), Ok(()), "the manifest is inconsistent");
+        check_change(&before, &next);
         if next == before {
             return Ok(made);
         }
@@ -74,5 +73,17 @@ impl ManifestStore {
     /// Waits until all manifest writes in progress have finished.
     pub(super) async fn wait_for_manifest_writes(&self) {
         drop(self.lock.take().await);
+    }
+}
+
+/// Checks that a change takes back nothing that readers, leaders or elections have relied on.
+fn check_change(before: &Manifest, next: &Manifest) {
+    assert_eq!(next.check(), Ok(()), "the manifest is inconsistent");
+    assert!(before.low <= next.low, "the low watermark must not decrease to {}", next.low);
+    assert!(next.cut().is_none_or(|cut| next.low <= cut.at), "the log would end before it starts");
+    if let Some(old) = &before.replica {
+        let new = next.replica.as_ref().expect("a replica never becomes a standalone partition");
+        assert!(old.sealed <= new.sealed, "the seal of epoch {} is withdrawn", old.sealed);
+        assert!(old.committed <= new.committed, "the commit point {} decreases", old.committed);
     }
 }

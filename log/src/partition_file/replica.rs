@@ -160,6 +160,7 @@ impl Partition {
         // Sync before the election uses this log. If a replica were elected on the basis of unsynced records, a power
         // failure could make it lose committed records.
         self.sync_files().await?;
+        self.assert_log_is_fixed_at(self.watermarks().end);
         Ok(())
     }
 
@@ -194,6 +195,7 @@ impl Partition {
             replica.epochs.push(EpochStart { epoch, start });
         };
         self.persist_replica_state(&change, epoch, add).await?;
+        self.assert_log_is_fixed_at(start);
         self.enter(Role::Leader, epoch);
         self.shell.work.notify_all(); // The writer task keeps the timer for expired records.
         self.shell.complete_from.set(Offset::ZERO);
@@ -281,6 +283,7 @@ impl Partition {
                 drop(change.pass);
                 Box::pin(self.open_again()).await?
             } else {
+                self.assert_log_is_fixed_at(at);
                 self.clone()
             };
             partition.enter(Role::Follower, epoch);
@@ -414,6 +417,16 @@ impl Partition {
     /// Syncs all records, unless the log is in memory.
     async fn sync_files(&self) -> Result<(), AppendError> {
         if self.is_in_memory() { Ok(()) } else { self.flush(Durability::Synced).await }
+    }
+
+    /// Checks that the log ends at `end`, and can neither grow nor lose synced records. Elections and epochs rely on this.
+    #[track_caller]
+    fn assert_log_is_fixed_at(&self, end: Offset) {
+        let machine = self.shell.machine.borrow();
+        assert_eq!(machine.role(), Role::Idle, "the replica must not accept records");
+        assert_eq!(machine.watermarks().end, end, "the log must end where the role change expects");
+        let level = if self.is_in_memory() { Durability::Memory } else { Durability::Synced };
+        assert_eq!(machine.reached(level), end, "the log must be synced");
     }
 
     fn enter(&self, role: Role, epoch: Epoch) {

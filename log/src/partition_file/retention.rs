@@ -157,6 +157,7 @@ impl Partition {
     /// it.
     async fn raise_low(&self, files: &PartitionFiles, offset: Offset) -> Result<(), TruncateError> {
         let shell = &self.shell;
+        shell.machine.borrow().assert_durably_committed(offset);
         let Some(pass) = shell.background.enter() else {
             return Err(TruncateError::Unsynced(AppendError::Closed));
         };

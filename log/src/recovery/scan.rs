@@ -342,6 +342,9 @@ impl Scan {
 
     /// Advances past a write group that has been reported.
     fn keep(&mut self, mark: &Mark, end: Offset) {
+        assert_eq!(mark.position, self.position, "write groups must be contiguous in the file");
+        assert_eq!(mark.base_offset, self.offset, "write groups must have contiguous offsets");
+        assert!(mark.incarnation >= self.incarnation, "{mark:?} is from a truncated incarnation");
         assert!(end >= self.offset, "the log's end moved backwards from {} to {end}", self.offset);
         self.position = mark.next_position();
         self.offset = end;
@@ -444,6 +447,8 @@ impl Scan {
                 self.state = State::Group(mark, GroupReadMode::Salvage);
             }
             (RecoveryAction::SkipGroups, Some(mark), _) => {
+                assert!(mark.position > self.position, "the scan must advance to {mark:?}");
+                assert!(mark.base_offset >= self.offset, "{mark:?} repeats earlier offsets");
                 let offsets = self.offset..mark.base_offset;
                 events.push(self.damage(self.position..mark.position, offsets));
                 self.position = mark.position;
@@ -473,6 +478,7 @@ impl Scan {
 
     fn end(&mut self, lost: bool) {
         let (position, offset, incarnation) = (self.position, self.offset, self.incarnation);
+        assert!(offset >= self.durable_offset, "synced offsets from {offset} on would be reused");
         self.drop_durable_marks(); // A search may have found later marks that raise `promised`.
         let end = DurablePoint { position, offset, incarnation };
         let durable = self.unconfirmed_marks.front().copied().unwrap_or(end);

@@ -133,6 +133,8 @@ impl Recovery<'_> {
 
     /// Writes the checkpoint of the new incarnation and returns the recovered partition.
     async fn finish(mut self, state: NewIncarnationState) -> Result<RecoveredPartition, OpenError> {
+        let promised = self.promised(Offset::ZERO);
+        assert!(promised <= self.end, "the log ends at {}, but was synced to {promised}", self.end);
         let (generation, write_head) = (state.head.header().generation, &state.write_head);
         let start = RecoveryScanStart {
             segment: write_head.segment,
@@ -162,6 +164,10 @@ impl Recovery<'_> {
 
     pub(super) fn into_partition(mut self, state: NewIncarnationState) -> RecoveredPartition {
         let NewIncarnationState { head, write_head, partial_block, opening, clean } = state;
+        assert_eq!(self.manifest.swap, None, "a swap must end before the partition opens");
+        assert_eq!(self.manifest.cut(), None, "a truncation must end before the partition opens");
+        let previous = self.checkpoint.as_ref().map(|it| it.incarnation);
+        assert!(previous < Some(self.incarnation), "incarnation {} is reused", self.incarnation);
         let low = self.low(write_head.segment);
         let report = RecoveryReport {
             clean,

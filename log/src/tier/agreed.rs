@@ -22,12 +22,18 @@ impl AgreedObjects {
     /// Removes the records before `low` and adds `objects`. An object is dropped if another object contains all its
     /// records.
     pub fn change(&mut self, low: Offset, objects: &[RemoteSegment]) {
+        let end = self.end();
         for object in objects {
             self.name(*object);
         }
         self.low = self.low.max(low);
         let gone = self.objects.partition_point(|object| object.end <= self.low);
         self.objects.drain(..gone);
+        debug_assert!(end <= self.end(), "the object list has lost the records below {end}");
+        debug_assert!(
+            self.objects.is_sorted_by(|left, right| left.base < right.base && left.end < right.end),
+            "a manifest would reject the order of the objects"
+        );
     }
 
     fn name(&mut self, object: RemoteSegment) {

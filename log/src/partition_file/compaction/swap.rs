@@ -61,6 +61,7 @@ impl PartitionShell {
             group.is_empty() || bounds(group) == (first..end),
             "the new segment must cover exactly the offsets that it replaces"
         );
+        self.machine.borrow().assert_durably_committed(end);
         let swap = SegmentSwap { first, end, generation: closed.generation };
         let is_named = files.manifest.update(|manifest| {
             // An uploaded segment must not be swapped, or the manifest would list the old object as a copy of the new

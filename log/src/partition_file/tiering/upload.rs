@@ -81,6 +81,9 @@ impl PartitionShell {
     ) -> Result<(), TierError> {
         let prefix = tier.prefix(self.log, self.partition);
         let ClosedSegment { base, end, generation, .. } = *closed;
+        self.machine.borrow().assert_durably_committed(end);
+        let has_aborted = self.machine.borrow().transactions().has_aborted(&(base..end));
+        assert!(!has_aborted, "readers of the object {base}..{end} would see aborted records");
         let name = ObjectName { base, end, generation, epoch: self.object_epoch() };
         let key = name.segment(&prefix);
         let _reading = files.readers.reading(base);
