@@ -22,7 +22,7 @@ use pyralog_log::tier::AgreedObjects;
 
 use crate::failover::{DesiredReplication, Partition};
 use crate::ids::{NodeId, PartitionKey};
-use crate::limits::{QUORUM_SETS_MAX, REPLICAS_MAX};
+use crate::limits::QUORUM_SETS_MAX;
 use crate::quorum::Quorum;
 use crate::raft::Malformed;
 use crate::raft::encoding::{Encoded, decode, encode, encode_variants};
@@ -80,12 +80,12 @@ impl Leadership {
     }
 
     /// Returns a leaderless epoch that follows every epoch that lost voters may have started. If no replica remains, the
-    /// partition continues with whatever records the nodes in `order` have.
+    /// partition continues with whatever records the nodes in `order` have. Returns `None` if the epochs are exhausted.
     pub(crate) fn recovered(
         last: Option<&Self>,
         order: &[NodeId],
         is_removed: impl Fn(NodeId) -> bool,
-    ) -> Self {
+    ) -> Option<Self> {
         let (epoch, low) = last.map_or_else(Default::default, |last| (last.epoch, last.low));
         let mut replicas = order.to_vec();
         replicas.sort_unstable();
@@ -93,8 +93,8 @@ impl Leadership {
             Some(last) => last.quorums.clone(),
             None => vec![Quorum { replicas, writes: 1 }],
         };
-        let epoch = Epoch::new(epoch.get() + RECOVERY_EPOCHS);
-        Self { epoch, leader: order[0], incarnation: 0, quorums, low }
+        let epoch = Epoch::new(epoch.get().checked_add(RECOVERY_EPOCHS)?);
+        Some(Self { epoch, leader: order[0], incarnation: 0, quorums, low })
     }
 }
 
@@ -367,13 +367,8 @@ impl Encoded for Quorum {
     }
 
     fn read(bytes: &mut &[u8]) -> Result<Self, Malformed> {
-        let replicas = Vec::read(bytes)?;
-        let writes = u32::read(bytes)? as usize;
-        let is_rising = replicas.is_sorted_by(|left: &NodeId, right| left < right);
-        if !is_rising || replicas.len() > REPLICAS_MAX || !(1..=replicas.len()).contains(&writes) {
-            return Err(Malformed::Field("a quorum set"));
-        }
-        Ok(Self { replicas, writes })
+        let quorum = Self { replicas: Vec::read(bytes)?, writes: u32::read(bytes)? as usize };
+        if quorum.is_valid() { Ok(quorum) } else { Err(Malformed::Field("a quorum set")) }
     }
 }
 

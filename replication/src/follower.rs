@@ -50,7 +50,7 @@ pub async fn follow(
     };
     // Report the synced offset, which is safe whichever durability level the leader uses.
     let reached = partition.reached(Durability::Synced);
-    let position = Position { end: partition.watermarks().end, reached };
+    let position = position_of(&partition, reached);
     Ok((partition, position))
 }
 
@@ -91,7 +91,7 @@ pub async fn wait_for_durability(
     // Cap the result at `offset`, because the replica may have switched to the next leader during the wait. That
     // leader's records must not be reported to the old leader, which has different records at those offsets.
     let reached = partition.reached(level).min(offset);
-    Ok(Position { end: partition.watermarks().end, reached })
+    Ok(position_of(partition, reached))
 }
 
 /// Applies the commit point of the leader of `epoch`, and removes the records below the leader's low watermark.
@@ -107,6 +107,13 @@ pub async fn commit(
     partition.commit(epoch, committed)?;
     partition.follow_low(epoch, low).await?;
     Ok(())
+}
+
+/// Returns the position to report to the leader, which counts the records below `reached` towards its write quorum.
+fn position_of(partition: &Partition, reached: Offset) -> Position {
+    let end = partition.watermarks().end;
+    assert!(reached <= end, "the follower acknowledges {reached}, but its log ends at {end}");
+    Position { end, reached }
 }
 
 impl From<ReplicaError> for FollowError {

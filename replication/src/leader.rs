@@ -131,8 +131,8 @@ pub struct Leadership {
     pub failure_timeout: Duration,
 }
 
-/// The state of an epoch on its leader.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// The state of an epoch on its leader. It only advances, in the order of the variants.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum EpochState {
     /// The leader does not serve clients yet. Either some records that it had at the start of the epoch are not
     /// committed yet, or an earlier truncation has not reached a write quorum yet. If the leader served now, readers
@@ -253,6 +253,7 @@ pub fn lead(
     leadership: Leadership,
     followers: Vec<(NodeId, Rc<dyn Follower>)>,
 ) -> LeaderHandle {
+    debug_assert!(followers.iter().all(|it| it.0 != leadership.node), "the leader follows itself");
     let peers = followers.into_iter().map(|(node, follower)| Peer::new(node, follower));
     let leader = Rc::new(Leader {
         partition,
@@ -393,8 +394,9 @@ impl Leader {
             tracing::warn!(partition = ?self.partition, %epoch, %error, "cannot become the partition's leader");
             return self.enter(EpochState::Ended);
         }
-        let began = self.partition.history().epochs.last().map(|began| began.start);
-        let began = began.expect("the leader's history contains its own epoch");
+        let own = self.partition.history().epochs.pop().filter(|newest| newest.epoch == *epoch);
+        let began = own.expect("the leader's history ends with its own epoch").start;
+        assert!(self.partition.committed() <= began, "the epoch starts before the commit point");
         self.commit_point.replace(CommitPoint::new(quorums.clone(), began));
         if self.leadership.drops_replica {
             self.commit_point.borrow_mut().require_all_copies();
@@ -452,13 +454,17 @@ impl Leader {
             removing: marks.low.max(self.removing.get()),
             level: self.partition.level_wanted(),
         };
+        assert!(self.log.get().low <= log.low, "the low watermark decreases to {}", log.low);
         if self.log.replace(log) != log {
             self.moved.notify_all();
         }
     }
 
     fn enter(&self, state: EpochState) {
-        if self.state.get() != EpochState::Ended && self.state.replace(state) != state {
+        let before = self.state.get();
+        if before != EpochState::Ended && before != state {
+            assert!(before < state, "an epoch must not return from {before:?} to {state:?}");
+            self.state.set(state);
             self.changed.notify_all();
             self.removed.notify_all();
             self.moved.notify_all();
@@ -491,6 +497,8 @@ impl Leader {
             }
             () => EpochState::Serving,
         };
+        assert!(state == EpochState::Starting || point.covers_start(), "{state:?} at {point:?}");
+        assert!(state != EpochState::Established || point.is_established(), "{point:?}");
         drop(point);
         let in_sync = self.peers.iter().filter(|peer| peer.is_in_sync.get());
         let everywhere = in_sync.map(|peer| peer.position(level).reached).min();

@@ -3,6 +3,7 @@
 use pyralog_log::ids::Offset;
 
 use crate::ids::NodeId;
+use crate::limits::REPLICAS_MAX;
 
 /// A quorum set: the replicas, and the number of them that must have a record before it is committed.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -14,6 +15,13 @@ pub struct Quorum {
 }
 
 impl Quorum {
+    /// Returns whether the replicas are distinct, in order and few enough, and some of them form a write quorum.
+    pub(crate) fn is_valid(&self) -> bool {
+        self.replicas.is_sorted_by(|left, right| left < right)
+            && self.replicas.len() <= REPLICAS_MAX
+            && (1..=self.replicas.len()).contains(&self.writes)
+    }
+
     /// Returns whether the replicas that satisfy `has` form a write quorum.
     #[must_use]
     pub fn is_met(&self, has: impl Fn(NodeId) -> bool) -> bool {
@@ -81,6 +89,7 @@ impl CommitPoint {
     #[must_use]
     pub fn new(quorums: Vec<Quorum>, began: Offset) -> Self {
         assert!(!quorums.is_empty(), "an epoch must have at least one quorum set");
+        debug_assert!(quorums.iter().all(Quorum::is_valid), "{quorums:?} are invalid");
         Self { quorums, began, committed: Offset::ZERO, copying: Copying::Done }
     }
 
@@ -95,8 +104,9 @@ impl CommitPoint {
     /// later epoch than those inherited records could still become the next leader.
     ///
     /// # Panics
-    /// Never panics, because there is always at least one quorum set.
+    /// Never panics, whatever progress the replicas report.
     pub fn advance(&mut self, progress_of: impl Fn(NodeId) -> Progress) -> Offset {
+        let progress_of = &progress_of;
         let reached = |quorum: &Quorum| quorum.reached(|node| progress_of(node).reached);
         let (newest, before) =
             self.quorums.split_last().expect("an epoch must have at least one quorum set");
@@ -115,12 +125,17 @@ impl CommitPoint {
         // advancing it under load, the new replicas would never reach it.
         let waits = is_copied && newest.is_met(|node| progress_of(node).is_caught_up);
         let by_any = before.iter().filter(|_| !waits).map(reached).fold(by_newest, Offset::max);
+        let has = |end| move |node| progress_of(node).reached >= end;
         if by_any >= self.began {
+            debug_assert!(self.can_advance(has(by_any)), "no write quorum has reached {by_any}");
             self.committed = self.committed.max(by_any);
         }
         if is_copied && by_newest >= self.committed.max(self.began) {
             self.quorums.drain(..self.quorums.len() - 1);
+            debug_assert!(self.can_advance(has(self.committed)), "only dropped sets had {self:?}");
         }
+        let is_valid = self.committed == Offset::ZERO || self.covers_start();
+        assert!(is_valid, "inherited records must be committed all at once: {self:?}");
         self.committed
     }
 

@@ -94,6 +94,7 @@ impl<'a> Plan<'a> {
         let (now, key) = (self.now, partition.key);
         let sets = partition.quorums();
         let round = case.round.as_mut()?;
+        assert_eq!(round.epoch, partition.epoch(), "an election must seal the current epoch");
         for node in sets.iter().flat_map(|set| &set.replicas) {
             let has_restarted = self.incarnation_of(*node) != round.incarnations.get(node).copied();
             let retry = match round.replies.get(node) {
@@ -115,6 +116,7 @@ impl<'a> Plan<'a> {
             }
         }
         let leader = self.choose_leader(partition, case, &sets)?;
+        self.check_election(leader, &sets, &case.round.as_ref()?.replies);
         // Elect the process that has reported its log. If the node has restarted since, an in-memory replica has lost
         // that log. The epoch then has no leader, and the next election queries the replica again.
         let sealed_by = case.round.as_ref()?.incarnations.get(&leader).copied();
@@ -122,6 +124,7 @@ impl<'a> Plan<'a> {
         let newest = self.next_quorum(partition);
         let mut quorums = if partition.current.is_none() { sets } else { Vec::new() };
         quorums.retain(|set| set != newest);
+        debug_assert!(newest.is_valid(), "the other voters would reject {newest:?}");
         quorums.push(newest.clone());
         let epoch = partition.epoch().next()?;
         let low = low_watermark_for(leader, &case.round.as_ref()?.replies);
@@ -201,6 +204,26 @@ impl<'a> Plan<'a> {
             return None;
         }
         Some(best)
+    }
+
+    /// Checks that the recovery quorum intersects every write quorum: each has a sealed replica that is not ahead of
+    /// `leader`, unless an operator has removed that replica.
+    fn check_election(&self, leader: NodeId, sets: &[Quorum], replies: &BTreeMap<NodeId, Reply>) {
+        if sets.is_empty() {
+            return; // The partition is new.
+        }
+        let Some(Reply::Sealed(own)) = replies.get(&leader) else {
+            unreachable!("node {leader} is elected without a seal")
+        };
+        assert_ne!(own.condition, ReplicaCondition::Lost, "node {leader} must not lead");
+        let is_covered = |node| {
+            matches!(replies.get(&node), Some(Reply::Sealed(it)) if it.rank <= own.rank)
+                || self.view.removed.contains(&node)
+        };
+        debug_assert!(
+            sets.iter().all(|set| set.is_sealed(is_covered)),
+            "a write quorum of {sets:?} may have records that node {leader} lacks: {replies:?}"
+        );
     }
 
     /// Appends the collected commands to `out`, and returns the time at which to plan again.

@@ -33,6 +33,7 @@ impl Leader {
             let round = started.get();
             last.set((round, self.confirm_with_followers().await));
         }
+        assert!(last.get().0 > before, "round {before} started before this call");
         last.get().1 && self.partition.leads(self.leadership.epoch)
     }
 

@@ -180,6 +180,7 @@ impl<'a> ReplicationStream<'a> {
                 return Err(FollowError::WrongEpoch { current: Epoch::ZERO });
             }
             self.start_next_step();
+            self.check_invariants();
             if self.events.is_empty() {
                 moved.await;
                 continue;
@@ -192,6 +193,15 @@ impl<'a> ReplicationStream<'a> {
                 self.handle(event)?;
             }
         }
+    }
+
+    /// Checks that the stream sends only what it has read, and that an event will end each of its waits.
+    fn check_invariants(&self) {
+        assert!(self.next <= self.read, "sent up to {}, but read up to {}", self.next, self.read);
+        let waits = self.in_flight + usize::from(self.is_reading) + usize::from(self.awaits_idle);
+        assert_eq!(waits, self.events.len(), "each call, read and timer must have one event");
+        assert!(self.in_flight > 0 || self.in_flight_bytes == 0, "bytes in flight have no call");
+        assert!(self.in_flight > 0 || !self.is_sending_commit, "the commit point has no call");
     }
 
     /// Starts the next read, message or timer, if one is due.
