@@ -122,6 +122,8 @@ impl DurableState {
 
     /// Returns the pieces that a holder of the state `known` needs.
     pub(crate) fn pieces_after(&self, known: &Self) -> impl Iterator<Item = ObjectPiece> + use<'_> {
+        let listed = self.objects.objects.len() as u64;
+        debug_assert_eq!(listed, self.entry.objects.len, "replay would skip the entry");
         let len =
             if self.entry.objects == known.entry.objects { 0 } else { self.entry.objects.len };
         (0..len).step_by(PIECE_OBJECTS_MAX).map(|from| self.piece(from))

@@ -35,6 +35,8 @@ pub(super) struct Context<'a> {
 #[derive(Debug, Default)]
 pub(super) struct Member {
     state: DurableState,
+    /// The position of `state` when it was last saved.
+    saved: RaftPosition,
     /// Whether `state` has changed since it was last saved.
     is_dirty: bool,
     /// The leader of the current term.
@@ -51,6 +53,14 @@ pub(super) struct Member {
     report: Option<Report>,
     /// The latest proposal of each other kind, which the next step sends to the leader.
     proposals: Vec<Proposal>,
+}
+
+/// The part of a member's durable state on which its replies rely.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct RaftPosition {
+    term: u64,
+    vote: Option<NodeId>,
+    entry: EntryId,
 }
 
 #[derive(Debug)]
@@ -78,13 +88,20 @@ impl<'a> Context<'a> {
     }
 }
 
+impl RaftPosition {
+    const fn of(state: &DurableState) -> Self {
+        Self { term: state.term, vote: state.vote, entry: state.entry.id }
+    }
+}
+
 impl Member {
     pub(super) fn new(state: DurableState) -> Self {
-        Self { state, ..Self::default() }
+        Self { saved: RaftPosition::of(&state), state, ..Self::default() }
     }
 
     pub(super) fn import(&mut self, key: PartitionKey, state: DurableState, out: &mut Effects) {
         self.state.merge(state);
+        self.saved = RaftPosition::of(&self.state);
         out.saves.push((key, Some(self.state.clone())));
     }
 
@@ -118,10 +135,26 @@ impl Member {
 
     /// Saves the state if it has changed, and reports what was committed.
     pub(super) fn save(&mut self, key: PartitionKey, out: &mut Effects) {
+        self.check_invariants(key);
         if std::mem::take(&mut self.is_dirty) {
+            self.saved = RaftPosition::of(&self.state);
             out.saves.push((key, Some(self.state.clone())));
             self.publish(key, out);
         }
+    }
+
+    /// Checks Raft's rules for the changes since the last save, before any reply reveals them.
+    fn check_invariants(&self, key: PartitionKey) {
+        let old = self.saved;
+        let new = RaftPosition::of(&self.state);
+        assert!(self.is_dirty || new == old, "{key}: {new:?} would not be saved");
+        assert!(new.term >= old.term, "{key}: the term decreases from {old:?} to {new:?}");
+        let has_voted = new.term == old.term && old.vote.is_some();
+        assert!(!has_voted || new.vote == old.vote, "{key}: {new:?} changes the vote of {old:?}");
+        assert!(new.entry >= old.entry, "{key}: {new:?} has an older entry than {old:?}");
+        assert!(new.entry.term <= new.term, "{key}: {new:?} has an entry of a future term");
+        // Otherwise the leader could commit an entry of an earlier term (section 5.4.2 of the Raft paper).
+        assert!(!self.is_leader() || new.entry.term == new.term, "{key}: a leader has {new:?}");
     }
 
     pub(super) fn publish(&mut self, key: PartitionKey, out: &mut Effects) {
@@ -155,6 +188,8 @@ impl Member {
                 cx.reply(from.node, self.state.term, Message::Outdated {});
             }
             _ if term < self.state.term => {}
+            // No correct leader has an entry of a future term.
+            Message::Append { entry, .. } if entry.id.term > term => {}
             Message::RequestPreVote { last, has_leader_exited } => {
                 if self.leader.is_some_and(|it| it.node == from.node || has_leader_exited)
                     && !self.is_leader()
@@ -182,6 +217,7 @@ impl Member {
     }
 
     fn enter_term(&mut self, term: u64) {
+        assert!(term > self.state.term, "entering term {term} again would erase its vote");
         (self.state.term, self.state.vote, self.is_dirty) = (term, None, true);
         (self.leader, self.leading) = (None, None);
         self.election.cancel();

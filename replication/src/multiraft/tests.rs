@@ -486,3 +486,18 @@ fn the_groups_of_a_deleted_log_are_removed() {
         assert!(node.disk.is_empty() && node.leaders.is_empty() && node.raft.counts().all == 0);
     }
 }
+
+#[test]
+fn a_member_ignores_an_entry_of_a_future_term() {
+    let mut model = Model::new(0, 1);
+    model.settle();
+    let before = model.nodes[1].disk[&KEY].clone();
+    let mut entry = before.entry.clone();
+    entry.id.term += 1;
+    let message = Message::Append { entry, is_committed: true, piece: None };
+    let messages = vec![Envelope { key: KEY, term: before.term, message }];
+    let batch = Batch { from: Sender { node: id(0), life: 1 }, messages };
+    model.call(1, |raft, view, out| raft.receive(view, batch, out));
+    model.sync(1);
+    assert_eq!(model.nodes[1].disk[&KEY], before);
+}

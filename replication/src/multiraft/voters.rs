@@ -87,6 +87,7 @@ impl<'a> Voters<'a> {
                 voters.pop();
             }
         }
+        debug_assert!(voters.len() % 2 == 1, "the number of voters must be odd: {voters:?}");
         voters.sort_unstable();
         voters
     }

@@ -122,8 +122,10 @@ impl Member {
         };
         let Some(pre_votes) = &mut self.election.pre_votes else { return };
         pre_votes.insert(from);
-        if has_won(pre_votes, cx.view.node, &voters) {
-            self.enter_term(self.state.term + 1);
+        if has_won(pre_votes, cx.view.node, &voters)
+            && let Some(term) = self.state.term.checked_add(1)
+        {
+            self.enter_term(term);
             self.state.vote = Some(cx.view.node);
             self.election.postpone(cx.view.now, &voters);
             self.ask_voters(cx, &voters, &Message::RequestVote { last: self.state.entry.id });

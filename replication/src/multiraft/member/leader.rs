@@ -62,7 +62,7 @@ impl Member {
     /// Starts a new entry with the same content. The caller changes the content before the entry is saved or sent.
     fn append(&mut self) {
         assert!(self.is_leader(), "only the leader of a term creates its entries");
-        let index = self.state.entry.id.index + 1;
+        let index = self.state.entry.id.index.saturating_add(1);
         self.state.entry.id = EntryId { term: self.state.term, index };
         (self.state.is_committed, self.is_dirty) = (false, true);
     }
@@ -73,6 +73,11 @@ impl Member {
         next: impl FnOnce(Option<&Leadership>) -> Option<Leadership>,
     ) {
         if let Some(next) = next(self.state.entry.leadership.as_ref()) {
+            if let Some(last) = &self.state.entry.leadership {
+                assert!(last.epoch <= next.epoch, "{next:?} must not follow {last:?}");
+                let is_same = last.leader == next.leader && last.incarnation == next.incarnation;
+                assert!(last.epoch < next.epoch || is_same, "{next:?} is a second leader");
+            }
             self.append();
             self.state.entry.leadership = Some(next);
         }
@@ -110,7 +115,7 @@ impl Member {
         let leadership = self.state.entry.leadership.as_ref();
         if has_lost_voters || leadership.is_some_and(|it| it.replicas().all(is_removed)) {
             tracing::warn!(partition = %cx.key, "most of the partition's voters were removed, so records that only they had are lost");
-            return self.change(|it| Some(Leadership::recovered(it, voters.order, is_removed)));
+            return self.change(|it| Leadership::recovered(it, voters.order, is_removed));
         }
         // Each step needs a committed entry of this term. Otherwise a later leader could have voters that do not
         // overlap with the new ones.
