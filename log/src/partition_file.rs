@@ -32,7 +32,7 @@ use pyralog_runtime::{file, rng, spawn_durable, time};
 
 use crate::batch::Decoder;
 use crate::checkpoint::{CHECKPOINT_NAME, CORRUPT_RANGES_NAME};
-use crate::durability::{Acks, Durability};
+use crate::durability::Durability;
 use crate::ids::{LogId, Offset, PartitionId, SessionId, Timestamp};
 use crate::limits::MERKLE_KEPT_BYTES;
 use crate::manifest::MANIFEST_NAME;
@@ -295,16 +295,7 @@ impl Partition {
         level: Durability,
         ticket: Ticket,
     ) -> ImmediateAppendResult {
-        let acks = Acks::Quorum;
-        let wanted = PartitionAppendRequest {
-            batches,
-            is_verified: false,
-            level,
-            acks,
-            expected_end: None,
-            ticket,
-        };
-        self.append_with_ids(wanted, &mut NoIds)
+        self.append_with_ids(PartitionAppendRequest::plain(batches, level, ticket), &mut NoIds)
     }
 
     /// Appends like [`Partition::append`], and allocates the id of each batch's first record from `ids`. The append

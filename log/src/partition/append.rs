@@ -54,6 +54,13 @@ pub struct PartitionAppendRequest<'a> {
     pub ticket: Ticket,
 }
 
+impl<'a> PartitionAppendRequest<'a> {
+    /// Returns an unconditional append of unverified batches that waits for a write quorum.
+    pub(crate) const fn plain(batches: &'a [u8], level: Durability, ticket: Ticket) -> Self {
+        Self { batches, is_verified: false, level, acks: Acks::Quorum, expected_end: None, ticket }
+    }
+}
+
 /// An append that adds no records: a duplicate, or a conditional append whose condition failed. Its result depends on
 /// earlier records, so it waits until those records have the durability and replication that the append requests.
 #[derive(Clone, Copy, Debug)]
@@ -98,16 +105,7 @@ impl PartitionStateMachine {
         ticket: Ticket,
         now: ClockReadings,
     ) -> ImmediateAppendResult {
-        let acks = Acks::Quorum;
-        let wanted = PartitionAppendRequest {
-            batches,
-            is_verified: false,
-            level,
-            acks,
-            expected_end: None,
-            ticket,
-        };
-        self.append(wanted, &mut super::NoIds, now)
+        self.append(PartitionAppendRequest::plain(batches, level, ticket), &mut super::NoIds, now)
     }
 
     fn try_append(

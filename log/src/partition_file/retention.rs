@@ -12,7 +12,7 @@ use crate::partition::{AppendError, ClosedSegment, PartitionPhase, Role, Truncat
 use crate::reserve;
 #[cfg(doc)]
 use crate::retention::SegmentLifecycle;
-use crate::segment::{advisory_names, segment_name};
+use crate::segment::advisory_names;
 use crate::segment_file::{self, SegmentFile, lacks_space};
 
 impl Partition {
@@ -185,23 +185,16 @@ impl PartitionShell {
         self.machine.borrow().closed().contains(closed)
     }
 
-    /// Deletes the files of a segment that the state machine no longer lists. A file that is still being read or
-    /// written is not recycled, because another partition would overwrite it while it is in use.
+    /// Deletes the files of a segment that the state machine no longer lists.
     pub(super) async fn remove(
         &self,
         files: &PartitionFiles,
         closed: &ClosedSegment,
     ) -> Result<(), IoError> {
-        files.readers.forget(closed.base);
         if let Some(keys) = self.keys.borrow().as_ref() {
             keys.forget(closed.base);
         }
-        let path = files.dir.join(segment_name(closed.base));
-        if files.readers.is_reading(closed.base) || files.is_open_for_writing(closed.base) {
-            segment_file::remove_if_exists(&path).await?;
-        } else {
-            segment_file::discard(&path, &files.recycle).await?;
-        }
+        self.remove_file(files, closed.base).await?;
         for name in advisory_names(closed.base) {
             segment_file::remove_if_exists(&files.dir.join(name)).await?;
         }

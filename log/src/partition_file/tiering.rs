@@ -393,9 +393,13 @@ impl PartitionShell {
         chosen
     }
 
-    /// Deletes the local file of an uploaded segment. The segment's indexes are kept, because they are small and let a
-    /// lookup finish with one read.
-    async fn remove_file(&self, files: &PartitionFiles, base: Offset) -> Result<(), IoError> {
+    /// Deletes a segment's file and keeps its indexes, which let a lookup in an uploaded segment finish with one read. A
+    /// file that is still being read or written is not recycled, because another partition would overwrite it.
+    pub(super) async fn remove_file(
+        &self,
+        files: &PartitionFiles,
+        base: Offset,
+    ) -> Result<(), IoError> {
         files.readers.forget(base);
         let path = files.dir.join(segment_name(base));
         if files.readers.is_reading(base) || files.is_open_for_writing(base) {
