@@ -370,7 +370,8 @@ impl ReplicaState {
 
     fn decode(fields: &mut Fields<'_>) -> Result<Self, FormatError> {
         let changes = fields.u64()?;
-        let (sealed, committed) = (Epoch::new(fields.u64()?), Offset::new(fields.u64()?));
+        let sealed = Epoch::new(fields.u64()?);
+        let committed = Offset::new(fields.u64()?);
         let flags = fields.u32()?;
         let has_cut = flags & 1 == 1;
         let is_missing_records = bool_of((flags >> 1).into(), "lacks_records")?;
@@ -449,7 +450,8 @@ pub(crate) mod tests {
                 let mut broken = bytes.clone();
                 for left in (0..copies).rev() {
                     broken[left * copy + at] ^= 1;
-                    let (decoded, is_some) = (Manifest::decode(&broken), left > 0);
+                    let decoded = Manifest::decode(&broken);
+                    let is_some = left > 0;
                     assert_eq!(decoded.as_ref().ok(), is_some.then_some(&hurt), "byte {at}");
                     assert!(!Manifest::is_whole(&broken), "byte {at}");
                 }
@@ -459,11 +461,13 @@ pub(crate) mod tests {
 
     #[test]
     fn a_replica_writes_over_the_older_state_and_a_torn_write_leaves_the_newer() {
-        let (mut before, mut file) = (manifest(), manifest().encode());
+        let mut before = manifest();
+        let mut file = manifest().encode();
         for changes in 4..8 {
             let mut next = before.clone();
             let replica = next.replica.as_mut().unwrap();
-            (replica.changes, replica.sealed) = (changes, Epoch::new(changes));
+            replica.changes = changes;
+            replica.sealed = Epoch::new(changes);
             let (position, state) = next.encode_over(&before).unwrap();
             let place = usize::try_from(position).unwrap();
             let place = place..place + state.len();

@@ -366,7 +366,9 @@ impl PartitionStateMachine {
 
     /// Returns the low watermark, high watermark and end offset.
     pub(crate) fn watermarks(&self) -> Watermarks {
-        let (low, high, end) = (self.low, self.visible(), self.end);
+        let low = self.low;
+        let high = self.visible();
+        let end = self.end;
         assert!(low <= high && high <= end, "{low} {high} {end}");
         Watermarks { low, high, end }
     }

@@ -217,7 +217,8 @@ impl Partition {
     ) -> Result<(Self, RecoveryReport), OpenError> {
         config.check()?;
         let settings = settings_of(&config);
-        let (mut has_compaction_progress, mut memory_replica) = (false, None);
+        let mut has_compaction_progress = false;
+        let mut memory_replica = None;
         let (mut machine, files, report) = match &config.storage {
             Storage::Memory { .. } => {
                 let key = StampKey::new(rng::entropy_u64(), config.log, config.partition);
@@ -241,7 +242,8 @@ impl Partition {
             }
         };
         machine.use_unwritten_budget(&sink.unwritten());
-        let (high, position) = (machine.watermarks().high, machine.head().position.get());
+        let high = machine.watermarks().high;
+        let position = machine.head().position.get();
         let manifest = files.as_ref().map(|it| &it.manifest);
         let manifest = manifest.or(memory_replica.as_ref().map(|it| &it.manifest));
         let complete_from = replica::complete_from(&config, manifest, &report);

@@ -180,8 +180,10 @@ impl SegmentWriter {
     pub async fn push(&mut self, batch: &[u8]) -> Result<(), SegmentWriteError> {
         let batch = Batch::parse(batch)?;
         verify_header(batch.header_bytes())?;
-        let (header, bytes) = (batch.header(), batch.bytes());
-        let (expected, found) = (self.end, header.covered_from());
+        let header = batch.header();
+        let bytes = batch.bytes();
+        let expected = self.end;
+        let found = header.covered_from();
         if expected != found {
             return Err(SegmentWriteError::Chain { expected, found });
         }

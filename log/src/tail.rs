@@ -82,7 +82,8 @@ pub(crate) struct Tail {
 impl Tail {
     /// Creates an empty tail for a log that ends at `end`.
     pub(crate) fn new(end: Offset) -> Self {
-        let (groups, chunks) = (VecDeque::new(), VecDeque::new());
+        let groups = VecDeque::new();
+        let chunks = VecDeque::new();
         Self { groups, chunks, first_chunk: 0, used_bytes: 0, bytes: 0, end }
     }
 
@@ -128,7 +129,8 @@ impl Tail {
 
     /// Adds the next group by sharing its buffer of `capacity` bytes.
     pub(crate) fn share(&mut self, span: GroupSpan, slice: Slice, capacity: usize) {
-        let (len, held) = (slice.len(), capacity as u64);
+        let len = slice.len();
+        let held = capacity as u64;
         self.used_bytes += held;
         self.push(span, len, Body::Own(slice, held));
     }
@@ -208,7 +210,9 @@ impl Tail {
             self.end
         );
         let first = self.group_of(from)?;
-        let (mut start, mut next, mut room) = (None, from, bytes_max);
+        let mut start = None;
+        let mut next = from;
+        let mut room = bytes_max;
         for group in self.groups.iter().skip(first) {
             let wanted = GroupReadRequest { from: next, limit, room, any: start.is_none() };
             let Some(part) = self.with_bytes(group, |bytes| part_of(bytes, &wanted)) else { break };
@@ -397,7 +401,8 @@ pub(crate) fn first_created_in(mut bytes: &[u8], time: Timestamp) -> Option<Offs
 
 /// Finds the requested batches in a group. The batches were already validated when they were appended.
 fn part_of(bytes: &[u8], wanted: &GroupReadRequest) -> Option<GroupPart> {
-    let (mut at, mut part) = (0, None::<GroupPart>);
+    let mut at = 0;
+    let mut part = None::<GroupPart>;
     while at + HEADER_BYTES <= bytes.len() {
         let batch = &bytes[at..];
         let len = crate::batch::total_len(u32_at(batch, BODY_LEN));

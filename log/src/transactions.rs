@@ -84,7 +84,8 @@ impl Transactions {
         let Some(session) = header.session.filter(|_| is_new) else { return };
         // Include the gap that compaction left before the batch, because a batch also covers those offsets.
         let offsets = header.covered_from().max(self.end)..header.next_offset();
-        let (session, outcome) = (session.id, header.outcome());
+        let session = session.id;
+        let outcome = header.outcome();
         if outcome.is_some() {
             self.coordinators.note(header.schema_id);
             self.fenced.remove(&session);
@@ -151,7 +152,8 @@ impl Transactions {
         if let Some(last) = self.recent.back_mut() {
             last.offsets.end = last.offsets.end.min(end);
         }
-        (self.end, self.commit_end) = (self.end.min(end), self.commit_end.min(end));
+        self.end = self.end.min(end);
+        self.commit_end = self.commit_end.min(end);
         self.find_stop();
     }
 
@@ -282,15 +284,18 @@ impl Transactions {
 
     /// Decodes the state that [`Self::encode`] wrote.
     pub(crate) fn decode(fields: &mut Fields<'_>) -> Result<Self, FormatError> {
-        let (end, coordinators) = (Offset::new(fields.u64()?), CoordinatorFences::decode(fields)?);
+        let end = Offset::new(fields.u64()?);
+        let coordinators = CoordinatorFences::decode(fields)?;
         let mut found = Self { end, commit_end: end, coordinators, ..Self::default() };
         for _ in 0..fields.count(OPEN_BYTES)? {
-            let (session, since) = (SessionId::new(fields.u64()?), Timestamp::new(fields.i64()?));
+            let session = SessionId::new(fields.u64()?);
+            let since = Timestamp::new(fields.i64()?);
             found.open.insert(session, OpenTransaction { since, ranges: decode_pieces(fields)? });
         }
         found.aborted = decode_pieces(fields)?;
         for _ in 0..fields.count(STEP_BYTES)? {
-            let (session, time) = (SessionId::new(fields.u64()?), Timestamp::new(fields.i64()?));
+            let session = SessionId::new(fields.u64()?);
+            let time = Timestamp::new(fields.i64()?);
             let offsets = Offset::new(fields.u64()?)..Offset::new(fields.u64()?);
             let outcome = match fields.u32()? {
                 0 => None,

@@ -238,14 +238,16 @@ impl Epochs {
     /// partition's first epoch even though the partition is missing from this state.
     pub fn keep_only(&mut self, survivor: NodeId, placed: impl IntoIterator<Item = PartitionKey>) {
         for key in placed {
-            let (epoch, low) = (Epoch::ZERO, Offset::ZERO);
+            let epoch = Epoch::ZERO;
+            let low = Offset::ZERO;
             let unled =
                 Leadership { epoch, leader: survivor, incarnation: 0, quorums: Vec::new(), low };
             self.leaders.0.entry(key).or_insert(unled);
         }
         for leadership in self.leaders.0.values_mut() {
             leadership.epoch = Epoch::new(leadership.epoch.get() + RECOVERY_EPOCHS);
-            (leadership.leader, leadership.incarnation) = (survivor, 0);
+            leadership.leader = survivor;
+            leadership.incarnation = 0;
             leadership.quorums = vec![Quorum { replicas: vec![survivor], writes: 1 }];
         }
     }
@@ -294,9 +296,6 @@ impl Epochs {
     }
 }
 
-/// The leader, its incarnation and the quorum sets, which many partitions share.
-type SharedLeadership = (NodeId, u64, Vec<Quorum>);
-
 impl Encoded for Leaders {
     fn put(&self, bytes: &mut Vec<u8>) {
         let mut terms = BTreeMap::<_, BTreeMap<PartitionKey, Epoch>>::new();
@@ -321,14 +320,16 @@ impl Encoded for Leaders {
     fn read(bytes: &mut &[u8]) -> Result<Self, Malformed> {
         let mut leaders = BTreeMap::new();
         for _ in 0..u32::read(bytes)? {
-            let (leader, incarnation, quorums): SharedLeadership =
-                (NodeId::read(bytes)?, u64::read(bytes)?, Vec::read(bytes)?);
+            let leader = NodeId::read(bytes)?;
+            let incarnation = u64::read(bytes)?;
+            let quorums = Vec::<Quorum>::read(bytes)?;
             if quorums.is_empty() {
                 return Err(Malformed::Field("a list of quorum sets"));
             }
             let epochs = BTreeMap::<PartitionKey, Epoch>::read(bytes)?;
             leaders.extend(epochs.into_iter().map(|(key, epoch)| {
-                let (quorums, low) = (quorums.clone(), Offset::ZERO);
+                let quorums = quorums.clone();
+                let low = Offset::ZERO;
                 (key, Leadership { epoch, leader, incarnation, quorums, low })
             }));
         }
@@ -350,8 +351,10 @@ impl Encoded for Leadership {
     }
 
     fn read(bytes: &mut &[u8]) -> Result<Self, Malformed> {
-        let (epoch, leader) = (Epoch::read(bytes)?, NodeId::read(bytes)?);
-        let (incarnation, low) = (u64::read(bytes)?, Offset::read(bytes)?);
+        let epoch = Epoch::read(bytes)?;
+        let leader = NodeId::read(bytes)?;
+        let incarnation = u64::read(bytes)?;
+        let low = Offset::read(bytes)?;
         let quorums = Some(Vec::read(bytes)?).filter(|sets| !sets.is_empty());
         let quorums = quorums.ok_or(Malformed::Field("a list of quorum sets"))?;
         Ok(Self { epoch, leader, incarnation, quorums, low })

@@ -406,7 +406,8 @@ impl Leader {
             |at| spawn_into(Class::Replication, Rc::clone(&self).replicate_to_follower(at));
         let _followers: Vec<Task<()>> = (0..self.peers.len()).map(attend).collect();
         while self.partition.leads(*epoch) {
-            let (stepped, removed) = (self.partition.stepped(), self.removed.listen());
+            let stepped = self.partition.stepped();
+            let removed = self.removed.listen();
             self.advance();
             // Start one eviction at a time. Under load, the followers would never reach a target that keeps moving.
             if self.removing.get() <= self.partition.watermarks().low
@@ -473,7 +474,8 @@ impl Leader {
 
     /// Advances the commit point according to the progress of the replicas.
     fn advance(&self) {
-        let (level, mut point) = (self.partition.level_wanted(), self.commit_point.borrow_mut());
+        let level = self.partition.level_wanted();
+        let mut point = self.commit_point.borrow_mut();
         let before = point.committed();
         let own = Progress { reached: self.partition.reached(level), is_caught_up: true };
         let committed = point.advance(|node| match self.peers.iter().find(|it| it.node == node) {

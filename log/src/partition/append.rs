@@ -243,7 +243,8 @@ impl PartitionStateMachine {
             return Err(AppendError::TooManyRecords { max: APPEND_RECORDS_MAX, found });
         }
         if self.end.checked_add(found).is_none() {
-            let (what, first) = ("offsets", self.end.get());
+            let what = "offsets";
+            let first = self.end.get();
             return Err(BatchError::Overflow { what, first, count: u32::MAX }.into());
         }
         let is_mixed = survey.duplicates > 0 && survey.duplicates < survey.batches;
@@ -333,7 +334,8 @@ impl PartitionStateMachine {
         if header.session.is_some() {
             return Err(BatchError::NotZero { position: SESSION }.into());
         }
-        let (from, base_offset) = (header.covered_from(), header.owner.base_offset);
+        let from = header.covered_from();
+        let base_offset = header.owner.base_offset;
         let next_offset = header.next_offset();
         survey.records += u64::from(header.offset_count());
         if next_offset <= self.end {
@@ -379,7 +381,8 @@ impl PartitionStateMachine {
     /// then, the last records may still be truncated. A producer that was rejected earlier could wait for records that
     /// never become readable, or wrongly conclude that its previous attempt has failed.
     fn check_condition(&self, expected_end: Offset) -> Option<Appended> {
-        let (end, append_time) = (self.end, self.append_time);
+        let end = self.end;
+        let append_time = self.append_time;
         let empty = Appended { base_offset: end, next_offset: end, append_time, duplicate: false };
         (end != expected_end).then_some(empty)
     }
@@ -409,7 +412,8 @@ impl PartitionStateMachine {
     pub(super) fn make_room(&mut self, bytes: usize, level: Durability) -> Result<(), AppendError> {
         let large = self.group_bytes_max();
         let limit = self.segment_limit();
-        let (is_memory, rolls) = (self.is_memory(), self.rolls_now());
+        let is_memory = self.is_memory();
+        let rolls = self.rolls_now();
         if let Some(group) = self.queue.back() {
             let end = group.next_position().plus(bytes as u64);
             let fits = is_memory || end <= limit && !rolls;
@@ -471,10 +475,12 @@ impl PartitionStateMachine {
         let head = self.queued_segments.back_mut().unwrap_or(&mut self.head);
         let group = self.queue.back_mut().expect("`make_room` has added a write group");
         assert_eq!(group.end, self.end, "an append must continue the last write group");
-        let (epoch, append_time) = (self.settings.epoch, self.append_time);
+        let epoch = self.settings.epoch;
+        let append_time = self.append_time;
         let first = head.times.map_or(append_time, |times| times.first);
         head.times = Some(AppendTimes { first, last: append_time });
-        let (mut end, mut crc) = (self.end, group.batches_crc);
+        let mut end = self.end;
+        let mut crc = group.batches_crc;
         let (mut position, mut rest) = group.push(batches);
         while !rest.is_empty() {
             let mut header = BatchHeader::parse(rest).expect("a batch that was surveyed");
@@ -501,7 +507,9 @@ impl PartitionStateMachine {
             position = position.plus(header.total_len() as u64);
             rest = &mut rest[header.total_len()..];
         }
-        (group.end, group.arrived, group.batches_crc) = (end, now, crc);
+        group.end = end;
+        group.arrived = now;
+        group.batches_crc = crc;
         self.end = end;
     }
 

@@ -192,7 +192,8 @@ impl WriteGroup {
 
     /// Returns the batches and the capacity of their buffer, for a group that is not written to a file.
     pub(crate) fn freeze(self) -> (Slice, usize) {
-        let (body, capacity) = (self.head..self.buffer.len(), self.buffer.capacity());
+        let body = self.head..self.buffer.len();
+        let capacity = self.buffer.capacity();
         (self.buffer.freeze().slice(body), capacity)
     }
 }

@@ -91,9 +91,12 @@ impl PartitionStateMachine {
         assert!(self.queue.is_empty(), "the log was truncated first");
         assert!(self.committed() <= start, "the records from {start} on are not committed");
         self.tail = Tail::new(start);
-        (self.low, self.end, self.leader_commit) = (start, start, start);
+        self.low = start;
+        self.end = start;
+        self.leader_commit = start;
         // The missed records may have ended transactions and advanced producer sessions.
-        (self.sessions, self.transactions) = (sessions, Transactions::default());
+        self.sessions = sessions;
+        self.transactions = Transactions::default();
         self.check_invariants();
     }
 }

@@ -85,7 +85,8 @@ impl PartitionStateMachine {
         };
         if let Some((first_offset, next_offset)) = found {
             assert!(next_offset <= until, "a read ends at {next_offset}, past its limit {until}");
-            let (is_from_file, is_ahead) = (false, false);
+            let is_from_file = false;
+            let is_ahead = false;
             return Ok(ReadLocation::InMemory(PartitionReadResult {
                 slices,
                 first_offset,

@@ -161,7 +161,8 @@ impl PartitionStateMachine {
             }
             // The entry may span several lost segments, so keep the part after this segment.
             let rest = damage.offsets.start.max(sound.end);
-            (damage.segment, damage.offsets.start) = (rest, rest);
+            damage.segment = rest;
+            damage.offsets.start = rest;
             rest < damage.offsets.end
         });
     }
@@ -194,7 +195,8 @@ impl PartitionStateMachine {
         if role != Role::Leader {
             self.fail_appends_above(self.leader_commit, AppendError::NotLeader);
         }
-        (self.role, self.settings.epoch) = (role, epoch);
+        self.role = role;
+        self.settings.epoch = epoch;
         self.joined.clear();
         self.settle_transactions();
         assert_eq!(self.committed(), committed, "a role change must not move the commit point");
@@ -261,10 +263,12 @@ impl PartitionStateMachine {
         let level = level.max(self.settings.durability);
         self.admit(batches.len(), level, now)?;
         let out_of_turn = ReplicaError::OffsetMismatch { expected: self.end };
-        let (mut offsets, mut bytes) = (None, 0);
+        let mut offsets = None;
+        let mut bytes = 0;
         for batch in Items::new(batches).batches() {
             let batch = batch.and_then(Batch::verify).map_err(AppendError::Invalid)?;
-            let (from, next) = (batch.header().covered_from(), batch.header().next_offset());
+            let from = batch.header().covered_from();
+            let next = batch.header().next_offset();
             // The leader may have compacted away records that this replica still has. This replica's log may therefore
             // end inside the offset gap that precedes the batch.
             let is_gap = (from..=batch.header().owner.base_offset).contains(&self.end);
@@ -316,7 +320,8 @@ impl PartitionStateMachine {
         let batches_crc = crc32c::crc32c_append(batches_crc, &stored[..HEADER_BYTES]);
         head.index.observe(&header, position);
         group.batches_crc = batches_crc;
-        (group.end, group.arrived) = (header.next_offset(), now.arrival());
+        group.end = header.next_offset();
+        group.arrived = now.arrival();
         self.note_replicated(&header, batch.bytes().len());
     }
 
@@ -342,7 +347,8 @@ mod tests {
             epoch: Epoch::new(*epoch),
             start: Offset::new(*start),
         });
-        let (low, stored) = (Offset::ZERO, Offset::ZERO);
+        let low = Offset::ZERO;
+        let stored = Offset::ZERO;
         History { epochs: epochs.collect(), low, end: Offset::new(end), stored }
     }
 

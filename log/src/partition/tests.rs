@@ -251,7 +251,8 @@ fn a_partition_poisoned_while_it_closes_is_closed_and_not_clean() {
 
 #[test]
 fn a_record_in_memory_ages_by_the_clock_that_nobody_sets() {
-    let (ttl, hour_us) = (Duration::from_secs(10), 3_600_000_000);
+    let ttl = Duration::from_secs(10);
+    let hour_us = 3_600_000_000;
     for jump_us in [-hour_us, 0, hour_us] {
         let settings = PartitionSettings {
             epoch: Epoch::ZERO,
@@ -378,14 +379,16 @@ fn an_append_has_a_limit_of_records_however_well_they_compress() {
     let taken = world.machine.append_plain(&batch.repeat(4), Durability::Memory, Ticket(1, 0), now);
     assert!(matches!(taken, ImmediateAppendResult::Done(_)), "{taken:?}");
     let more = world.machine.append_plain(&batch.repeat(5), Durability::Memory, Ticket(1, 0), now);
-    let (max, found) = (APPEND_RECORDS_MAX, 2_500_000);
+    let max = APPEND_RECORDS_MAX;
+    let found = 2_500_000;
     assert_eq!(more, ImmediateAppendResult::Refused(AppendError::TooManyRecords { max, found }));
 }
 
 #[test]
 fn new_batches_get_the_id_of_their_first_record_and_repeats_keep_theirs() {
     let mut world = PartitionSimulation::new(Durability::Memory);
-    let (level, now) = (Durability::Memory, world.now);
+    let level = Durability::Memory;
+    let now = world.now;
     let both = [unsealed(1, 100, 3, session(0)), unsealed(2, 100, 2, session(3))].concat();
     let acks = crate::durability::Acks::Quorum;
     let wanted = PartitionAppendRequest {
@@ -509,7 +512,8 @@ fn groups(world: &mut PartitionSimulation, count: u64) -> Vec<u64> {
 fn the_tail_keeps_what_waits_to_be_hashed_and_no_more_than_a_share_for_it() {
     const GROUP: u64 = 64 << 10;
     let mut world = PartitionSimulation::with(Durability::Synced, 16 << 20, |settings| {
-        (settings.tail_bytes, settings.unhashed_bytes) = (2 * GROUP, 4 * GROUP);
+        settings.tail_bytes = 2 * GROUP;
+        settings.unhashed_bytes = 4 * GROUP;
     });
     let most = |held: Vec<u64>| held.into_iter().max().unwrap();
     assert_eq!(

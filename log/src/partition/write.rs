@@ -300,8 +300,11 @@ impl PartitionStateMachine {
             flags,
             time: self.append_time.max(Timestamp::ZERO),
         };
-        let (base, end, place) = (group.base, group.end, group.place);
-        let (end_position, acknowledged) = (group.next_position(), group.acknowledged);
+        let base = group.base;
+        let end = group.end;
+        let place = group.place;
+        let end_position = group.next_position();
+        let acknowledged = group.acknowledged;
         let write = self.finish(group, &mark, mode);
         let synced_in_mark = self.synced;
         let needs_retry = false;
@@ -316,14 +319,16 @@ impl PartitionStateMachine {
             write: write.clone(),
             needs_retry,
         });
-        (self.head.position, self.head.opens) = (end_position, false);
+        self.head.position = end_position;
+        self.head.opens = false;
         WriterOperation::Write(write)
     }
 
     /// Builds the buffer to write, and adds the batches to the tail for readers.
     fn finish(&mut self, group: WriteGroup, mark: &Mark, mode: WriteMode) -> Write {
         let span = GroupSpan { base: group.base, end: group.end, arrived: group.arrived };
-        let (capacity, len) = (group.capacity(), group.body_len());
+        let capacity = group.capacity();
+        let len = group.body_len();
         let position = group.place.position.block_start();
         let copied = span.base < span.end && Tail::prefers_copy(len, capacity);
         if copied {
@@ -372,7 +377,8 @@ impl PartitionStateMachine {
                     // only when that sync has succeeded too.
                     *syncing = (self.written, place);
                 } else {
-                    (self.synced, self.synced_position) = (self.written, place.position);
+                    self.synced = self.written;
+                    self.synced_position = place.position;
                 }
             }
         }
@@ -417,7 +423,8 @@ impl PartitionStateMachine {
             time_max: before.index.time_max(),
             append_max: before.times.map_or(Timestamp::MIN, |times| times.last),
         };
-        (self.generation, self.key) = (generation, key);
+        self.generation = generation;
+        self.key = key;
         self.synced_position = self.head.position;
         self.partial_block.clear();
         self.closed.push(closed);

@@ -55,7 +55,8 @@ impl ManifestStore {
             return Ok(made);
         }
         let (answer, answered) = oneshot();
-        let (path, manifest) = (self.path.clone(), Rc::clone(&self.manifest));
+        let path = self.path.clone();
+        let manifest = Rc::clone(&self.manifest);
         // The task can be detached because `wait_for_manifest_writes` waits for it.
         spawn_durable("manifest", async move {
             let written = manifest_file::change(&path, &before, &mut next).await;

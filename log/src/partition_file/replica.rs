@@ -235,7 +235,8 @@ impl Partition {
             // Ignore the leader's reported end offset, because its log may have grown since. All local records of this
             // epoch came from this leader.
             let leader = &History { end: Offset::MAX, ..leader.clone() };
-            let (common, end) = (self.history().common_end(leader), self.watermarks().end);
+            let common = self.history().common_end(leader);
+            let end = self.watermarks().end;
             // The local log restarts empty if all records that it shares with the leader have been deleted or are in
             // the object store.
             let begins_anew = common < begin;
@@ -269,7 +270,8 @@ impl Partition {
                 replica.epochs.clone_from(&leader.epochs);
                 replica.truncation = cut;
                 if begins_anew && !is_in_memory {
-                    (*low, replica.local) = (leader.low.max(*low), at);
+                    *low = leader.low.max(*low);
+                    replica.local = at;
                 }
             };
             // Do not seal this epoch, because the replica may need to follow the same epoch again after a restart.
@@ -278,7 +280,8 @@ impl Partition {
                 shell.machine.borrow_mut().restart_memory_at(at, sessions);
             }
             let partition = if cut.is_some() {
-                let (log, partition) = (shell.log, shell.partition);
+                let log = shell.log;
+                let partition = shell.partition;
                 tracing::warn!(%log, %partition, %epoch, from = %at, to = %end, "truncating records that the leader does not have");
                 drop(change.pass);
                 Box::pin(self.open_again()).await?
@@ -407,7 +410,8 @@ impl Partition {
         let committed = if self.is_in_memory() { Offset::ZERO } else { self.committed() };
         let update = manifest.update(|manifest| {
             let replica = manifest.replica.get_or_insert_default();
-            (replica.sealed, replica.truncation) = (sealed, None);
+            replica.sealed = sealed;
+            replica.truncation = None;
             replica.committed = replica.committed.max(committed);
             change(replica, &mut manifest.low);
         });
@@ -460,7 +464,8 @@ impl Partition {
     /// Stores the commit point in the manifest, so that the replica has it immediately after a clean restart. After a
     /// crash, the replica learns it from the leader.
     pub(super) async fn remember_commit_point(&self) {
-        let (role, committed) = (self.shell.machine.borrow().role(), self.committed());
+        let role = self.shell.machine.borrow().role();
+        let committed = self.committed();
         let (Some(files), Some(_pass)) = (&self.shell.files, self.shell.background.enter()) else {
             return;
         };

@@ -159,7 +159,8 @@ impl Partition {
     #[must_use]
     pub fn tier_use(&self) -> TierUsage {
         let Some(files) = &self.shell.files else { return TierUsage::default() };
-        let (manifest, machine) = (files.manifest.get(), self.shell.machine.borrow());
+        let manifest = files.manifest.get();
+        let machine = self.shell.machine.borrow();
         let mut found = TierUsage::default();
         for remote in &manifest.remote {
             found.segments += 1;
@@ -266,7 +267,8 @@ impl PartitionShell {
 
     /// Returns the oldest closed segment that cannot be uploaded because it has aborted records.
     fn next_with_aborted(&self, files: &PartitionFiles) -> Option<ClosedSegment> {
-        let (manifest, machine) = (files.manifest.get(), self.machine.borrow());
+        let manifest = files.manifest.get();
+        let machine = self.machine.borrow();
         let settled = machine.settled();
         let mut closed = machine.closed().iter().take_while(|closed| closed.end <= settled);
         let has_aborted = |closed: &&ClosedSegment| {
@@ -279,7 +281,8 @@ impl PartitionShell {
     /// does not become permanent. Uncommitted segments are skipped too. Segments with aborted records are also skipped,
     /// because a replica that reads the object could not identify the aborted records.
     fn next_upload(&self, files: &PartitionFiles) -> Option<ClosedSegment> {
-        let (manifest, machine) = (files.manifest.get(), self.machine.borrow());
+        let manifest = files.manifest.get();
+        let machine = self.machine.borrow();
         let is_full = manifest.remote.len() >= REMOTE_SEGMENTS_MAX;
         if is_full || manifest.swap.is_some() || self.uploaded(files).is_some() {
             return None;
@@ -342,7 +345,8 @@ impl PartitionShell {
         let remote = remote_of(&files.manifest.get(), closed).copied();
         let Some(remote) = remote else { return Ok(false) };
         // Check the object first: if the bucket was emptied since the upload, the local file is the last copy.
-        let (prefix, name) = (tier.prefix(self.log, self.partition), ObjectName::of(&remote));
+        let prefix = tier.prefix(self.log, self.partition);
+        let name = ObjectName::of(&remote);
         self.verify_length(tier, &name.segment(&prefix), remote.bytes).await?;
         // A swap may have replaced the segment during the request to the object store.
         let turn = files.removing.take().await;
@@ -369,7 +373,8 @@ impl PartitionShell {
 
     /// Returns the uploaded segments whose local files exceed local retention, oldest first.
     fn beyond_local_retention(&self, files: &PartitionFiles) -> Vec<ClosedSegment> {
-        let (manifest, machine) = (files.manifest.get(), self.machine.borrow());
+        let manifest = files.manifest.get();
+        let machine = self.machine.borrow();
         let tiering = machine.settings().tiering;
         let oldest = match i64::try_from(tiering.local_age.as_micros()) {
             Ok(age) if age > 0 => Timestamp::new(time::unix_us().saturating_sub(age)),
@@ -450,7 +455,8 @@ impl PartitionShell {
         let prefix = tier.prefix(self.log, self.partition);
         let age = i64::try_from(ORPHAN_AGE_MIN.as_micros()).unwrap_or(i64::MAX);
         let oldest = Timestamp::new(time::unix_us().saturating_sub(age));
-        let (mut orphans, mut is_tidy) = (Vec::new(), true);
+        let mut orphans = Vec::new();
+        let mut is_tidy = true;
         // Delete only objects of earlier epochs. An object of this epoch may still be added to the agreed list, and
         // objects of later epochs belong to another leader.
         let is_earlier = |name: &ObjectName| name.epoch < epoch.max(Epoch::new(1));

@@ -128,7 +128,8 @@ async fn write_group(shell: &Rc<PartitionShell>, files: &PartitionFiles, write: 
 /// Reports a disk failure to the state machine and to the operator.
 fn fail(shell: &PartitionShell, error: &IoError, full: bool) {
     let fault = StorageFault::from(error);
-    let (log, partition) = (shell.log, shell.partition);
+    let log = shell.log;
+    let partition = shell.partition;
     if full {
         // This error repeats once per second while the disk is full, so log it at debug level. The `Completions` sink
         // informs the operator.
@@ -136,7 +137,8 @@ fn fail(shell: &PartitionShell, error: &IoError, full: bool) {
         shell.sink.starved(fault);
         let lost = shell.machine.borrow_mut().handle_no_space(fault, now());
         if !lost.is_empty() {
-            let (from, to) = (lost.start, lost.end);
+            let from = lost.start;
+            let to = lost.end;
             tracing::error!(
                 %log, %partition, %from, %to,
                 "the partition closed on a full disk: records that were acknowledged from memory are lost"
@@ -146,7 +148,8 @@ fn fail(shell: &PartitionShell, error: &IoError, full: bool) {
         tracing::error!(%log, %partition, %error, "the partition is poisoned: no further appends are acknowledged");
         let lost = shell.machine.borrow_mut().poison(fault);
         if !lost.is_empty() {
-            let (from, to) = (lost.start, lost.end);
+            let from = lost.start;
+            let to = lost.end;
             tracing::error!(
                 %log, %partition, %from, %to,
                 "records that were acknowledged from memory cannot be written to disk: copy them \
@@ -159,7 +162,8 @@ fn fail(shell: &PartitionShell, error: &IoError, full: bool) {
 
 /// Syncs the written data in a separate task while the writer continues.
 fn start_sync(shell: &Rc<PartitionShell>, files: &PartitionFiles) {
-    let (shell, head) = (Rc::clone(shell), Rc::clone(&files.head.borrow()));
+    let shell = Rc::clone(shell);
+    let head = Rc::clone(&files.head.borrow());
     let Some(pass) = shell.background.enter() else { return };
     // The task can be detached, because closing the partition waits for it through the gate.
     spawn_durable("partition sync", async move {

@@ -294,9 +294,12 @@ impl Scan {
         if bytes.len() != mark.group_len as usize {
             return GroupCheckResult::Torn;
         }
-        let (mut offset, mut crc, mut rotten) = (mark.base_offset, 0, false);
+        let mut offset = mark.base_offset;
+        let mut crc = 0;
+        let mut rotten = false;
         let mut position = mark.position.plus(MARK_BYTES as u64);
-        let (mut rest, mut shortened) = (bytes, None);
+        let mut rest = bytes;
+        let mut shortened = None;
         while !rest.is_empty() {
             let Ok((batch, behind)) = Batch::split_first(rest) else {
                 return GroupCheckResult::Torn;
@@ -324,7 +327,9 @@ impl Scan {
                 rotten = true;
                 events.push(self.damage(position..end, offset..header.next_offset()));
             }
-            (offset, position, rest) = (header.next_offset(), end, behind);
+            offset = header.next_offset();
+            position = end;
+            rest = behind;
         }
         let kept = shortened.unwrap_or(KeptGroupPart { end: offset, mark: *mark });
         match (crc == mark.batches_crc, rotten) {
@@ -477,7 +482,9 @@ impl Scan {
     }
 
     fn end(&mut self, lost: bool) {
-        let (position, offset, incarnation) = (self.position, self.offset, self.incarnation);
+        let position = self.position;
+        let offset = self.offset;
+        let incarnation = self.incarnation;
         assert!(offset >= self.durable_offset, "synced offsets from {offset} on would be reused");
         self.drop_durable_marks(); // A search may have found later marks that raise `promised`.
         let end = DurablePoint { position, offset, incarnation };

@@ -31,7 +31,8 @@ impl Recovery<'_> {
         }
         let before = FilePosition::new(subject.start.get() - MARK_BYTES as u64);
         let skip = before.in_block();
-        let (start, len) = (before.block_start(), skip + 2 * MARK_BYTES);
+        let start = before.block_start();
+        let len = skip + 2 * MARK_BYTES;
         let known = self.front.get(SEGMENT_HEADER_BYTES..SEGMENT_HEADER_BYTES + len);
         let blocks = match known.filter(|_| start == FilePosition::STREAM_START) {
             Some(known) => known.to_vec(),
@@ -78,7 +79,8 @@ impl Recovery<'_> {
         ScannedSegment { end, index, append_max }: ScannedSegment,
         partial_block: Vec<u8>,
     ) -> Result<RecoveredPartition, OpenError> {
-        let (segment, position) = (header.base_offset.unwrap_or_default(), end.position);
+        let segment = header.base_offset.unwrap_or_default();
+        let position = end.position;
         let head = SegmentFile::new(file, header, position.block_end().get())?;
         let first = self.front.get(SEGMENT_HEADER_BYTES..).unwrap_or_default();
         let times = append_times(&header, first, &index, append_max);

@@ -37,7 +37,8 @@ impl Recovery<'_> {
         scanned: ScannedSegment,
         clean: bool,
     ) -> Result<RecoveredPartition, OpenError> {
-        let (ScannedSegment { end, index, append_max }, header) = (scanned, *head.header());
+        let ScannedSegment { end, index, append_max } = scanned;
+        let header = *head.header();
         self.incarnation = self.incarnation.next();
         let mark = Mark {
             position: end.position,
@@ -135,7 +136,8 @@ impl Recovery<'_> {
     async fn finish(mut self, state: NewIncarnationState) -> Result<RecoveredPartition, OpenError> {
         let promised = self.promised(Offset::ZERO);
         assert!(promised <= self.end, "the log ends at {}, but was synced to {promised}", self.end);
-        let (generation, write_head) = (state.head.header().generation, &state.write_head);
+        let generation = state.head.header().generation;
+        let write_head = &state.write_head;
         let start = RecoveryScanStart {
             segment: write_head.segment,
             position: write_head.position,

@@ -91,7 +91,8 @@ impl<'a> Plan<'a> {
         partition: Partition<'_>,
         case: &mut PartitionFailover,
     ) -> Option<NodeId> {
-        let (now, key) = (self.now, partition.key);
+        let now = self.now;
+        let key = partition.key;
         let sets = partition.quorums();
         let round = case.round.as_mut()?;
         assert_eq!(round.epoch, partition.epoch(), "an election must seal the current epoch");
@@ -143,7 +144,8 @@ impl<'a> Plan<'a> {
         case: &PartitionFailover,
         sets: &[Quorum],
     ) -> Option<NodeId> {
-        let (round, order) = (case.round.as_ref()?, &partition.desired.order);
+        let round = case.round.as_ref()?;
+        let order = &partition.desired.order;
         if self.now < round.propose {
             self.wake_at(round.propose);
             return None;

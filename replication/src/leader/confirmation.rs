@@ -38,7 +38,8 @@ impl Leader {
     }
 
     async fn confirm_with_followers(&self) -> bool {
-        let (epoch, committed) = (self.leadership.epoch, self.partition.committed());
+        let epoch = self.leadership.epoch;
+        let committed = self.partition.committed();
         // A follower rejects the commit point of a leader whose epoch it has sealed.
         let ask = |at: usize| async move {
             let peer = &self.peers[at];

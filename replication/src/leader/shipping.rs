@@ -79,7 +79,8 @@ struct ReplicationStream<'a> {
 impl Leader {
     /// Makes a replica follow this leader, and replicates the log to it until the epoch ends.
     pub(super) async fn replicate_to_follower(self: Rc<Self>, at: usize) {
-        let (peer, epoch) = (&self.peers[at], self.leadership.epoch);
+        let peer = &self.peers[at];
+        let epoch = self.leadership.epoch;
         loop {
             let result = if peer.is_following.get() {
                 ReplicationStream::new(&self, peer).run().await.map(|never| match never {})
@@ -206,7 +207,8 @@ impl<'a> ReplicationStream<'a> {
 
     /// Starts the next read, message or timer, if one is due.
     fn start_next_step(&mut self) {
-        let (log, peer) = (self.leader.log.get(), self.peer);
+        let log = self.leader.log.get();
+        let peer = self.peer;
         let is_caught_up = self.next >= log.sendable_end;
         let is_moving = self.leader.leadership.drops_replica
             && self.leader.state.get() != EpochState::Established;
@@ -335,7 +337,8 @@ impl<'a> ReplicationStream<'a> {
 
     /// Marks the follower as out of sync if it has lacked the same committed records for too long.
     fn note_lag(&mut self, reached: Offset) {
-        let (now, committed) = (time::now(), self.leader.log.get().committed);
+        let now = time::now();
+        let committed = self.leader.log.get().committed;
         let lacked = self.lag.filter(|(offset, _)| reached < *offset);
         self.lag = lacked.or((reached < committed).then_some((committed, now)));
         let longest = self.leader.leadership.failure_timeout * LAG_TIMEOUTS;
@@ -347,8 +350,8 @@ impl<'a> ReplicationStream<'a> {
     /// Sends the batches with these offsets to the follower. An empty list polls its progress.
     fn send(&mut self, offsets: Range<Offset>, batches: Vec<Slice>) {
         let bytes = batches.iter().map(|batches| batches.len()).sum();
-        let (Log { committed, level, .. }, epoch) =
-            (self.leader.log.get(), self.leader.leadership.epoch);
+        let Log { committed, level, .. } = self.leader.log.get();
+        let epoch = self.leader.leadership.epoch;
         let call = match self.via.filter(|_| bytes > 0) {
             Some(via) => {
                 via.follower.forward(self.peer.node, Hop { epoch, committed, level, offsets })
@@ -362,7 +365,8 @@ impl<'a> ReplicationStream<'a> {
 
     /// Sends the commit point, and asks the follower to remove the records before `low`.
     fn send_commit_point(&mut self, low: Offset) {
-        let (committed, epoch) = (self.leader.log.get().committed, self.leader.leadership.epoch);
+        let committed = self.leader.log.get().committed;
+        let epoch = self.leader.leadership.epoch;
         self.is_sending_commit = true;
         let call = self.peer.follower.commit(epoch, committed, low);
         self.call(call, move |answer| Event::CommitResponse { committed, low, answer });
@@ -385,8 +389,8 @@ impl<'a> ReplicationStream<'a> {
     /// Only the leader that accepted an append knows its range, but all its batches have the same append time. A
     /// committed append may be split, because a replica with only a part of it cannot become the leader.
     fn inherited_append_start(&self, from: Offset) -> Option<Offset> {
-        let (committed, began) =
-            (self.leader.log.get().committed, self.leader.commit_point.borrow().began());
+        let committed = self.leader.log.get().committed;
+        let began = self.leader.commit_point.borrow().began();
         let is_full = self.held_bytes() > APPEND_BYTES_MAX;
         if !is_full && (self.read <= committed || began <= self.read) {
             return None;

@@ -88,7 +88,8 @@ impl DurableState {
         objects: Option<AgreedObjects>,
     ) -> Self {
         let id = EntryId { term: 0, index: 1 };
-        let (voters, leadership) = (vec![voters], Some(leadership));
+        let voters = vec![voters];
+        let leadership = Some(leadership);
         let entry = Entry { id, voters, leadership, objects: ObjectsVersion::default() };
         let mut state = Self { entry, is_committed: true, ..Self::default() };
         if let Some(objects) = objects {
@@ -99,7 +100,8 @@ impl DurableState {
 
     /// Makes `objects` the list of the current entry.
     pub(super) fn set_objects(&mut self, objects: AgreedObjects) {
-        let (low, len) = (objects.low, objects.objects.len() as u64);
+        let low = objects.low;
+        let len = objects.objects.len() as u64;
         self.entry.objects = ObjectsVersion { id: self.entry.id, low, len };
         self.objects = Rc::new(objects);
     }

@@ -206,7 +206,8 @@ impl Member {
                     self.follow(cx, from);
                 }
                 let missing = self.accept(entry, is_committed, piece).err();
-                let (last, is_committed) = (self.state.entry.id, self.state.is_committed);
+                let last = self.state.entry.id;
+                let is_committed = self.state.is_committed;
                 cx.reply(from.node, term, Message::Appended { last, is_committed, missing });
             }
             Message::Appended { last, is_committed, missing } => {
@@ -218,8 +219,11 @@ impl Member {
 
     fn enter_term(&mut self, term: u64) {
         assert!(term > self.state.term, "entering term {term} again would erase its vote");
-        (self.state.term, self.state.vote, self.is_dirty) = (term, None, true);
-        (self.leader, self.leading) = (None, None);
+        self.state.term = term;
+        self.state.vote = None;
+        self.is_dirty = true;
+        self.leader = None;
+        self.leading = None;
         self.election.cancel();
     }
 
@@ -244,8 +248,9 @@ impl Member {
                 self.incoming.add(piece);
             }
             self.state.objects = self.incoming.list_of(&entry, &self.state)?;
-            (self.state.entry, self.state.is_committed, self.is_dirty) =
-                (entry, is_committed, true);
+            self.state.entry = entry;
+            self.state.is_committed = is_committed;
+            self.is_dirty = true;
         }
         Ok(())
     }
@@ -267,7 +272,8 @@ impl Member {
     pub(super) fn decide(&mut self, cx: &mut Context<'_>) {
         let Some(voters) = self.voters(cx) else { return self.election.cancel() };
         if self.is_leader() && voters.excludes(cx.view.node) {
-            (self.leader, self.leading) = (None, None);
+            self.leader = None;
+            self.leading = None;
         }
         if self.is_leader() {
             self.commit(cx, &voters);
@@ -296,7 +302,9 @@ impl Member {
         };
         self.report = self.report.take().filter(is_open);
         let mut proposals = std::mem::take(&mut self.proposals);
-        let (leader, term, now) = (self.leader?.node, self.state.term, cx.view.now);
+        let leader = self.leader?.node;
+        let term = self.state.term;
+        let now = cx.view.now;
         if let Some(report) = &mut self.report
             && report.sent.is_none_or(|(sent_in, retry)| sent_in != term || retry <= now)
         {

@@ -88,8 +88,9 @@ impl Model {
     fn start(&mut self, at: usize) {
         let node = &mut self.nodes[at];
         if !node.is_up && !self.members.removed().contains(&id(at)) {
-            (node.raft, node.is_up, node.life) =
-                (MultiRaft::new(node.disk.clone()), true, node.life + 1);
+            node.raft = MultiRaft::new(node.disk.clone());
+            node.is_up = true;
+            node.life += 1;
             self.refresh(at, None);
         }
     }
@@ -108,7 +109,8 @@ impl Model {
         };
         let health = self.nodes.iter().enumerate().map(health).collect();
         let node = &mut self.nodes[at];
-        (node.health, node.members) = (health, self.members.clone());
+        node.health = health;
+        node.members = self.members.clone();
         let kept = self.members.partitions().filter(|(_, place)| place.order.contains(&id(at)));
         node.raft.check(kept.map(|(key, _)| key));
         node.raft.check_all();
@@ -120,7 +122,8 @@ impl Model {
         at: usize,
         call: impl FnOnce(&mut MultiRaft, &ClusterView<'_>, &mut Effects),
     ) {
-        let (node, mut out) = (&mut self.nodes[at], Effects::default());
+        let node = &mut self.nodes[at];
+        let mut out = Effects::default();
         if !node.is_up {
             return;
         }
@@ -152,7 +155,7 @@ impl Model {
         out.saves
             .iter()
             .filter_map(|it| Some((it.0, it.1.as_ref()?)))
-            .for_each(|it| self.check(it));
+            .for_each(|(key, state)| self.check(key, state));
         let node = &mut self.nodes[at];
         node.unsynced.extend(out.saves);
         node.replies.extend(out.replies);
@@ -167,7 +170,8 @@ impl Model {
             if leader == (id(at), node.life) {
                 node.raft.propose(key, Proposal::Established { epoch: it.epoch });
             }
-            let (epoch, before) = (it.epoch, node.leaders.insert(key, it));
+            let epoch = it.epoch;
+            let before = node.leaders.insert(key, it);
             assert!(before.is_none_or(|before| before.epoch <= epoch), "epochs only advance");
         }
         self.send(at, out.requests);
@@ -186,8 +190,9 @@ impl Model {
 
     /// Checks Raft's guarantee that a committed entry is in every later entry's history. Only removed nodes may take
     /// committed entries with them.
-    fn check(&mut self, (key, state): (PartitionKey, &DurableState)) {
-        let (entry, removed) = (&state.entry, self.members.removed().len());
+    fn check(&mut self, key: PartitionKey, state: &DurableState) {
+        let entry = &state.entry;
+        let removed = self.members.removed().len();
         assert_eq!(entry.objects.id == entry::EntryId::default(), state.objects.objects.is_empty());
         if state.is_committed {
             self.committed.entry((key, entry.id.index)).or_insert((entry.clone(), removed));
@@ -225,15 +230,15 @@ impl Model {
         }
     }
 
-    fn deliver(&mut self, (to, bytes): (NodeId, Vec<u8>)) {
+    fn deliver(&mut self, to: NodeId, bytes: &[u8]) {
         self.call(index(to), |raft, view, out| {
-            raft.receive(view, Batch::decode(&bytes).unwrap(), out);
+            raft.receive(view, Batch::decode(bytes).unwrap(), out);
         });
     }
 
     fn deliver_all(&mut self) {
-        for message in std::mem::take(&mut self.network) {
-            self.deliver(message);
+        for (to, bytes) in std::mem::take(&mut self.network) {
+            self.deliver(to, &bytes);
         }
     }
 
@@ -283,8 +288,8 @@ impl Model {
 
     fn place(&mut self, order: Vec<NodeId>) {
         let mut place = self.members.placement_of(LOG).unwrap().clone();
-        (place.writes, place.partitions[0].order) =
-            (u32::try_from(order.len() / 2 + 1).unwrap(), order);
+        place.writes = u32::try_from(order.len() / 2 + 1).unwrap();
+        place.partitions[0].order = order;
         self.members.put(LOG, &place.encode()).unwrap();
     }
 
@@ -314,12 +319,14 @@ impl Model {
             is_local: true,
             epoch: it.epoch,
         };
-        let (epoch, low) = (it.epoch, Offset::ZERO);
+        let epoch = it.epoch;
+        let low = Offset::ZERO;
         node.raft.propose(KEY, Proposal::SetObjects { epoch, low, objects: vec![object] });
     }
 
     fn act_randomly(&mut self, may_remove: bool) {
-        let (at, other) = (self.below(NODES), self.below(NODES));
+        let at = self.below(NODES);
+        let other = self.below(NODES);
         match self.below(1000) {
             0..400 if !self.network.is_empty() => {
                 let message = self.below(self.network.len().min(6));
@@ -327,8 +334,8 @@ impl Model {
                     0 => drop(self.network.remove(message)),
                     1 => self.network.push(self.network[message].clone()),
                     _ => {
-                        let message = self.network.remove(message);
-                        self.deliver(message);
+                        let (to, bytes) = self.network.remove(message);
+                        self.deliver(to, &bytes);
                     }
                 }
             }
@@ -383,7 +390,8 @@ impl Model {
 #[test]
 fn groups_agree_whatever_fails_and_then_become_idle() {
     let seeds = std::env::var("PYRALOG_SEEDS").map_or(60, |text| text.parse().unwrap());
-    let (mut objects, mut epochs) = (0, BTreeSet::new());
+    let mut objects = 0;
+    let mut epochs = BTreeSet::new();
     for seed in 0..seeds {
         println!("seed {seed}");
         let mut model = Model::new(seed, 1);
@@ -419,7 +427,8 @@ fn a_failover_of_many_partitions_takes_as_many_batches_as_that_of_a_few() {
 fn a_failover_waits_for_no_timer() {
     let mut model = Model::new(0, 1);
     model.settle();
-    let (leader, began) = (index(model.nodes[4].leaders[&KEY].leader), model.now);
+    let leader = index(model.nodes[4].leaders[&KEY].leader);
+    let began = model.now;
     model.crash(leader);
     (0..NODES).for_each(|at| model.refresh(at, None));
     for _ in 0..8 {

@@ -30,7 +30,8 @@ impl PartitionShell {
         let is_ours = end > opening.segment;
         let incarnation =
             Incarnation::new(if is_ours { current } else { current.saturating_sub(1) });
-        let (log, partition) = (self.log, self.partition);
+        let log = self.log;
+        let partition = self.partition;
         let PartitionSettings { epoch, segment_bytes, .. } = *self.machine.borrow().settings();
         NewSegment { log, partition, epoch, base, incarnation, segment_bytes }
     }
@@ -56,7 +57,8 @@ impl PartitionShell {
             return Ok(false);
         }
         let WrittenSegment { closed, index } = written;
-        let (first, end) = (closed.base, closed.end);
+        let first = closed.base;
+        let end = closed.end;
         assert!(
             group.is_empty() || bounds(group) == (first..end),
             "the new segment must cover exactly the offsets that it replaces"

@@ -37,7 +37,8 @@ enum FileFault {
 
 impl Arbitrary for FileFault {
     fn arbitrary(random: &mut Gen) -> Self {
-        let (place, byte) = (u64::arbitrary(random), u8::arbitrary(random));
+        let place = u64::arbitrary(random);
+        let byte = u8::arbitrary(random);
         match u8::arbitrary(random) % 12 {
             0 => Self::Kill,
             1..=3 => Self::PowerCut(place),
@@ -83,7 +84,8 @@ type Log = Vec<(u64, u64, Vec<u8>)>;
 /// Reads the whole partition, checks each batch against `log`, and returns the corrupt ranges.
 async fn read_through(partition: &Partition, log: &Log) -> Vec<Range<u64>> {
     let marks = partition.watermarks();
-    let (mut next, mut damaged) = (marks.low, Vec::new());
+    let mut next = marks.low;
+    let mut damaged = Vec::new();
     while next < marks.high {
         match partition.read(next, 100_000).await {
             Ok(read) => {
@@ -111,7 +113,8 @@ async fn read_through(partition: &Partition, log: &Log) -> Vec<Range<u64>> {
 /// Appends the batches of the case. Some appends are awaited, and others are left in flight.
 async fn fill(bench: &PartitionFixture, case: &Case) -> (Partition, Log) {
     let (mut partition, _) = bench.open().await;
-    let (mut log, mut offset) = (Log::new(), 0);
+    let mut log = Log::new();
+    let mut offset = 0;
     for (at, (len, level)) in case.appends.iter().enumerate() {
         let count = u32::from(len % 3) + 1;
         let bytes = unsealed(at as u64, usize::from(*len), count, None);
@@ -239,7 +242,8 @@ async fn run(bench: &PartitionFixture, case: &Case) {
         (machine.head().segment, position.get(), synced, written, machine.watermarks().high)
     };
     let copy = bench.crashed(true).await;
-    let (dir, blow) = (copy.dir().to_owned(), case.blow);
+    let dir = copy.dir().to_owned();
+    let blow = case.blow;
     pyralog_runtime::spawn_blocking(move || inject_file_fault(&dir, newest, synced_position, blow))
         .await
         .unwrap();
@@ -493,7 +497,8 @@ fn a_segment_with_a_stale_header_is_corrupt_and_its_offsets_are_not_reused() {
             for checkpoint in [true, false] {
                 let bench = bench.in_subdirectory(&format!("{number}-{checkpoint}"), |_| {});
                 let log = closed_with(&bench, 10, 5000).await;
-                let (generation, log_id) = (0xdead, LogId::new(log_id));
+                let generation = 0xdead;
+                let log_id = LogId::new(log_id);
                 let header = header_of(&bench).await;
                 set_header(
                     &bench,
@@ -520,7 +525,8 @@ fn a_segment_with_a_stale_header_is_corrupt_and_its_offsets_are_not_reused() {
 fn promised_records_that_are_gone_are_reported_and_the_log_goes_on_in_a_new_segment() {
     on_core(async |bench: PartitionFixture| {
         let mut log = closed_with(&bench, 10, 5000).await;
-        let (name, index) = (segment_name(Offset::ZERO), format!("{:020}.idx", 0));
+        let name = segment_name(Offset::ZERO);
+        let index = format!("{:020}.idx", 0);
         spoil(&bench, &[&index], Vec::clear).await;
         // Four write groups remain. Each has 64 + 128 + 5000 bytes, padded to a multiple of 64.
         spoil(&bench, &[&name], |bytes| bytes[4096 + 64 + 4 * 5248..].fill(0)).await;

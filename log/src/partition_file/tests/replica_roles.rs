@@ -32,7 +32,8 @@ fn a_leader_acknowledges_committed_records_and_leads_an_epoch_once() {
     on_core(async |bench: PartitionFixture| {
         let (partition, _) = bench.open().await;
         partition.lead(Epoch::new(2)).await.unwrap();
-        let (batch, epoch) = (unsealed(1, 100, 1, None), Epoch::new(2));
+        let batch = unsealed(1, 100, 1, None);
+        let epoch = Epoch::new(2);
         for level in Durability::ALL {
             let (answer, answered) = bench.submit(&partition, &batch, level);
             assert_eq!(answer, ImmediateAppendResult::Pending);
@@ -99,7 +100,8 @@ fn a_retry_of_what_was_cut_is_new_and_of_what_stayed_is_none() {
         let (_, again) = bench.submit(&partition, &batch(1), Durability::Synced);
         partition.flush(Durability::Synced).await.unwrap();
         partition.commit(Epoch::new(3), Offset::new(2)).unwrap();
-        let (again, before) = (again.await.unwrap().unwrap(), batch(0));
+        let again = again.await.unwrap().unwrap();
+        let before = batch(0);
         assert_eq!((again.base_offset.get(), again.duplicate), (1, false));
         let before = bench.append(&partition, &before, Durability::Synced).await.unwrap();
         assert_eq!((before.base_offset.get(), before.duplicate), (0, true));
@@ -166,7 +168,8 @@ fn what_a_sealed_replica_says_that_it_has_survives_a_loss_of_power() {
     assert!(host.run_process(|bench, _| {
         let bench = at_level(Durability::Memory)(bench);
         async move {
-            let (leader, (partition, _)) = (Leader::default().next(0, 3), bench.open().await);
+            let leader = Leader::default().next(0, 3);
+            let (partition, _) = bench.open().await;
             let partition = partition.follow(leader.epoch(), &leader.history()).await.unwrap();
             partition
                 .append_replicated(leader.epoch(), &leader.bytes(0..3), Durability::Memory)
@@ -200,7 +203,8 @@ fn a_follower_that_lags_may_lead_without_the_epoch_that_it_has_not_reached() {
 #[test]
 fn nothing_is_signed_uploaded_or_removed_before_it_is_committed() {
     on_core(async |bench: PartitionFixture| {
-        let (store, leader) = (MemoryStore::new(), Leader::default().next(0, 35));
+        let store = MemoryStore::new();
+        let leader = Leader::default().next(0, 35);
         let mut bench = provable(&bench, "here");
         bench = bench.with(|config| {
             config.tiering.is_enabled = true;
@@ -271,7 +275,8 @@ fn a_partition_with_replicas_waits_for_its_role_from_the_start() {
 fn a_leader_learns_which_level_its_appends_wait_for() {
     on_core(async |bench: PartitionFixture| {
         let bench = bench.with(|config| config.durability = Durability::Written);
-        let ((partition, _), epoch) = (bench.open().await, Epoch::new(1));
+        let (partition, _) = bench.open().await;
+        let epoch = Epoch::new(1);
         partition.lead(epoch).await.unwrap();
         for (level, wanted) in [
             (Durability::Memory, Durability::Written),
@@ -300,10 +305,12 @@ fn a_leader_learns_which_level_its_appends_wait_for() {
 #[test]
 fn after_a_crash_a_replica_below_synced_lacks_records_until_it_has_what_its_leader_had() {
     for level in [Durability::Written, Durability::Synced] {
-        let (host, leader) = (Host::new(1), Rc::new(Leader::default().next(0, 6)));
+        let host = Host::new(1);
+        let leader = Rc::new(Leader::default().next(0, 6));
         for (life, has_all) in [true, level == Durability::Synced, true].into_iter().enumerate() {
             assert!(host.run_process(|bench, _| {
-                let (bench, leader) = (at_level(level)(bench), Rc::clone(&leader));
+                let bench = at_level(level)(bench);
+                let leader = Rc::clone(&leader);
                 async move {
                     let (partition, _) = bench.open().await;
                     assert_eq!(
@@ -334,7 +341,8 @@ fn a_follower_removes_what_its_leader_removed_and_nothing_else() {
         let bench = bench.in_subdirectory("removes", |config| {
             config.lifecycle.retention = RetentionLimits { age: None, bytes: Some(1) };
         });
-        let (leader, (partition, _)) = (Leader::default().next(0, 35), bench.open().await);
+        let leader = Leader::default().next(0, 35);
+        let (partition, _) = bench.open().await;
         let partition = partition.follow(leader.epoch(), &leader.history()).await.unwrap();
         leader.send(&partition, leader.end()).await;
         partition.commit(leader.epoch(), Offset::new(20)).unwrap();
@@ -351,7 +359,8 @@ fn a_follower_removes_what_its_leader_removed_and_nothing_else() {
 #[test]
 fn a_follower_may_have_records_that_its_leader_has_compacted_away() {
     on_core(async |bench: PartitionFixture| {
-        let (mut leader, (partition, _)) = (Leader::default().next(0, 8), bench.open().await);
+        let mut leader = Leader::default().next(0, 8);
+        let (partition, _) = bench.open().await;
         let partition = partition.follow(leader.epoch(), &leader.history()).await.unwrap();
         leader.send(&partition, 5).await;
         // Compaction on the leader has removed offsets 2 to 6.
@@ -379,10 +388,12 @@ fn a_follower_may_have_records_that_its_leader_has_compacted_away() {
 
 #[test]
 fn a_replica_that_lacks_records_does_so_after_an_orderly_restart_too() {
-    let (host, leader) = (Host::new(1), Rc::new(Leader::default().next(0, 6)));
+    let host = Host::new(1);
+    let leader = Rc::new(Leader::default().next(0, 6));
     for (life, has_all) in [true, false, false].into_iter().enumerate() {
         assert!(host.run_process(|bench, _| {
-            let (bench, leader) = (at_level(Durability::Written)(bench), Rc::clone(&leader));
+            let bench = at_level(Durability::Written)(bench);
+            let leader = Rc::clone(&leader);
             async move {
                 let (partition, _) = bench.open().await;
                 assert_eq!(partition.has_all_acknowledged_records(), has_all, "life {life}");

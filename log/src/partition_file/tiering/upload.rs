@@ -151,8 +151,9 @@ impl PartitionShell {
             return Ok(Err(Vec::new()));
         }
         let mut scan = Scan::new(self.scan_input_for(closed));
-        let (mut index, mut events, mut damages) =
-            (Index::new(closed.base), Vec::new(), Vec::new());
+        let mut index = Index::new(closed.base);
+        let mut events = Vec::new();
+        let mut damages = Vec::new();
         while let Ok(need) = scan.need() {
             let bytes = sending.fetch(need.position.get(), need.len).await?;
             scan.supply(&bytes, &mut events);
@@ -174,7 +175,9 @@ impl PartitionShell {
 
     /// Records the corruption of a segment, which prevents its upload.
     fn block_corrupt_upload(&self, closed: &ClosedSegment, damages: Vec<CorruptRange>) {
-        let (log, partition, segment) = (self.log, self.partition, closed.base);
+        let log = self.log;
+        let partition = self.partition;
+        let segment = closed.base;
         tracing::error!(%log, %partition, %segment, ?damages, "a corrupt segment is not uploaded to the object store");
         let mut machine = self.machine.borrow_mut();
         if !machine.closed().contains(closed) {

@@ -32,8 +32,9 @@ struct ScanFindings {
 }
 
 fn scan(file: &[u8], subject: ScanInput) -> ScanFindings {
-    let (mut scan, mut events, mut found) =
-        (Scan::new(subject), Vec::new(), ScanFindings::default());
+    let mut scan = Scan::new(subject);
+    let mut events = Vec::new();
+    let mut found = ScanFindings::default();
     for _ in 0..10_000 {
         match scan.need() {
             Ok(need) => {
@@ -214,7 +215,8 @@ fn a_stale_group_exactly_at_the_next_mark_is_excluded_by_its_incarnation() {
     // Recovery starts incarnation 2 at the truncation point. Then one group is written that ends exactly at the stale
     // mark.
     let mut second = first.clone();
-    (second.position, second.offset) = (hole, offset);
+    second.position = hole;
+    second.offset = offset;
     second.incarnation = Incarnation::new(2);
     second.group(&[], MarkFlags::OPENING);
     let filling = usize::try_from(stale.since(second.position)).unwrap() - 64;
@@ -228,7 +230,8 @@ fn a_stale_group_exactly_at_the_next_mark_is_excluded_by_its_incarnation() {
     // Repeat with an unchanged incarnation, to show that the scan would then accept the stale group.
     second.incarnation = Incarnation::new(1);
     let mut naive = first.clone();
-    (naive.position, naive.offset) = (hole, offset);
+    naive.position = hole;
+    naive.offset = offset;
     naive.group(&[], MarkFlags::NONE);
     naive.group(&[unsealed(1, filling - 128, 2, None)], MarkFlags::NONE);
     naive.file[place(stale)..].copy_from_slice(&first.file[place(stale)..]);
@@ -307,7 +310,8 @@ impl SegmentHeaderOf {
 #[test]
 fn arbitrary_damage_never_loses_a_synced_record_silently() {
     fn property(groups: u8, synced_groups: u8, hits: Vec<(u16, u8, u8)>) {
-        let (groups, mut file) = (u64::from(groups % 12), vec![0; 64 << 10]);
+        let groups = u64::from(groups % 12);
+        let mut file = vec![0; 64 << 10];
         file[8192..].fill(0x5a);
         let mut segment = SegmentBytes::new(5, BASE, file);
         for group in 0..groups {

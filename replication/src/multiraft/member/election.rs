@@ -49,7 +49,8 @@ impl Election {
 
 impl Member {
     pub(super) fn campaign_when_due(&mut self, cx: &mut Context<'_>, voters: &Voters<'_>) {
-        let (me, now) = (cx.view.node, cx.view.now);
+        let me = cx.view.node;
+        let now = cx.view.now;
         if !voters.contains(me)
             || voters.excludes(me)
             || !voters.is_quorum(|it| cx.view.is_alive(it))

@@ -53,7 +53,8 @@ impl Member {
     pub(super) fn lead(&mut self, cx: &mut Context<'_>, voters: Voters<'_>) {
         let Health::Alive { life } = cx.view.health(cx.view.node) else { return };
         self.leader = Some(Sender { node: cx.view.node, life });
-        (self.leading, self.election) = (Some(Leader::default()), Election::default());
+        self.leading = Some(Leader::default());
+        self.election = Election::default();
         self.append();
         self.state.entry.voters = voters.sets;
         cx.out.elections_won += 1;
@@ -64,7 +65,8 @@ impl Member {
         assert!(self.is_leader(), "only the leader of a term creates its entries");
         let index = self.state.entry.id.index.saturating_add(1);
         self.state.entry.id = EntryId { term: self.state.term, index };
-        (self.state.is_committed, self.is_dirty) = (false, true);
+        self.state.is_committed = false;
+        self.is_dirty = true;
     }
 
     /// Appends the leadership that `next` derives from the latest one, if it returns any.
@@ -158,7 +160,8 @@ impl Member {
             peer.acknowledged = peer.acknowledged.max(progress);
             // Repeated responses must not multiply the pieces that are in flight.
             if std::mem::replace(&mut peer.missing, missing) != missing && missing.is_some() {
-                (peer.attempts, peer.retry) = (0, Monotonic::ZERO);
+                peer.attempts = 0;
+                peer.retry = Monotonic::ZERO;
             }
         }
     }
@@ -169,7 +172,8 @@ impl Member {
         let has_entry =
             |node| peers.get(&node).is_some_and(|peer| peer.acknowledged.0 == self.state.entry.id);
         if !self.state.is_committed && voters.is_quorum(has_entry) {
-            (self.state.is_committed, self.is_dirty) = (true, true);
+            self.state.is_committed = true;
+            self.is_dirty = true;
             let epoch = |it: &Option<Leadership>| it.as_ref().map(|it| it.epoch);
             let is_new = epoch(&self.state.entry.leadership) != epoch(&self.committed);
             cx.out.epochs_started += usize::from(is_new);
@@ -180,8 +184,10 @@ impl Member {
     /// Sends the entry to the members that respond and lack it. Returns the time at which to send it again.
     pub(super) fn replicate(&mut self, cx: &mut Context<'_>) -> Option<Monotonic> {
         self.leading.as_ref()?;
-        let (members, now) = (self.voters(cx)?.members(), cx.view.now);
-        let (peers, state) = (&mut self.leading.as_mut()?.peers, &self.state);
+        let members = self.voters(cx)?.members();
+        let now = cx.view.now;
+        let peers = &mut self.leading.as_mut()?.peers;
+        let state = &self.state;
         peers.retain(|node, _| members.contains(node));
         let latest = (state.entry.id, state.is_committed);
         let mut send = |node: NodeId| {
@@ -196,8 +202,10 @@ impl Member {
             if peer.sent != latest || peer.retry <= now {
                 peer.attempts =
                     if peer.sent == latest { peer.attempts.saturating_add(1) } else { 1 };
-                (peer.sent, peer.retry) = (latest, now + RETRY.delay_without_jitter(peer.attempts));
-                let (entry, piece) = (state.entry.clone(), peer.missing.map(|it| state.piece(it)));
+                peer.sent = latest;
+                peer.retry = now + RETRY.delay_without_jitter(peer.attempts);
+                let entry = state.entry.clone();
+                let piece = peer.missing.map(|it| state.piece(it));
                 cx.request(
                     node,
                     state.term,
