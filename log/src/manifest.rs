@@ -308,10 +308,7 @@ impl Manifest {
         if !rising || !whole || self.remote.len() > REMOTE_SEGMENTS_MAX {
             return Err(FormatError::Field { field: "remote" });
         }
-        let epochs = self.replica.as_ref().map_or(&[][..], |replica| &replica.epochs);
-        let is_rising =
-            |pair: &[EpochStart]| pair[0].epoch < pair[1].epoch && pair[0].start <= pair[1].start;
-        if !epochs.windows(2).all(is_rising) || epochs.len() > EPOCHS_MAX {
+        if self.replica.as_ref().is_some_and(|it| !EpochStart::is_valid_history(&it.epochs)) {
             return Err(FormatError::Field { field: "epochs" });
         }
         match self.swap {
@@ -349,6 +346,15 @@ impl Manifest {
     }
 }
 
+impl EpochStart {
+    /// Returns whether `epochs` are in ascending order and fit in a manifest.
+    pub(crate) fn is_valid_history(epochs: &[Self]) -> bool {
+        epochs.len() <= EPOCHS_MAX
+            && epochs
+                .is_sorted_by(|left, right| left.epoch < right.epoch && left.start <= right.start)
+    }
+}
+
 impl ReplicaState {
     fn encode(&self, builder: &mut Builder) {
         let cut = self.truncation.map_or((0, 0), |cut| (cut.at.get(), cut.incarnation.get()));
@@ -364,7 +370,8 @@ impl ReplicaState {
 
     fn decode(fields: &mut Fields<'_>) -> Result<Self, FormatError> {
         let changes = fields.u64()?;
-        let (sealed, committed) = (Epoch::new(fields.u64()?), Offset::new(fields.u64()?));
+        let sealed = Epoch::new(fields.u64()?);
+        let committed = Offset::new(fields.u64()?);
         let flags = fields.u32()?;
         let has_cut = flags & 1 == 1;
         let is_missing_records = bool_of((flags >> 1).into(), "lacks_records")?;
@@ -443,7 +450,8 @@ pub(crate) mod tests {
                 let mut broken = bytes.clone();
                 for left in (0..copies).rev() {
                     broken[left * copy + at] ^= 1;
-                    let (decoded, is_some) = (Manifest::decode(&broken), left > 0);
+                    let decoded = Manifest::decode(&broken);
+                    let is_some = left > 0;
                     assert_eq!(decoded.as_ref().ok(), is_some.then_some(&hurt), "byte {at}");
                     assert!(!Manifest::is_whole(&broken), "byte {at}");
                 }
@@ -453,11 +461,13 @@ pub(crate) mod tests {
 
     #[test]
     fn a_replica_writes_over_the_older_state_and_a_torn_write_leaves_the_newer() {
-        let (mut before, mut file) = (manifest(), manifest().encode());
+        let mut before = manifest();
+        let mut file = manifest().encode();
         for changes in 4..8 {
             let mut next = before.clone();
             let replica = next.replica.as_mut().unwrap();
-            (replica.changes, replica.sealed) = (changes, Epoch::new(changes));
+            replica.changes = changes;
+            replica.sealed = Epoch::new(changes);
             let (position, state) = next.encode_over(&before).unwrap();
             let place = usize::try_from(position).unwrap();
             let place = place..place + state.len();

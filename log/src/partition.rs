@@ -26,6 +26,7 @@ mod acks;
 mod append;
 mod config;
 mod group;
+mod invariants;
 mod memory;
 mod memory_replica;
 mod proofs;
@@ -289,7 +290,8 @@ impl PartitionStateMachine {
             "the carried-over bytes must be the partial block before position {}",
             head.position
         );
-        Self {
+        assert_eq!(head.index.base(), head.segment, "the index belongs to another segment");
+        let machine = Self {
             settings,
             phase: PartitionPhase::Open,
             role: Role::Standalone,
@@ -330,7 +332,9 @@ impl PartitionStateMachine {
             closed,
             corrupt_ranges,
             stats: PartitionStats::default(),
-        }
+        };
+        machine.check_invariants();
+        machine
     }
 
     /// Creates an empty in-memory partition.
@@ -362,7 +366,9 @@ impl PartitionStateMachine {
 
     /// Returns the low watermark, high watermark and end offset.
     pub(crate) fn watermarks(&self) -> Watermarks {
-        let (low, high, end) = (self.low, self.visible(), self.end);
+        let low = self.low;
+        let high = self.visible();
+        let end = self.end;
         assert!(low <= high && high <= end, "{low} {high} {end}");
         Watermarks { low, high, end }
     }
@@ -423,6 +429,11 @@ impl PartitionStateMachine {
 
     pub(crate) const fn phase(&self) -> PartitionPhase {
         self.phase
+    }
+
+    /// Returns whether the partition has stopped writing and acknowledging, because it is closed or poisoned.
+    pub(crate) const fn has_stopped(&self) -> bool {
+        matches!(self.phase, PartitionPhase::Closed | PartitionPhase::Poisoned(_))
     }
 
     pub(crate) const fn is_memory(&self) -> bool {

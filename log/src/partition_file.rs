@@ -32,7 +32,7 @@ use pyralog_runtime::{file, rng, spawn_durable, time};
 
 use crate::batch::Decoder;
 use crate::checkpoint::{CHECKPOINT_NAME, CORRUPT_RANGES_NAME};
-use crate::durability::{Acks, Durability};
+use crate::durability::Durability;
 use crate::ids::{LogId, Offset, PartitionId, SessionId, Timestamp};
 use crate::limits::MERKLE_KEPT_BYTES;
 use crate::manifest::MANIFEST_NAME;
@@ -217,7 +217,8 @@ impl Partition {
     ) -> Result<(Self, RecoveryReport), OpenError> {
         config.check()?;
         let settings = settings_of(&config);
-        let (mut has_compaction_progress, mut memory_replica) = (false, None);
+        let mut has_compaction_progress = false;
+        let mut memory_replica = None;
         let (mut machine, files, report) = match &config.storage {
             Storage::Memory { .. } => {
                 let key = StampKey::new(rng::entropy_u64(), config.log, config.partition);
@@ -241,7 +242,8 @@ impl Partition {
             }
         };
         machine.use_unwritten_budget(&sink.unwritten());
-        let (high, position) = (machine.watermarks().high, machine.head().position.get());
+        let high = machine.watermarks().high;
+        let position = machine.head().position.get();
         let manifest = files.as_ref().map(|it| &it.manifest);
         let manifest = manifest.or(memory_replica.as_ref().map(|it| &it.manifest));
         let complete_from = replica::complete_from(&config, manifest, &report);
@@ -295,16 +297,7 @@ impl Partition {
         level: Durability,
         ticket: Ticket,
     ) -> ImmediateAppendResult {
-        let acks = Acks::Quorum;
-        let wanted = PartitionAppendRequest {
-            batches,
-            is_verified: false,
-            level,
-            acks,
-            expected_end: None,
-            ticket,
-        };
-        self.append_with_ids(wanted, &mut NoIds)
+        self.append_with_ids(PartitionAppendRequest::plain(batches, level, ticket), &mut NoIds)
     }
 
     /// Appends like [`Partition::append`], and allocates the id of each batch's first record from `ids`. The append

@@ -180,8 +180,10 @@ impl SegmentWriter {
     pub async fn push(&mut self, batch: &[u8]) -> Result<(), SegmentWriteError> {
         let batch = Batch::parse(batch)?;
         verify_header(batch.header_bytes())?;
-        let (header, bytes) = (batch.header(), batch.bytes());
-        let (expected, found) = (self.end, header.covered_from());
+        let header = batch.header();
+        let bytes = batch.bytes();
+        let expected = self.end;
+        let found = header.covered_from();
         if expected != found {
             return Err(SegmentWriteError::Chain { expected, found });
         }
@@ -214,6 +216,9 @@ impl SegmentWriter {
     ///
     /// # Errors
     /// Fails if the file system fails. The file must then be discarded.
+    ///
+    /// # Panics
+    /// Never panics: the index and the file receive every batch.
     pub async fn finish(mut self, dir: &Path) -> Result<WrittenSegment, IoError> {
         self.end_group();
         let position = self.position();
@@ -223,6 +228,8 @@ impl SegmentWriter {
         let end_position = self.position();
         self.buffered.resize(self.buffered.len().next_multiple_of(BLOCK_BYTES), 0);
         self.write_blocks().await?;
+        assert!(self.written >= end_position, "the segment is only written to {}", self.written);
+        assert_eq!(self.index.end_offset(), self.end, "the index must cover the whole segment");
         self.file.sync_data().await?;
         self.file.close().await?;
         file::sync_dir(dir).await?;

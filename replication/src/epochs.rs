@@ -22,7 +22,7 @@ use pyralog_log::tier::AgreedObjects;
 
 use crate::failover::{DesiredReplication, Partition};
 use crate::ids::{NodeId, PartitionKey};
-use crate::limits::{QUORUM_SETS_MAX, REPLICAS_MAX};
+use crate::limits::QUORUM_SETS_MAX;
 use crate::quorum::Quorum;
 use crate::raft::Malformed;
 use crate::raft::encoding::{Encoded, decode, encode, encode_variants};
@@ -80,12 +80,12 @@ impl Leadership {
     }
 
     /// Returns a leaderless epoch that follows every epoch that lost voters may have started. If no replica remains, the
-    /// partition continues with whatever records the nodes in `order` have.
+    /// partition continues with whatever records the nodes in `order` have. Returns `None` if the epochs are exhausted.
     pub(crate) fn recovered(
         last: Option<&Self>,
         order: &[NodeId],
         is_removed: impl Fn(NodeId) -> bool,
-    ) -> Self {
+    ) -> Option<Self> {
         let (epoch, low) = last.map_or_else(Default::default, |last| (last.epoch, last.low));
         let mut replicas = order.to_vec();
         replicas.sort_unstable();
@@ -93,8 +93,8 @@ impl Leadership {
             Some(last) => last.quorums.clone(),
             None => vec![Quorum { replicas, writes: 1 }],
         };
-        let epoch = Epoch::new(epoch.get() + RECOVERY_EPOCHS);
-        Self { epoch, leader: order[0], incarnation: 0, quorums, low }
+        let epoch = Epoch::new(epoch.get().checked_add(RECOVERY_EPOCHS)?);
+        Some(Self { epoch, leader: order[0], incarnation: 0, quorums, low })
     }
 }
 
@@ -238,14 +238,16 @@ impl Epochs {
     /// partition's first epoch even though the partition is missing from this state.
     pub fn keep_only(&mut self, survivor: NodeId, placed: impl IntoIterator<Item = PartitionKey>) {
         for key in placed {
-            let (epoch, low) = (Epoch::ZERO, Offset::ZERO);
+            let epoch = Epoch::ZERO;
+            let low = Offset::ZERO;
             let unled =
                 Leadership { epoch, leader: survivor, incarnation: 0, quorums: Vec::new(), low };
             self.leaders.0.entry(key).or_insert(unled);
         }
         for leadership in self.leaders.0.values_mut() {
             leadership.epoch = Epoch::new(leadership.epoch.get() + RECOVERY_EPOCHS);
-            (leadership.leader, leadership.incarnation) = (survivor, 0);
+            leadership.leader = survivor;
+            leadership.incarnation = 0;
             leadership.quorums = vec![Quorum { replicas: vec![survivor], writes: 1 }];
         }
     }
@@ -294,9 +296,6 @@ impl Epochs {
     }
 }
 
-/// The leader, its incarnation and the quorum sets, which many partitions share.
-type SharedLeadership = (NodeId, u64, Vec<Quorum>);
-
 impl Encoded for Leaders {
     fn put(&self, bytes: &mut Vec<u8>) {
         let mut terms = BTreeMap::<_, BTreeMap<PartitionKey, Epoch>>::new();
@@ -321,14 +320,16 @@ impl Encoded for Leaders {
     fn read(bytes: &mut &[u8]) -> Result<Self, Malformed> {
         let mut leaders = BTreeMap::new();
         for _ in 0..u32::read(bytes)? {
-            let (leader, incarnation, quorums): SharedLeadership =
-                (NodeId::read(bytes)?, u64::read(bytes)?, Vec::read(bytes)?);
+            let leader = NodeId::read(bytes)?;
+            let incarnation = u64::read(bytes)?;
+            let quorums = Vec::<Quorum>::read(bytes)?;
             if quorums.is_empty() {
                 return Err(Malformed::Field("a list of quorum sets"));
             }
             let epochs = BTreeMap::<PartitionKey, Epoch>::read(bytes)?;
             leaders.extend(epochs.into_iter().map(|(key, epoch)| {
-                let (quorums, low) = (quorums.clone(), Offset::ZERO);
+                let quorums = quorums.clone();
+                let low = Offset::ZERO;
                 (key, Leadership { epoch, leader, incarnation, quorums, low })
             }));
         }
@@ -350,8 +351,10 @@ impl Encoded for Leadership {
     }
 
     fn read(bytes: &mut &[u8]) -> Result<Self, Malformed> {
-        let (epoch, leader) = (Epoch::read(bytes)?, NodeId::read(bytes)?);
-        let (incarnation, low) = (u64::read(bytes)?, Offset::read(bytes)?);
+        let epoch = Epoch::read(bytes)?;
+        let leader = NodeId::read(bytes)?;
+        let incarnation = u64::read(bytes)?;
+        let low = Offset::read(bytes)?;
         let quorums = Some(Vec::read(bytes)?).filter(|sets| !sets.is_empty());
         let quorums = quorums.ok_or(Malformed::Field("a list of quorum sets"))?;
         Ok(Self { epoch, leader, incarnation, quorums, low })
@@ -367,13 +370,8 @@ impl Encoded for Quorum {
     }
 
     fn read(bytes: &mut &[u8]) -> Result<Self, Malformed> {
-        let replicas = Vec::read(bytes)?;
-        let writes = u32::read(bytes)? as usize;
-        let is_rising = replicas.is_sorted_by(|left: &NodeId, right| left < right);
-        if !is_rising || replicas.len() > REPLICAS_MAX || !(1..=replicas.len()).contains(&writes) {
-            return Err(Malformed::Field("a quorum set"));
-        }
-        Ok(Self { replicas, writes })
+        let quorum = Self { replicas: Vec::read(bytes)?, writes: u32::read(bytes)? as usize };
+        if quorum.is_valid() { Ok(quorum) } else { Err(Malformed::Field("a quorum set")) }
     }
 }
 

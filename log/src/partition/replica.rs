@@ -111,6 +111,9 @@ pub enum ReplicaError {
         /// The offset below which records are committed on this replica.
         committed: Offset,
     },
+    /// The leader's epochs are too many, are out of order, or do not end with the epoch that it leads.
+    #[error("the leader's epoch history is invalid")]
+    InvalidHistory,
     /// The replica has not yet received the leader's list of objects in the object store.
     #[error("the replica has not yet received the list of objects in the object store")]
     UnknownObjects,
@@ -158,7 +161,8 @@ impl PartitionStateMachine {
             }
             // The entry may span several lost segments, so keep the part after this segment.
             let rest = damage.offsets.start.max(sound.end);
-            (damage.segment, damage.offsets.start) = (rest, rest);
+            damage.segment = rest;
+            damage.offsets.start = rest;
             rest < damage.offsets.end
         });
     }
@@ -182,16 +186,21 @@ impl PartitionStateMachine {
     /// Switches to `role` in `epoch`. Unless the new role is leader, uncommitted appends fail with an unknown outcome:
     /// the next leader may or may not have them.
     pub(crate) fn enter(&mut self, role: Role, epoch: Epoch) {
+        assert_ne!(role, Role::Standalone, "a replica must never commit records by itself");
+        let committed = self.committed();
         // The previous leader may have reported a commit point beyond the end of this log. Lower the commit point to
         // that end, or the records that later arrive at those offsets would wrongly count as committed.
-        let known = if self.role == Role::Standalone { self.committed() } else { self.end };
+        let known = if self.role == Role::Standalone { committed } else { self.end };
         self.leader_commit = self.leader_commit.min(known);
         if role != Role::Leader {
             self.fail_appends_above(self.leader_commit, AppendError::NotLeader);
         }
-        (self.role, self.settings.epoch) = (role, epoch);
+        self.role = role;
+        self.settings.epoch = epoch;
         self.joined.clear();
         self.settle_transactions();
+        assert_eq!(self.committed(), committed, "a role change must not move the commit point");
+        self.check_invariants();
     }
 
     /// Returns the offset range of the uncommitted multi-batch append that contains `offset`, if this replica is the
@@ -254,10 +263,12 @@ impl PartitionStateMachine {
         let level = level.max(self.settings.durability);
         self.admit(batches.len(), level, now)?;
         let out_of_turn = ReplicaError::OffsetMismatch { expected: self.end };
-        let (mut offsets, mut bytes) = (None, 0);
+        let mut offsets = None;
+        let mut bytes = 0;
         for batch in Items::new(batches).batches() {
             let batch = batch.and_then(Batch::verify).map_err(AppendError::Invalid)?;
-            let (from, next) = (batch.header().covered_from(), batch.header().next_offset());
+            let from = batch.header().covered_from();
+            let next = batch.header().next_offset();
             // The leader may have compacted away records that this replica still has. This replica's log may therefore
             // end inside the offset gap that precedes the batch.
             let is_gap = (from..=batch.header().owner.base_offset).contains(&self.end);
@@ -294,6 +305,7 @@ impl PartitionStateMachine {
     fn push_sealed(&mut self, batch: &Batch<'_>, now: ClockReadings) {
         let head = self.queued_segments.back_mut().unwrap_or(&mut self.head);
         let group = self.queue.back_mut().expect("`make_room` has added a write group");
+        debug_assert_eq!(group.end, self.end, "a batch must continue the last write group");
         let mut header = *batch.header();
         self.append_time = self.append_time.max(header.owner.append_time);
         let first = head.times.map_or(self.append_time, |times| times.first);
@@ -308,7 +320,8 @@ impl PartitionStateMachine {
         let batches_crc = crc32c::crc32c_append(batches_crc, &stored[..HEADER_BYTES]);
         head.index.observe(&header, position);
         group.batches_crc = batches_crc;
-        (group.end, group.arrived) = (header.next_offset(), now.arrival());
+        group.end = header.next_offset();
+        group.arrived = now.arrival();
         self.note_replicated(&header, batch.bytes().len());
     }
 
@@ -334,7 +347,8 @@ mod tests {
             epoch: Epoch::new(*epoch),
             start: Offset::new(*start),
         });
-        let (low, stored) = (Offset::ZERO, Offset::ZERO);
+        let low = Offset::ZERO;
+        let stored = Offset::ZERO;
         History { epochs: epochs.collect(), low, end: Offset::new(end), stored }
     }
 

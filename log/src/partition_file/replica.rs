@@ -160,6 +160,7 @@ impl Partition {
         // Sync before the election uses this log. If a replica were elected on the basis of unsynced records, a power
         // failure could make it lose committed records.
         self.sync_files().await?;
+        self.assert_log_is_fixed_at(self.watermarks().end);
         Ok(())
     }
 
@@ -194,6 +195,7 @@ impl Partition {
             replica.epochs.push(EpochStart { epoch, start });
         };
         self.persist_replica_state(&change, epoch, add).await?;
+        self.assert_log_is_fixed_at(start);
         self.enter(Role::Leader, epoch);
         self.shell.work.notify_all(); // The writer task keeps the timer for expired records.
         self.shell.complete_from.set(Offset::ZERO);
@@ -209,12 +211,9 @@ impl Partition {
     /// therefore needs `sessions`: the offset at which it restarts, and the leader's [`Self::sessions_until`] that offset.
     ///
     /// # Errors
-    /// Fails if this or a later epoch is sealed, in which case the replica is unchanged. Also fails if the replica
-    /// [needs sessions](ReplicaError::NeedsSessions), has not yet received the list of objects in the object store, the
-    /// leader is missing committed records, or the disk fails. The replica is then idle or closed.
-    ///
-    /// # Panics
-    /// Panics if `epoch` is not the newest epoch in `leader`.
+    /// Fails if this or a later epoch is sealed, or if `leader` is invalid. The replica is then unchanged. Also fails if
+    /// the replica [needs sessions](ReplicaError::NeedsSessions), has not yet received the list of objects in the object
+    /// store, the leader is missing committed records, or the disk fails. The replica is then idle or closed.
     #[must_use = "the future does nothing until it is awaited"]
     pub fn follow_leader<'a>(
         &'a self,
@@ -225,16 +224,19 @@ impl Partition {
         Box::pin(async move {
             let shell = &self.shell;
             let change = self.begin_role_change(epoch, previous_epoch(epoch)).await?;
+            let newest = leader.epochs.last().map(|newest| newest.epoch);
+            if newest != Some(epoch) || !EpochStart::is_valid_history(&leader.epochs) {
+                return Err(ReplicaError::InvalidHistory);
+            }
             self.stand_down();
             let begin = self.follower_begin(leader).await?;
             let complete_from =
                 if self.has_all_acknowledged_records() { Offset::ZERO } else { leader.end };
-            let newest = leader.epochs.last().map(|newest| newest.epoch);
-            assert_eq!(newest, Some(epoch), "the history must come from the leader of this epoch");
             // Ignore the leader's reported end offset, because its log may have grown since. All local records of this
             // epoch came from this leader.
             let leader = &History { end: Offset::MAX, ..leader.clone() };
-            let (common, end) = (self.history().common_end(leader), self.watermarks().end);
+            let common = self.history().common_end(leader);
+            let end = self.watermarks().end;
             // The local log restarts empty if all records that it shares with the leader have been deleted or are in
             // the object store.
             let begins_anew = common < begin;
@@ -268,7 +270,8 @@ impl Partition {
                 replica.epochs.clone_from(&leader.epochs);
                 replica.truncation = cut;
                 if begins_anew && !is_in_memory {
-                    (*low, replica.local) = (leader.low.max(*low), at);
+                    *low = leader.low.max(*low);
+                    replica.local = at;
                 }
             };
             // Do not seal this epoch, because the replica may need to follow the same epoch again after a restart.
@@ -277,11 +280,13 @@ impl Partition {
                 shell.machine.borrow_mut().restart_memory_at(at, sessions);
             }
             let partition = if cut.is_some() {
-                let (log, partition) = (shell.log, shell.partition);
+                let log = shell.log;
+                let partition = shell.partition;
                 tracing::warn!(%log, %partition, %epoch, from = %at, to = %end, "truncating records that the leader does not have");
                 drop(change.pass);
                 Box::pin(self.open_again()).await?
             } else {
+                self.assert_log_is_fixed_at(at);
                 self.clone()
             };
             partition.enter(Role::Follower, epoch);
@@ -384,6 +389,8 @@ impl Partition {
         if let Some(replica) = &self.shell.memory_replica {
             Box::pin(replica.create_directory()).await?;
         }
+        // The manifest write of a dropped role change may still be in flight.
+        manifest.wait_for_manifest_writes().await;
         let current = manifest.get().replica.as_ref().map_or(Epoch::ZERO, |it| it.sealed);
         match sealed.filter(|sealed| current <= *sealed) {
             Some(sealed) => Ok(RoleChangeGuard { manifest, sealed, pass, _turn: turn }),
@@ -403,7 +410,8 @@ impl Partition {
         let committed = if self.is_in_memory() { Offset::ZERO } else { self.committed() };
         let update = manifest.update(|manifest| {
             let replica = manifest.replica.get_or_insert_default();
-            (replica.sealed, replica.truncation) = (sealed, None);
+            replica.sealed = sealed;
+            replica.truncation = None;
             replica.committed = replica.committed.max(committed);
             change(replica, &mut manifest.low);
         });
@@ -413,6 +421,16 @@ impl Partition {
     /// Syncs all records, unless the log is in memory.
     async fn sync_files(&self) -> Result<(), AppendError> {
         if self.is_in_memory() { Ok(()) } else { self.flush(Durability::Synced).await }
+    }
+
+    /// Checks that the log ends at `end`, and can neither grow nor lose synced records. Elections and epochs rely on this.
+    #[track_caller]
+    fn assert_log_is_fixed_at(&self, end: Offset) {
+        let machine = self.shell.machine.borrow();
+        assert_eq!(machine.role(), Role::Idle, "the replica must not accept records");
+        assert_eq!(machine.watermarks().end, end, "the log must end where the role change expects");
+        let level = if self.is_in_memory() { Durability::Memory } else { Durability::Synced };
+        assert_eq!(machine.reached(level), end, "the log must be synced");
     }
 
     fn enter(&self, role: Role, epoch: Epoch) {
@@ -446,7 +464,8 @@ impl Partition {
     /// Stores the commit point in the manifest, so that the replica has it immediately after a clean restart. After a
     /// crash, the replica learns it from the leader.
     pub(super) async fn remember_commit_point(&self) {
-        let (role, committed) = (self.shell.machine.borrow().role(), self.committed());
+        let role = self.shell.machine.borrow().role();
+        let committed = self.committed();
         let (Some(files), Some(_pass)) = (&self.shell.files, self.shell.background.enter()) else {
             return;
         };

@@ -13,14 +13,13 @@ use crate::ids::Offset;
 use crate::layout::u32_at;
 use crate::limits::{APPEND_BYTES_MAX, GATHER_LARGE_BYTES, READ_BYTES_MAX};
 use crate::mark::{Incarnation, Mark, MarkFlags, StampKey};
-use crate::segment::FilePosition;
+use crate::segment::{BLOCK_BYTES, FilePosition};
 
-/// The maximum length of a write group in bytes: a full write buffer or a single append, whichever is larger.
-pub(crate) const GROUP_BYTES_MAX: usize = max_of(GATHER_LARGE_BYTES, APPEND_BYTES_MAX);
+/// The maximum length of a write group in bytes. The buffer of the largest append is rounded up to whole blocks, and
+/// later appends may use the rest of its last block.
+pub(crate) const GROUP_BYTES_MAX: usize = APPEND_BYTES_MAX + BLOCK_BYTES;
 
-const fn max_of(one: usize, other: usize) -> usize {
-    if one > other { one } else { other }
-}
+const _: () = assert!(GATHER_LARGE_BYTES <= GROUP_BYTES_MAX);
 
 /// The position at which the partition's last recovery started its incarnation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -295,9 +294,12 @@ impl Scan {
         if bytes.len() != mark.group_len as usize {
             return GroupCheckResult::Torn;
         }
-        let (mut offset, mut crc, mut rotten) = (mark.base_offset, 0, false);
+        let mut offset = mark.base_offset;
+        let mut crc = 0;
+        let mut rotten = false;
         let mut position = mark.position.plus(MARK_BYTES as u64);
-        let (mut rest, mut shortened) = (bytes, None);
+        let mut rest = bytes;
+        let mut shortened = None;
         while !rest.is_empty() {
             let Ok((batch, behind)) = Batch::split_first(rest) else {
                 return GroupCheckResult::Torn;
@@ -325,7 +327,9 @@ impl Scan {
                 rotten = true;
                 events.push(self.damage(position..end, offset..header.next_offset()));
             }
-            (offset, position, rest) = (header.next_offset(), end, behind);
+            offset = header.next_offset();
+            position = end;
+            rest = behind;
         }
         let kept = shortened.unwrap_or(KeptGroupPart { end: offset, mark: *mark });
         match (crc == mark.batches_crc, rotten) {
@@ -343,6 +347,9 @@ impl Scan {
 
     /// Advances past a write group that has been reported.
     fn keep(&mut self, mark: &Mark, end: Offset) {
+        assert_eq!(mark.position, self.position, "write groups must be contiguous in the file");
+        assert_eq!(mark.base_offset, self.offset, "write groups must have contiguous offsets");
+        assert!(mark.incarnation >= self.incarnation, "{mark:?} is from a truncated incarnation");
         assert!(end >= self.offset, "the log's end moved backwards from {} to {end}", self.offset);
         self.position = mark.next_position();
         self.offset = end;
@@ -425,8 +432,10 @@ impl Scan {
         first: Option<Mark>,
         events: &mut Vec<ScanEvent>,
     ) {
-        let later = first.is_some() || self.last_mark.is_some_and(|last| last > self.position);
         let was_durable = self.offset < self.durable_offset;
+        // Skipping synced records needs a mark that is valid now. `last_mark` may be from an incarnation that has ended.
+        let had_later = !was_durable && self.last_mark.is_some_and(|last| last > self.position);
+        let later = first.is_some() || had_later;
         let row = decide(ScanStopFacts { stop, later, was_durable, last: self.subject.last });
         match (row, first, group) {
             (RecoveryAction::End | RecoveryAction::Leftover, ..) => self.end(false),
@@ -443,6 +452,8 @@ impl Scan {
                 self.state = State::Group(mark, GroupReadMode::Salvage);
             }
             (RecoveryAction::SkipGroups, Some(mark), _) => {
+                assert!(mark.position > self.position, "the scan must advance to {mark:?}");
+                assert!(mark.base_offset >= self.offset, "{mark:?} repeats earlier offsets");
                 let offsets = self.offset..mark.base_offset;
                 events.push(self.damage(self.position..mark.position, offsets));
                 self.position = mark.position;
@@ -471,7 +482,10 @@ impl Scan {
     }
 
     fn end(&mut self, lost: bool) {
-        let (position, offset, incarnation) = (self.position, self.offset, self.incarnation);
+        let position = self.position;
+        let offset = self.offset;
+        let incarnation = self.incarnation;
+        assert!(offset >= self.durable_offset, "synced offsets from {offset} on would be reused");
         self.drop_durable_marks(); // A search may have found later marks that raise `promised`.
         let end = DurablePoint { position, offset, incarnation };
         let durable = self.unconfirmed_marks.front().copied().unwrap_or(end);

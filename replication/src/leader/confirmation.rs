@@ -33,11 +33,13 @@ impl Leader {
             let round = started.get();
             last.set((round, self.confirm_with_followers().await));
         }
+        assert!(last.get().0 > before, "round {before} started before this call");
         last.get().1 && self.partition.leads(self.leadership.epoch)
     }
 
     async fn confirm_with_followers(&self) -> bool {
-        let (epoch, committed) = (self.leadership.epoch, self.partition.committed());
+        let epoch = self.leadership.epoch;
+        let committed = self.partition.committed();
         // A follower rejects the commit point of a leader whose epoch it has sealed.
         let ask = |at: usize| async move {
             let peer = &self.peers[at];

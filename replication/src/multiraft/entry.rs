@@ -88,7 +88,8 @@ impl DurableState {
         objects: Option<AgreedObjects>,
     ) -> Self {
         let id = EntryId { term: 0, index: 1 };
-        let (voters, leadership) = (vec![voters], Some(leadership));
+        let voters = vec![voters];
+        let leadership = Some(leadership);
         let entry = Entry { id, voters, leadership, objects: ObjectsVersion::default() };
         let mut state = Self { entry, is_committed: true, ..Self::default() };
         if let Some(objects) = objects {
@@ -99,7 +100,8 @@ impl DurableState {
 
     /// Makes `objects` the list of the current entry.
     pub(super) fn set_objects(&mut self, objects: AgreedObjects) {
-        let (low, len) = (objects.low, objects.objects.len() as u64);
+        let low = objects.low;
+        let len = objects.objects.len() as u64;
         self.entry.objects = ObjectsVersion { id: self.entry.id, low, len };
         self.objects = Rc::new(objects);
     }
@@ -122,6 +124,8 @@ impl DurableState {
 
     /// Returns the pieces that a holder of the state `known` needs.
     pub(crate) fn pieces_after(&self, known: &Self) -> impl Iterator<Item = ObjectPiece> + use<'_> {
+        let listed = self.objects.objects.len() as u64;
+        debug_assert_eq!(listed, self.entry.objects.len, "replay would skip the entry");
         let len =
             if self.entry.objects == known.entry.objects { 0 } else { self.entry.objects.len };
         (0..len).step_by(PIECE_OBJECTS_MAX).map(|from| self.piece(from))
