@@ -39,7 +39,9 @@ def instructions(*arguments: str) -> None:
 @contextmanager
 def edited(directory: Path) -> Iterator[None]:
     """Moves all code in a package's largest source file down by a line, so that Cargo compiles it again."""
-    source = max((it for it in directory.glob("src/**/*.rs") if "tests" not in str(it)), key=lambda it: it.stat().st_size)
+    source = max(
+        (it for it in directory.glob("src/**/*.rs") if "tests" not in str(it)), key=lambda it: it.stat().st_size
+    )
     before = source.read_bytes()
     try:
         source.write_bytes(b"\n" + before)

@@ -81,8 +81,8 @@ def build_incrementally(*selection: str) -> Path:
     """Builds optimized programs on the release build's dependencies, and returns their directory."""
     target = ROOT / "target/optimized"
     # These settings reach only our own packages, because the release profile fixes the units of all others.
-    env = cargo() | {"CARGO_INCREMENTAL": "1", "CARGO_PROFILE_RELEASE_CODEGEN_UNITS": "256", "CARGO_TARGET_DIR": target}
-    run("cargo", "build", "--locked", "--release", *PROGRAMS, *selection, env=env)
+    settings = {"CARGO_INCREMENTAL": "1", "CARGO_PROFILE_RELEASE_CODEGEN_UNITS": "256", "CARGO_TARGET_DIR": str(target)}
+    run("cargo", "build", "--locked", "--release", *PROGRAMS, *selection, env=cargo() | settings)
     return target / "release"
 
 

@@ -35,7 +35,9 @@ def targets() -> list[TestTarget]:
             kind, name = target["kind"][0], target["name"]
             if target["test"]:
                 option = "--lib" if kind == "lib" else f"--{kind}={name}"
-                found.append(TestTarget(f"{directory}:{name}", Path(target["src_path"]), ("-p", package["name"], option)))
+                found.append(
+                    TestTarget(f"{directory}:{name}", Path(target["src_path"]), ("-p", package["name"], option))
+                )
     return found
 
 
@@ -74,7 +76,9 @@ def build_tests(prefix: str, *options: str) -> list[TestBinary]:
             if message.get("executable") and message["profile"]["test"]:
                 directory = Path(message["manifest_path"]).parent
                 name = f"{directory.relative_to(ROOT)}:{message['target']['name']}"
-                binaries.append(TestBinary(name, directory, [f"{ROOT}/.cargo/deadline", message["executable"], *options]))
+                binaries.append(
+                    TestBinary(name, directory, [f"{ROOT}/.cargo/deadline", message["executable"], *options])
+                )
     # The largest binaries run longest, so they start first.
     binaries.sort(key=lambda it: (-Path(it.command[1]).stat().st_size, it.name))
     binaries.append(TestBinary(DOCTESTS, ROOT, ["cargo", "test", "--workspace", "--doc", "--", *options]))
