@@ -163,8 +163,8 @@ impl WriteGroupQueue {
                 GroupPosition { segment: group.base, position: FilePosition::STREAM_START };
             debug_assert!([next, rolled].contains(&group.place), "{:?} is misplaced", group.place);
         }
-        let awaited = self.groups.iter().map(|group| group.awaited_bytes);
-        debug_assert_eq!(self.awaited_bytes, awaited.sum(), "the backpressure count is wrong");
+        let awaited: usize = self.groups.iter().map(|group| group.awaited_bytes).sum();
+        debug_assert_eq!(self.awaited_bytes, awaited, "the backpressure count is wrong");
     }
 
     /// Returns the index of the group that contains `offset`, or the number of groups if the offset is after all of
