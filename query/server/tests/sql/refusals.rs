@@ -191,15 +191,18 @@ fn work_that_never_yields_ends_at_the_time_limit() {
     let shop = Shop::new("CREATE TABLE t (id INT PRIMARY KEY)");
     let slow =
         "xpath_exists('//a[count(//a) < 0]', '<b>' || repeat('<a/>', 1000 + value) || '</b>')";
-    let cube = (0..13).map(|it| format!("value + {it}")).collect::<Vec<_>>().join(", ");
-    for (sql, error) in [
-        (format!("SELECT count(*) FROM range(8000) WHERE {slow}"), "ended after 1s"),
-        ("INSERT INTO t SELECT value FROM range(2000000000)".to_owned(), "ended after 1s"),
-        (format!("SELECT count(*) FROM range(3) GROUP BY CUBE ({cube})"), "4096 grouping sets"),
+    for sql in [
+        format!("SELECT count(*) FROM range(8000) WHERE {slow}"),
+        "INSERT INTO t SELECT value FROM range(2000000000)".to_owned(),
     ] {
         let output = shop.command(&sql).args(["--max-time", "1s"]).output().unwrap();
-        assert!(String::from_utf8(output.stderr).unwrap().contains(error), "{sql}");
+        assert!(String::from_utf8(output.stderr).unwrap().contains("ended after 1s"), "{sql}");
     }
+    // This refusal has no time limit, which would expire first on a busy machine.
+    let cube = (0..13).map(|it| format!("value + {it}")).collect::<Vec<_>>().join(", ");
+    let sql = format!("SELECT count(*) FROM range(3) GROUP BY CUBE ({cube})");
+    let output = shop.command(&sql).output().unwrap();
+    assert!(String::from_utf8(output.stderr).unwrap().contains("4096 grouping sets"));
 }
 
 #[test]
