@@ -193,12 +193,16 @@ impl CheckpointReplicator {
         kept
     }
 
+    /// A removed node never responds. If an operator has removed a majority of a set, the remaining replicas must do.
     fn has_checkpoint_majority(&self, kept: &ReplicaCheckpoints) -> bool {
+        let members = self.core.directory.members();
+        let is_accounted_for =
+            |node: &NodeId| kept.contains_key(node) || members.removed().contains(node);
         let leadership = self.core.directory.leadership(self.key);
         leadership.is_some_and(|leadership| {
             leadership.quorums.iter().all(|quorum| {
                 let count = quorum.replicas.iter().filter(|node| kept.contains_key(*node)).count();
-                2 * count > quorum.replicas.len()
+                2 * count > quorum.replicas.len() || quorum.replicas.iter().all(is_accounted_for)
             })
         })
     }
