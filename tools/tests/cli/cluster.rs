@@ -405,6 +405,8 @@ fn the_last_node_of_three_recovers_the_cluster_and_reports_what_may_be_lost() {
     run_on_node(first, &["obelisk", "create", "orders"]).text();
     assert_eq!(run_on_node(first, &["obelisk", "next", "orders"]).text(), "1\n");
     replicate(first, "one\ntwo\n");
+    run_on_node(first, &["log", "create", "signed", "--partitions", "1", "--integrity", "signed"])
+        .text();
     let data = cluster.data(2);
     let recover =
         |flags: &[&str]| run(&[&["cluster", "recover", "--data-dir", &data], flags].concat());
@@ -423,6 +425,10 @@ fn the_last_node_of_three_recovers_the_cluster_and_reports_what_may_be_lost() {
     cluster.nodes.push(cluster.serve(2));
     let survivor = &cluster.nodes[0];
     survivor.run_with(&["produce", "a"], b"three\n").text();
+    // A checkpoint must not wait for the removed majority.
+    survivor.run_with(&["produce", "signed"], b"one\n").text();
+    let describe = || run_on_node(survivor, &["log", "describe", "signed", "--json"]).json();
+    eventually(|| describe()["partitions"][0]["tree"]["checkpoint_end"] == 1);
     assert!(run_on_node(survivor, &["obelisk", "next", "orders"]).failed(1).contains("raise"));
     run_on_node(survivor, &["obelisk", "raise", "orders", "9000000"]).text();
     assert_eq!(run_on_node(survivor, &["obelisk", "next", "orders"]).text(), "9000001\n");
