@@ -16,9 +16,9 @@ pub(crate) const APPENDS: &str = "--appends";
 /// The functions whose instructions are counted. None of them calls another. Each is counted in a separate run, because
 /// callgrind uses only the first function pattern if several share a prefix.
 const COUNTED: [&str; 3] = [
-    "pyralog_log::partition_file::Partition::append",
-    "pyralog_log::partition*Machine*::poll",
-    "pyralog_log::partition*Machine*::written",
+    "<pyralog_log::partition_file::Partition>::append",
+    "<pyralog_log::partition::PartitionStateMachine>::poll",
+    "<pyralog_log::partition::PartitionStateMachine>::written",
 ];
 
 /// The number of appends in the short run and in the long run. Runs with large batches use fewer appends, because those
@@ -37,11 +37,10 @@ const DRIFTED: u8 = 1;
 const FAILED: u8 = 2;
 
 const PREFACE: &str = "\
-# Instructions of the append path per batch, counted by callgrind. The task bench.instructions compares them, and
-# says how the program is built (release, lto off, 8 codegen units: other numbers than those of what is shipped, but
-# the same every time). Other versions of rustc move them, and processors without AVX2, where memory is copied
-# differently: count again with --write on the commit before yours, then compare. What is counted: see
-# perf/benches/instructions/main.rs. The shapes are records x bytes of a value; \"alone\": each append is a write.
+# Instructions of the append path per batch, counted by callgrind. The task bench.instructions compares them in a
+# release build. They change with the version of rustc, and on processors without AVX2, which copy memory differently:
+# count again with --write on the commit before yours, then compare. perf/benches/instructions/main.rs describes what
+# is counted. The shapes are records x bytes of a value; with \"alone\", each append is a write.
 # A copy of more than a few KiB is one `rep movsb`, which callgrind counts once for every byte: so a copy of a large
 # batch weighs 1 a byte here, its checksum 0.43.
 
