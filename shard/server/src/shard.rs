@@ -133,7 +133,7 @@ impl Shard {
     /// results in core order.
     ///
     /// # Errors
-    /// Fails if a core has ended or does not respond within [`CALL_WAIT`].
+    /// Fails if a core has ended or does not respond within `CALL_WAIT`.
     pub(crate) async fn call_all_shards<T>(
         self: &Rc<Self>,
         question: ShardRequest,
