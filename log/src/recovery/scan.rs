@@ -101,8 +101,8 @@ pub(crate) struct ScanEnd {
     pub(crate) durable: DurablePoint,
     /// Whether synced records before `offset` are lost. If so, the log must continue in a new segment.
     pub(crate) lost: bool,
-    /// A replacement commit mark for the last write group, if the log was truncated inside that group. The new mark
-    /// covers only the remaining batches, and must be written over the old mark in the file.
+    /// A replacement commit mark for the last write group, if the log may have been truncated inside that group. The
+    /// new mark covers only the remaining batches, and must be written over the old mark in the file.
     pub(crate) shortened: Option<Mark>,
 }
 
@@ -341,7 +341,8 @@ impl Scan {
 
     /// Advances past the part of a reported write group that belongs to the segment.
     fn keep_group(&mut self, mark: &Mark, kept: &KeptGroupPart) {
-        self.shortened = (kept.mark != *mark).then_some(kept.mark);
+        // An interrupted truncation may have replaced the mark without syncing it, so it is written even if it is equal.
+        self.shortened = (kept.mark != *mark || !self.subject.last).then_some(kept.mark);
         self.keep(&kept.mark, kept.end);
     }
 
