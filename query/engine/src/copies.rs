@@ -11,6 +11,7 @@ use std::ops::Range;
 use std::process::{Command, Stdio};
 use std::sync::Arc;
 
+use async_recursion::async_recursion as boxed;
 use datafusion::arrow::datatypes::{DataType, Fields, SchemaRef};
 use datafusion::catalog::TableProvider as _;
 use datafusion::common::runtime::SpawnedTask;
@@ -173,6 +174,7 @@ impl Session {
     ///
     /// # Errors
     /// Fails if the server is unavailable.
+    #[boxed(?Send)]
     pub async fn clean_copies(&mut self) -> Result<(), Failure> {
         let cache = self.settings().cache.clone();
         for root in self.cache.roots(cache.as_deref()) {
@@ -201,7 +203,7 @@ impl Session {
     }
 
     /// Writes the missing index files and copies of a log, or refreshes the materialized view of this name.
-    pub(crate) async fn copy(&mut self, name: &str, sink: &mut impl Sink) -> Result<(), Failure> {
+    pub(crate) async fn copy(&mut self, name: &str, sink: &mut dyn Sink) -> Result<(), Failure> {
         let Some(ResolvedTable::Log(log, _)) = self.find_log(name, None).await? else {
             if self.refresh(name).await? {
                 return Ok(());

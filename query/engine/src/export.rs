@@ -181,7 +181,7 @@ impl Export {
         &self,
         session: &Session,
         plan: LogicalPlan,
-        sink: &mut impl Sink,
+        sink: &mut dyn Sink,
     ) -> Result<usize, Stopped> {
         let (LogicalPlan::Copy(copy), Target::File) = (plan, &self.target) else {
             let text = "COPY writes Safetensors to one file and Zarr to one store, without PARTITIONED BY or EXPLAIN ANALYZE";

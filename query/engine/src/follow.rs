@@ -5,6 +5,7 @@
 
 use std::ops::Range;
 
+use async_recursion::async_recursion as boxed;
 use datafusion::arrow::array::RecordBatch;
 use datafusion::arrow::datatypes::{DataType, Field, SchemaRef};
 use datafusion::common::tree_node::TreeNodeRecursion::{Continue, Stop};
@@ -112,10 +113,11 @@ impl Session {
     ///
     /// # Errors
     /// Fails like [`Session::run`], or if the statement does more than filter and project the rows of one log.
+    #[boxed(?Send)]
     pub async fn follow(
         &mut self,
         statement: &Statement,
-        sink: &mut impl Sink,
+        sink: &mut dyn Sink,
     ) -> Result<(), Failure> {
         let statement = &self.with_views(statement)?;
         let mut tables = self.find_tables(statement).await?;

@@ -145,7 +145,7 @@ impl Spool {
         client: &Client,
         (log, names): (&str, &[String]),
         (classes, zone): (Vec<Classes>, String),
-        sink: &mut impl Sink,
+        sink: &mut dyn Sink,
     ) -> Result<(), Failure> {
         let (file, schema) = self.file.as_ref().expect("the result was started");
         let columns = Columns::new(schema, names, classes, zone)?;
@@ -172,7 +172,7 @@ impl Session {
         &mut self,
         statement: &Statement,
         insert: &Insert,
-        sink: &mut impl Sink,
+        sink: &mut dyn Sink,
     ) -> Result<(), Failure> {
         let Some(log) = self.open_log(&insert.log, Permission::Write).await? else {
             self.require(Permission::Write, &insert.log).await?;
@@ -207,7 +207,7 @@ impl Session {
 }
 
 /// Writes a result with one row and the single column `count`.
-pub(crate) fn write_count(sink: &mut impl Sink, count: u64) -> Result<(), Failure> {
+pub(crate) fn write_count(sink: &mut dyn Sink, count: u64) -> Result<(), Failure> {
     let schema = Arc::new(Schema::new(vec![Field::new("count", DataType::UInt64, false)]));
     sink.begin(&schema)?;
     let count: ArrayRef = Arc::new(UInt64Array::from(vec![count]));

@@ -11,6 +11,7 @@ mod stored;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use async_recursion::async_recursion as boxed;
 use async_trait::async_trait;
 use datafusion::arrow::datatypes::SchemaRef;
 use datafusion::catalog::view::ViewTable;
@@ -93,6 +94,7 @@ impl Session {
     ///
     /// # Errors
     /// Fails if the server is unavailable.
+    #[boxed(?Send)]
     pub async fn tables(&mut self) -> Result<Vec<String>, Failure> {
         let logs = self.client().await.map_err(refused)?.list_logs("").await.map_err(refused)?;
         let logs = logs
@@ -230,6 +232,7 @@ impl Session {
     ///
     /// # Errors
     /// Fails if the server is unavailable.
+    #[boxed(?Send)]
     pub async fn refresh_all(&mut self) -> Result<(), Failure> {
         if self.settings().cache.is_none() {
             return Ok(());

@@ -17,6 +17,7 @@ mod varying;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use async_recursion::async_recursion as boxed;
 use datafusion::arrow::datatypes::{DataType, Field, FieldRef, SchemaRef};
 use datafusion::arrow::record_batch::RecordBatch;
 use datafusion::catalog::TableProvider;
@@ -206,11 +207,8 @@ impl Session {
     ///
     /// # Errors
     /// Fails if the statement is invalid, if its execution fails, or if `sink` fails.
-    pub async fn run(
-        &mut self,
-        statement: &Statement,
-        sink: &mut impl Sink,
-    ) -> Result<(), Failure> {
+    #[boxed(?Send)]
+    pub async fn run(&mut self, statement: &Statement, sink: &mut dyn Sink) -> Result<(), Failure> {
         if let Some(zone) = time_zone::setting(statement) {
             return self.set_time_zone(&zone);
         }
@@ -276,6 +274,7 @@ impl Session {
     ///
     /// # Errors
     /// Fails if the statement cannot be planned.
+    #[boxed(?Send)]
     pub async fn describe(&mut self, statement: &Statement) -> Result<Description, Failure> {
         let listing = Box::pin(self.index_listing(statement)).await?;
         let statement = self.with_views(listing.as_ref().unwrap_or(statement))?;
@@ -323,7 +322,7 @@ impl Session {
         statement: &Statement,
         tables: &mut Tables,
         inspect: &mut Inspect<'_>,
-        sink: &mut impl Sink,
+        sink: &mut dyn Sink,
     ) -> Result<usize, Failure> {
         let mut is_complete = Box::pin(self.infer_schemas(statement, tables, None)).await?;
         let (mut text, warnings) = (Vec::new(), self.warnings.read(Clone::clone));
@@ -429,7 +428,7 @@ impl Session {
         statement: Statement,
         (tables, text): (&Tables, &[Part]),
         inspect: &mut Inspect<'_>,
-        sink: &mut impl Sink,
+        sink: &mut dyn Sink,
     ) -> Result<usize, Stopped> {
         let may_write = !matches!(statement, Statement::Explain(_));
         let planned = self.plan_on((statement, self.state_for(sink)?), (tables, text), may_write);
@@ -463,7 +462,7 @@ impl Session {
         &self,
         plan: LogicalPlan,
         tables: &Tables,
-        sink: &mut impl Sink,
+        sink: &mut dyn Sink,
     ) -> Result<usize, Stopped> {
         let is_in_order = is_in_order(&plan);
         let has_views = tables.values().any(|it| matches!(it, ResolvedTable::View(_)));

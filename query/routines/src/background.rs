@@ -73,7 +73,7 @@ impl Background {
             if let Ok(names) = self.databases.names().await {
                 all.retain(|name, it| names.contains(name) && !it.supervisor.has_ended());
                 for name in names {
-                    let Ok(modules) = Box::pin(self.connect(&name).modules()).await else {
+                    let Ok(modules) = self.connect(&name).modules().await else {
                         continue;
                     };
                     let is_current = |it: &Running| {
@@ -269,7 +269,7 @@ impl Assignment {
                 let now = client.now().get();
                 let due = now - (now - offset).rem_euclid(every);
                 let connection = self.background.connect(&self.database);
-                Box::pin(connection.run_job(&self.routine.name, due)).await?;
+                connection.run_job(&self.routine.name, due).await?;
                 let wait = u64::try_from(due + every - client.now().get()).unwrap_or(0);
                 sleep(Duration::from_micros(wait)).await;
             },

@@ -81,7 +81,7 @@ impl Places {
             return Ok(());
         }
         session.bind(self.prepare(&mut statement, values, &mut Meter::new(Limits::default()))?);
-        match Box::pin(connection.describe(session, &statement)).await {
+        match connection.describe(session, &statement).await {
             Err(cause) if cause.message().contains(MIXED_TYPES) => {
                 let text = "a string is compared with JSON, or is an alternative to it";
                 Err(Failure::usage(text).with_sqlstate("42883").hint(STRING_HINT))

@@ -52,7 +52,7 @@ impl LocalSession {
     pub(crate) async fn run(
         &mut self,
         statement: &Statement,
-        sink: &mut impl Sink,
+        sink: &mut dyn Sink,
     ) -> Result<(), Failure> {
         let outcome = self.connection.run(&mut self.engine, statement, sink).await?;
         outcome.map_or(Ok(()), |outcome| outcome.with_count_as_row().write(sink))

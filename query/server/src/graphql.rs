@@ -133,7 +133,7 @@ impl<'a> Executor<'a> {
         if self.is_short {
             self.connection.check_short(&sql).await?;
         }
-        let Some(outcome) = Box::pin(self.connection.run(self.session, &sql, sink)).await? else {
+        let Some(outcome) = self.connection.run(self.session, &sql, sink).await? else {
             return Ok(());
         };
         sink.rows.changed = outcome.count.unwrap_or(0);

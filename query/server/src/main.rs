@@ -145,7 +145,8 @@ fn serve(args: &Args, settings: Settings) -> Result<(), Failure> {
             }
         }
     };
-    let serving = connections.spawn(pyralog_query::serve(settings, server, runtimes, listening));
+    let serving =
+        connections.spawn(pyralog_query::serve(settings, server, runtimes, Box::new(listening)));
     let ended = bridge.run_last(async {
         serving.await.map_err(|error| Failure::new(Status::Failure, error.to_string()))?
     });

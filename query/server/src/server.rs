@@ -47,6 +47,7 @@ use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
+use async_recursion::async_recursion as boxed;
 use axum::Router;
 use axum::http::StatusCode;
 use axum::middleware::map_response;
@@ -221,11 +222,12 @@ pub struct Listening {
 ///
 /// # Errors
 /// Fails if an address cannot be bound, if it is reachable from other hosts without TLS, or if the root supervisor escalates.
+#[boxed]
 pub async fn serve(
     settings: Settings,
     server: ServerSettings,
     runtimes: Runtimes,
-    listening: impl FnOnce(Listening),
+    listening: Box<dyn FnOnce(Listening) + Send>,
 ) -> Result<(), Failure> {
     let (listener, console) = match server.listen {
         Some(address) => server.bind(address).await?,

@@ -22,6 +22,7 @@ mod write;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use async_recursion::async_recursion as boxed;
 use datafusion::arrow::array::{ArrayRef, RecordBatch, StringArray};
 use pyralog_client::{Rights, Scope};
 use pyralog_engine::failure::Status;
@@ -117,6 +118,7 @@ impl Connection {
     ///
     /// # Errors
     /// Fails if the database cannot be read.
+    #[boxed]
     pub async fn catalog(&self, rights: &Rights) -> Result<(Option<String>, Catalog)> {
         let state = &mut *self.state.lock().await;
         let catalog = self.view(state).await?.map_or_default(|view| view.visible(rights));
@@ -127,11 +129,12 @@ impl Connection {
     ///
     /// # Errors
     /// Fails if the statement does. An open transaction can then only be rolled back.
+    #[boxed(?Send)]
     pub async fn run(
         &self,
         session: &mut Session,
         statement: &Statement,
-        sink: &mut impl Sink,
+        sink: &mut dyn Sink,
     ) -> Result<Option<Outcome>> {
         if let Some(sql) = statement.standard().filter(|_| statement.is_transaction_control()) {
             return self.control(sql).await.map(|tag| Some(Outcome::done(tag)));

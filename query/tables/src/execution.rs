@@ -84,7 +84,7 @@ impl Outcome {
     ///
     /// # Errors
     /// Fails if the sink does.
-    pub fn write(self, sink: &mut impl Sink) -> Result<()> {
+    pub fn write(self, sink: &mut dyn Sink) -> Result<()> {
         let (schema, batches) = self.rows.unwrap_or_else(|| {
             (Arc::new(datafusion::arrow::datatypes::Schema::empty()), Vec::new())
         });

@@ -7,6 +7,7 @@ mod table_export;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use async_recursion::async_recursion as boxed;
 use datafusion::arrow::array::{ArrayRef, Int64Array, RecordBatch, StringArray};
 use datafusion::arrow::compute::cast;
 use datafusion::arrow::datatypes::{DataType, Field, Schema, SchemaRef, TimeUnit};
@@ -91,6 +92,7 @@ impl IcebergCatalog<'_> {
     ///
     /// # Errors
     /// Fails if the metadata cannot be read, or if the log server is unavailable.
+    #[boxed(?Send)]
     pub async fn load(&mut self, name: &str) -> Result<Option<IcebergTable>> {
         let Some(definition) = self.session.iceberg_definitions().await?.remove(name) else {
             return Ok(None);
@@ -272,7 +274,7 @@ impl IcebergCatalog<'_> {
         let source = self.source(definition).await?;
         table.check_source(source.id())?;
         match source {
-            Source::Log(log) => Box::pin(log.update(self.session, table)).await,
+            Source::Log(log) => log.update(self.session, table).await,
             Source::Table(source) => Box::pin(source.update(table)).await,
         }
     }

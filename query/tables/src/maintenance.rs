@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use async_recursion::async_recursion as boxed;
 use pyralog_engine::failure::Failure;
 use tokio::time::{sleep, timeout};
 
@@ -77,6 +78,7 @@ impl Databases {
     }
 
     /// Relays the change events of the open databases until the future is dropped. Several processes may do so at once.
+    #[boxed]
     pub async fn relay_feeds(self: Arc<Self>) {
         loop {
             timeout(RELAY_PAUSE, self.events.notified()).await.ok(); // The timeout covers the commits of other processes.
@@ -90,6 +92,7 @@ impl Databases {
     ///
     /// # Errors
     /// Fails if a feed cannot be written. Its events stay in the database.
+    #[boxed]
     pub async fn close(&self) -> Result<()> {
         let mut open = std::collections::BTreeMap::new();
         self.open.change(|all| open = std::mem::take(all));

@@ -12,6 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write as _;
 use std::sync::Arc;
 
+use async_recursion::async_recursion as boxed;
 use datafusion::execution::object_store::ObjectStoreRegistry as _;
 use datafusion::parquet::file::reader::{ChunkReader as _, Length as _};
 use futures_util::TryStreamExt as _;
@@ -165,6 +166,7 @@ impl Session {
     ///
     /// # Errors
     /// Fails if the log server is unavailable, or if any request to the shared cache has failed since the previous call.
+    #[boxed(?Send)]
     pub async fn clean_shared_cache(&mut self, log: Option<&str>) -> Result<(), Failure> {
         let Some(cache) = self.cache.shared(self.settings()) else { return Ok(()) };
         if log.is_some() || !cache.state.read(|it| is_recent(it.cleaned)) {

@@ -60,8 +60,8 @@ struct Team {
 }
 
 /// The rows of a result that the sink has not received.
-struct HeldRows<'s, S> {
-    sink: &'s mut S,
+struct HeldRows<'s> {
+    sink: &'s mut dyn Sink,
     schema: SchemaRef,
     batches: Vec<RecordBatch>,
     bytes: usize,
@@ -99,7 +99,7 @@ impl<'a> Coordinator<'a> {
     pub(crate) async fn run(
         &self,
         local: &Plan,
-        sink: &mut impl Sink,
+        sink: &mut dyn Sink,
     ) -> Result<Option<usize>, Failure> {
         if portable_scans(local).iter().all(|it| it.1 < self.distribution.records_min) {
             return Ok(None);
@@ -121,7 +121,7 @@ impl<'a> Coordinator<'a> {
     async fn attempt(
         &self,
         previous: &mut Vec<String>,
-        rows: &mut HeldRows<'_, impl Sink>,
+        rows: &mut HeldRows<'_>,
     ) -> Result<Option<usize>, Failure> {
         let members = self.distribution.peers.members();
         if members.len() < 2 {
@@ -325,7 +325,7 @@ async fn deliver(
     }
 }
 
-impl<S: Sink> HeldRows<'_, S> {
+impl HeldRows<'_> {
     fn push(&mut self, batch: &RecordBatch) -> Result<(), Failure> {
         self.bytes += get_record_batch_memory_size(batch);
         self.batches.push(batch.clone());

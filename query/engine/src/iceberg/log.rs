@@ -10,6 +10,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
+use async_recursion::async_recursion as boxed;
 use bytes::Bytes;
 use datafusion::arrow::array::{AsArray as _, BooleanArray, RecordBatch};
 use datafusion::arrow::compute::filter_record_batch;
@@ -39,6 +40,7 @@ impl LogExport {
     ///
     /// # Errors
     /// Fails if the account may not read the log, if its offsets can be reused, or with a connection, timeout or server error.
+    #[boxed(?Send)]
     pub async fn open(session: &mut Session, name: &str) -> Result<Option<Self>, Failure> {
         let Some(log) = session.open_log(name, Permission::Read).await? else {
             return session.require(Permission::Read, name).await.map(|()| None);
@@ -96,6 +98,7 @@ impl LogExport {
     ///
     /// # Errors
     /// Fails like [`IcebergTable::commit`], or if the log cannot be read. The table then has an earlier state of the log.
+    #[boxed(?Send)]
     pub async fn update(
         mut self,
         session: &mut Session,

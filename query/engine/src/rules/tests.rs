@@ -61,7 +61,7 @@ fn evaluate(expr: &str, parameters: Vec<ScalarValue>) -> Result<String, Failure>
         })?;
         session.bind(parameters);
         let (statements, mut values) = (parse(&sql)?, FirstColumn(Vec::new()));
-        Bridge::start(1).unwrap().run_last(Box::pin(session.run(&statements[0], &mut values)))?;
+        Bridge::start(1).unwrap().run_last(session.run(&statements[0], &mut values))?;
         Ok(values.0.join(","))
     };
     std::thread::Builder::new().stack_size(STACK_BYTES).spawn(run).unwrap().join().unwrap()

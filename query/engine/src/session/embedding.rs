@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use async_recursion::async_recursion as boxed;
 use datafusion::arrow::array::RecordBatch;
 use datafusion::arrow::datatypes::SchemaRef;
 use datafusion::catalog::{MemoryCatalogProvider, MemorySchemaProvider};
@@ -64,9 +65,10 @@ impl Session {
     ///
     /// # Errors
     /// Fails if the query cannot be planned.
+    #[boxed(?Send)]
     pub async fn result_schema(&mut self, statement: &Statement) -> Result<SchemaRef, Failure> {
         let mut probe = SchemaProbe::default();
-        let result = Box::pin(self.run(statement, &mut probe)).await;
+        let result = self.run(statement, &mut probe).await;
         probe.0.ok_or_else(|| {
             result.err().unwrap_or_else(|| Failure::usage("the statement has no result"))
         })

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use async_recursion::async_recursion as boxed;
 use datafusion::arrow::datatypes::Schema;
 use datafusion::common::{DataFusionError, Result, TableReference};
 use datafusion::datasource::empty::EmptyTable;
@@ -99,10 +100,11 @@ impl Session {
     ///
     /// # Errors
     /// Fails if a log cannot be opened.
+    #[boxed(?Send)]
     pub async fn share_snapshot(
         &mut self,
         statements: &mut [&mut Statement],
-        is_table: impl Fn(&str) -> bool,
+        is_table: &dyn Fn(&str) -> bool,
     ) -> Result<(), Failure> {
         let mut logs = Tables::new();
         let expanded =

@@ -50,7 +50,7 @@ impl Session {
     }
 
     /// Returns the state in which the rows for a sink are planned.
-    pub(super) fn state_for(&self, sink: &impl Sink) -> Result<SessionState> {
+    pub(super) fn state_for(&self, sink: &dyn Sink) -> Result<SessionState> {
         let mut state = self.context.state();
         if sink.is_storage() && self.explicit_time_zone().is_none() {
             apply(&mut state, "UTC")?;

@@ -312,7 +312,7 @@ impl Query {
         pyralog_tables::install(&session)?;
         let tables = self.session.tables(&user.shared);
         if let Some(statement) = self.statement.as_mut().filter(|_| self.system.is_some()) {
-            Box::pin(tables.prepare_for_catalog(&mut session, statement)).await?;
+            tables.prepare_for_catalog(&mut session, statement).await?;
         }
         // In the default database, a query without tables keeps the types that it has had in all releases.
         if let Some(statement) = self.statement.as_ref().filter(|_| self.session.is_postgres)

@@ -172,14 +172,14 @@ async fn refresh(shared: Arc<Shared>, derived: Derived) {
         match own_session(&shared).await {
             Ok(mut session) => {
                 let refreshed = match derived {
-                    Derived::Views => Box::pin(session.refresh_all()).await,
-                    Derived::Indexes => Box::pin(session.refresh_indexes()).await,
-                    Derived::Copies => Box::pin(session.clean_copies()).await,
+                    Derived::Views => session.refresh_all().await,
+                    Derived::Indexes => session.refresh_indexes().await,
+                    Derived::Copies => session.clean_copies().await,
                 };
                 refreshed.ok(); // The next query on the log or view reports the error.
                 has_warned = false;
                 if derived == Derived::Copies
-                    && let Err(failure) = Box::pin(session.clean_shared_cache(None)).await
+                    && let Err(failure) = session.clean_shared_cache(None).await
                 {
                     eprintln!("warning: {}", plain(failure.message()));
                 }

@@ -215,7 +215,7 @@ impl Connection {
                     let attached = self
                         .attach(session, &statement, before.as_ref().unwrap_or(view), None)
                         .await?;
-                    Box::pin(session.run(&attached.statement, &mut rows)).await?;
+                    session.run(&attached.statement, &mut rows).await?;
                     let count = Some(rows.batches.iter().map(|it| it.num_rows() as u64).sum());
                     Outcome {
                         command: "SELECT",
@@ -269,7 +269,7 @@ impl Connection {
             _ => {}
         }
         match &attached {
-            Some(attached) => Box::pin(session.run(&attached.statement, &mut execution)).await?,
+            Some(attached) => session.run(&attached.statement, &mut execution).await?,
             None => execution.insert_values()?,
         }
         execution.finish()

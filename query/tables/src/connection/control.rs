@@ -1,5 +1,6 @@
 //! `BEGIN`, `COMMIT`, `ROLLBACK`, savepoints and the modes of transactions.
 
+use async_recursion::async_recursion as boxed;
 use datafusion::sql::sqlparser::ast::{
     Set, Statement as Sql, TransactionAccessMode, TransactionIsolationLevel, TransactionMode,
 };
@@ -166,6 +167,7 @@ impl Connection {
     ///
     /// # Errors
     /// Fails if the statement is not allowed now, or if a commit fails. The transaction has then ended.
+    #[boxed]
     pub async fn control(&self, sql: &Sql) -> Result<&'static str> {
         let state = &mut *self.state.lock().await;
         let result = match sql {

@@ -148,7 +148,7 @@ impl Connection {
             let is_definition = matches!(&*statement, EngineStatement::Statement(it) if matches!(**it, Sql::CreateView(_) | Sql::Prepare { .. }));
             loads.extend((!is_definition).then_some(statement));
             let is_table = |name: &str| name.starts_with('$') || catalog.find(name).is_some();
-            Box::pin(session.share_snapshot(&mut loads, is_table)).await?;
+            session.share_snapshot(&mut loads, &is_table).await?;
         }
         let mut tables = Vec::new();
         for (reference, loads, call) in calls {
@@ -234,7 +234,7 @@ impl Connection {
     ) -> Result<ElementRows> {
         let attached = Box::pin(self.attach(session, load, view, None)).await?;
         let mut rows = ElementRows::new(&session.context().runtime_env().memory_pool);
-        Box::pin(session.run(&attached.statement, &mut rows)).await.map_err(|failure| {
+        session.run(&attached.statement, &mut rows).await.map_err(|failure| {
             let Some(name) = failure.message().strip_prefix("there is no log ") else {
                 return failure;
             };

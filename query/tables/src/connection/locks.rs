@@ -129,7 +129,7 @@ impl Connection {
         for KeyQuery { query, table, mode } in found {
             view.database.authorize(&rights, &table, &[Privilege::Select, Privilege::Update])?;
             let keys = self.attach(session, &query_statement(&query), view, Some(&table)).await?;
-            Box::pin(session.run(&keys.statement, &mut Locker(&view.transaction, mode))).await?;
+            session.run(&keys.statement, &mut Locker(&view.transaction, mode)).await?;
         }
         Ok(statement)
     }

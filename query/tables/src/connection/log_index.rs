@@ -42,7 +42,7 @@ impl Connection {
                 if is_in_transaction {
                     return Err(in_transaction());
                 }
-                Ok(Box::pin(session.create_log_index(create)).await?.then_some("CREATE INDEX"))
+                Ok(session.create_log_index(create).await?.then_some("CREATE INDEX"))
             }
             Sql::Drop { names, if_exists, .. } => {
                 let (mut of_logs, mut has_others) = (Vec::new(), false);

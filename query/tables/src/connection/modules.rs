@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::iter::successors;
 use std::sync::Arc;
 
+use async_recursion::async_recursion as boxed;
 use datafusion::arrow::array::{ArrayRef, Int64Array, RecordBatch, StringArray};
 use datafusion::arrow::datatypes::SchemaRef;
 use pyralog_client::{Permission, Rights, Scope};
@@ -26,6 +27,7 @@ impl Connection {
     ///
     /// # Errors
     /// Fails if the database cannot be read.
+    #[boxed]
     pub async fn modules(&self) -> Result<Arc<Modules>> {
         let view = self.view(&mut *self.state.lock().await).await?;
         Ok(view.map_or_default(|it| Arc::clone(&it.transaction.catalog.modules)))

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use async_recursion::async_recursion as boxed;
 use datafusion::arrow::datatypes::Field;
 use datafusion::catalog::TableProvider;
 use datafusion::common::TableReference;
@@ -196,6 +197,7 @@ impl Connection {
     ///
     /// # Errors
     /// Fails if a name is invalid, or if the query reads the time of a transaction whose database is unavailable.
+    #[boxed(?Send)]
     pub async fn prepare_for_catalog(
         &self,
         session: &mut Session,
@@ -237,7 +239,7 @@ impl Connection {
         &self,
         session: &mut Session,
         statement: &EngineStatement,
-        sink: &mut impl Sink,
+        sink: &mut dyn Sink,
     ) -> Result<()> {
         let locked = match statement {
             EngineStatement::Statement(sql) => Box::pin(self.before_read(session, sql)).await?,
@@ -429,6 +431,7 @@ impl Connection {
     ///
     /// # Errors
     /// Fails if the statement cannot be planned.
+    #[boxed(?Send)]
     pub async fn describe(
         &self,
         session: &mut Session,

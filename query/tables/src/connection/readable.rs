@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use async_recursion::async_recursion as boxed;
 use datafusion::sql::sqlparser::ast::{Expr, FunctionArg, FunctionArgExpr, FunctionArguments};
 use pyralog_client::Rights;
 
@@ -44,6 +45,7 @@ impl Connection {
     ///
     /// # Errors
     /// Fails if the database cannot be read.
+    #[boxed]
     pub async fn readable(&self, rights: &Rights) -> Result<ReadableCatalog> {
         let Some(view) = self.view(&mut *self.state.lock().await).await? else {
             return Ok(ReadableCatalog::default());

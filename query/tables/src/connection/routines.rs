@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
+use async_recursion::async_recursion as boxed;
 use datafusion::arrow::array::{ArrayRef, RecordBatch, StringArray, TimestampMicrosecondArray};
 use datafusion::arrow::datatypes::Schema;
 use datafusion::logical_expr::{ScalarFunctionArgs, ScalarUDF, Volatility};
@@ -43,6 +44,7 @@ impl Connection {
     ///
     /// # Errors
     /// Fails if the job or its commit does.
+    #[boxed(?Send)]
     pub async fn run_job(&self, name: &RoutineName, time_us: i64) -> Result<()> {
         let time = TimestampMicrosecondArray::from(vec![time_us]).with_timezone("UTC");
         let time = RecordBatch::try_from_iter([("time", Arc::new(time) as ArrayRef)]);
@@ -66,6 +68,7 @@ impl Connection {
     }
 
     /// Returns the indexes of the parameters that a change assigns directly, each with whether its column is JSON.
+    #[boxed(?Send)]
     pub async fn assigned_parameters(&self, sql: &Sql) -> BTreeMap<usize, bool> {
         let found = async {
             let name = table_name(Clauses::of(sql)?.table).ok()?;

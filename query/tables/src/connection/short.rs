@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use async_recursion::async_recursion as boxed;
 use datafusion::common::TableReference;
 use datafusion::sql::parser::Statement as EngineStatement;
 use datafusion::sql::resolve::resolve_table_references;
@@ -55,6 +56,7 @@ impl Connection {
     ///
     /// # Errors
     /// Fails so that [`is_not_short`] holds if it cannot.
+    #[boxed]
     pub async fn check_short(&self, statement: &Statement) -> Result<()> {
         let is_short = match (statement, statement.standard()) {
             (Statement::Command(command), _) => match &**command {

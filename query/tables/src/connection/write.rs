@@ -87,7 +87,7 @@ impl Connection {
         &self,
         session: &mut Session,
         statement: &EngineStatement,
-        sink: &mut impl Sink,
+        sink: &mut dyn Sink,
     ) -> Result<Option<Outcome>> {
         let EngineStatement::Statement(sql) = statement else {
             return session.run(statement, sink).await.map(|()| None);

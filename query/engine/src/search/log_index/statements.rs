@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 
+use async_recursion::async_recursion as boxed;
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{CreateIndex, Expr, Ident, Statement as Sql};
 use pyralog_client::{Client, Permission, Scope};
@@ -29,6 +30,7 @@ impl Session {
     /// # Errors
     /// Fails if the index is invalid or exists, if the account lacks `manage:query` or may not read the log, or with a connection,
     /// timeout or server error.
+    #[boxed(?Send)]
     pub async fn create_log_index(&mut self, create: &CreateIndex) -> Result<bool, Failure> {
         let Some(log) = self.readable_log(&dotted(&create.table_name)).await? else {
             return Ok(false);
@@ -104,6 +106,7 @@ impl Session {
     ///
     /// # Errors
     /// Fails if the account lacks `manage:query`, or with a connection, timeout or server error.
+    #[boxed(?Send)]
     pub async fn drop_log_indexes(&mut self, names: &[String]) -> Result<(), Failure> {
         let (client, rights) = (self.index_client().await?, self.rights().await?);
         let is_dropped = |index: &IndexDefinition| {
@@ -170,6 +173,7 @@ impl Session {
     ///
     /// # Errors
     /// Fails if the server is unavailable.
+    #[boxed(?Send)]
     pub async fn refresh_indexes(&mut self) -> Result<(), Failure> {
         self.clean_indexes().await?;
         for (identity, definition) in self.visible_indexes().await? {

@@ -60,7 +60,7 @@ async fn control(
     sql: &str,
 ) -> Result<&'static str, Failure> {
     let statement = parse_command(sql).expect("the statement is valid");
-    Box::pin(session.tables(&user.shared).control(&statement)).await
+    session.tables(&user.shared).control(&statement).await
 }
 
 /// The parameters of `transaction.begin`.

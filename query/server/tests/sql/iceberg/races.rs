@@ -28,7 +28,7 @@ fn update_after(lake: &Lake, pause: impl FnOnce()) -> Result<(), Failure> {
     bridge.run(None, Box::pin(open))?;
     pause();
     let (mut table, log) = opened.unwrap();
-    bridge.run(None, Box::pin(log.update(session, &mut table)))?;
+    bridge.run(None, log.update(session, &mut table))?;
     bridge.run(None, Box::pin(table.clean()))
 }
 
