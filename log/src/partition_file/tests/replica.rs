@@ -192,6 +192,45 @@ fn a_cut_may_be_broken_off_at_any_call() {
     }
 }
 
+/// A killed process can leave the shortened commit mark in the page cache, where the next process finds it.
+#[test]
+fn a_cut_that_is_repeated_after_a_kill_survives_a_power_failure() {
+    let old = Rc::new(Leader::default().next(0, 15));
+    let new = Rc::new(old.next(14, 2));
+    let follow = |host: &Host, leader: &Rc<Leader>| {
+        host.run_process(|bench, _| {
+            let leader = Rc::clone(leader);
+            async move {
+                let (partition, _) = bench.open().await;
+                let partition = partition.follow(leader.epoch(), &leader.history()).await.unwrap();
+                leader.send(&partition, leader.end()).await;
+            }
+        })
+    };
+    for seed in 0..4 {
+        for calls in 1.. {
+            let host = Host::new(seed);
+            assert!(follow(&host, &old));
+            host.sim.crash_after_calls(host.node, calls, Crash::Process);
+            if follow(&host, &new) {
+                break;
+            }
+            assert!(follow(&host, &new));
+            host.lose_power();
+            assert!(host.run_process(|bench, _| {
+                let new = Rc::clone(&new);
+                async move {
+                    forget_checkpoint(&bench).await;
+                    let (partition, report) = bench.open().await;
+                    let found = (report.end.get(), report.corrupt_ranges);
+                    assert_eq!(found, (new.end(), vec![]), "seed {seed}, call {calls}");
+                    assert!(matches_leader_log(&partition, &new).await);
+                }
+            }));
+        }
+    }
+}
+
 #[test]
 fn a_cut_keeps_the_lost_first_segment_on_record() {
     on_core(async |bench: PartitionFixture| {
