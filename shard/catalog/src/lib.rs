@@ -255,6 +255,8 @@ pub struct Catalog {
     accounts: Accounts,
     next_id: u64,
     partitions: u64,
+    /// The sum of `log_bytes` over `logs`.
+    logs_bytes: usize,
     version: u64,
 }
 
@@ -263,6 +265,7 @@ impl Default for Catalog {
         Self {
             logs: BTreeMap::new(),
             names: BTreeMap::new(),
+            logs_bytes: 0,
             repartitioned: BTreeSet::new(),
             keys: BTreeMap::new(),
             spaces: BTreeMap::new(),
@@ -287,13 +290,35 @@ impl Catalog {
     pub fn apply(&mut self, command: &Command) -> Result<Applied, CatalogError> {
         self.version += 1;
         self.check(command)?;
+        let target = self.target(command);
+        let bytes_before = target.map_or(0, |id| self.log_bytes(id));
         let applied = self.execute(command);
+        self.logs_bytes =
+            self.logs_bytes - bytes_before + target.map_or(0, |id| self.log_bytes(id));
         assert_eq!(
             self.names.len(),
             self.logs.len(),
             "`names` and `logs` must describe the same logs"
         );
         Ok(applied)
+    }
+
+    /// Returns the log that a command creates, changes or deletes.
+    fn target(&self, command: &Command) -> Option<LogId> {
+        match command {
+            Command::Create { .. } | Command::CreateEncrypted { .. } => {
+                Some(LogId::new(self.next_id))
+            }
+            Command::CreateSpace(inner, _) | Command::WithProperties(inner, _) => {
+                self.target(inner)
+            }
+            Command::AlterSpace(id, _)
+            | Command::Rewrap { id, .. }
+            | Command::Alter { id, .. }
+            | Command::AddPartitions { id, .. }
+            | Command::Delete { id } => Some(*id),
+            Command::Account(_) => None,
+        }
     }
 
     /// Executes a command that [`Catalog::check`] has accepted.

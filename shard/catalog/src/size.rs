@@ -5,6 +5,7 @@
 //! applied regardless of their size. A catalog that is over the limit accepts every command that does not make it
 //! larger.
 
+use pyralog_formats::ids::LogId;
 use pyralog_wire::message::{Account, ChangeAccount, LogProperty, WrappedKey};
 use pyralog_wire::rights::Grant;
 
@@ -35,12 +36,15 @@ impl Catalog {
     }
 
     fn saved_bytes_max(&self) -> usize {
-        let logs = self.names.keys().map(|name| LOG_BYTES + name.len());
-        let keys = self.keys.values().map(key_bytes);
-        let accounts = self.accounts.after("").map(account_bytes);
-        let properties = self.properties.values().map(|it| properties_bytes(it));
-        logs.chain(keys).chain(accounts).chain(properties).sum::<usize>()
-            + self.spaces.len() * SPACE_BYTES
+        self.logs_bytes + self.accounts.after("").map(account_bytes).sum::<usize>()
+    }
+
+    /// Returns the most that a log adds to the saved catalog, or 0 if it does not exist.
+    pub(super) fn log_bytes(&self, id: LogId) -> usize {
+        let Some(entry) = self.get(id) else { return 0 };
+        let space = if self.spaces.contains_key(&id) { SPACE_BYTES } else { 0 };
+        let key = self.key(id).map_or(0, key_bytes);
+        LOG_BYTES + entry.name.len() + space + key + properties_bytes(self.properties(id))
     }
 
     fn added_bytes(&self, command: &Command) -> usize {

@@ -86,7 +86,8 @@ impl Catalog {
         let names = logs.values().map(|entry| (entry.name.clone(), entry.id)).collect();
         let partitions = logs.values().map(|entry| u64::from(entry.config.partitions)).sum();
         let (next_id, version) = (saved.next_id, saved.version);
-        Ok(Self {
+        let mut catalog = Self {
+            logs_bytes: 0,
             logs,
             names,
             repartitioned,
@@ -97,6 +98,8 @@ impl Catalog {
             next_id,
             partitions,
             version,
-        })
+        };
+        catalog.logs_bytes = catalog.logs.keys().map(|id| catalog.log_bytes(*id)).sum();
+        Ok(catalog)
     }
 }

@@ -18,18 +18,17 @@ mod owned;
 mod reopening;
 pub(crate) mod scrubber;
 mod settings;
+mod table;
 pub(crate) mod tier_owner;
 pub(crate) mod tiering;
 mod wire_stats;
 
 use std::cell::{OnceCell, RefCell};
-use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::rc::Rc;
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
-use hashbrown::HashMap;
 use pyralog_log::ids::{LogId, PartitionId};
 use pyralog_log::partition::{
     AppendError, Completions, PartitionConfig, PartitionConfigChanges, Storage, Tiering,
@@ -58,8 +57,7 @@ pub(crate) use owned::OwnedPartition;
 use owned::State;
 use settings::lifecycle_of;
 pub(crate) use settings::{log_directory, partition_config, proofs, recycle_directory};
-
-type Key = (LogId, PartitionId);
+use table::PartitionTable;
 
 /// The receiver of the events of a core's partitions.
 pub(crate) trait PartitionEvents: Completions + Debug {
@@ -89,7 +87,7 @@ pub(crate) struct Partitions {
     pub(crate) waiting: AppendQueues,
     /// Serializes the opening of partitions, so that a partition is opened only once even if two tasks find it missing.
     opening: FairLock,
-    owned: RefCell<HashMap<Key, Rc<OwnedPartition>>>,
+    owned: RefCell<PartitionTable>,
 }
 
 impl Partitions {
@@ -146,7 +144,7 @@ impl Partitions {
     }
 
     pub(crate) fn get(&self, log: LogId, partition: PartitionId) -> Option<Rc<OwnedPartition>> {
-        self.owned.borrow().get(&(log, partition)).cloned()
+        self.owned.borrow().get(log, partition).cloned()
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -165,31 +163,24 @@ impl Partitions {
 
     /// Returns all partitions, ordered by log and number.
     pub(crate) fn all(&self) -> Vec<Rc<OwnedPartition>> {
-        let owned = self.owned.borrow();
-        let ordered: BTreeMap<Key, Rc<OwnedPartition>> =
-            owned.iter().map(|(key, owned)| (*key, Rc::clone(owned))).collect();
-        ordered.into_values().collect()
+        self.owned.borrow().all()
     }
 
     /// Returns the partitions of a log, ordered by number.
     pub(crate) fn of_log(&self, log: LogId) -> Vec<Rc<OwnedPartition>> {
-        self.all().into_iter().filter(|owned| owned.log == log).collect()
+        self.owned.borrow().of_log(log)
     }
 
     fn insert(&self, owned: OwnedPartition) {
-        let key = (owned.log, owned.partition);
-        let before = self.owned.borrow_mut().insert(key, Rc::new(owned));
-        assert!(before.is_none(), "partition {key:?} is opened only once");
+        self.owned.borrow_mut().insert(owned);
     }
 
     fn remove(&self, log: LogId, partition: PartitionId) {
-        self.owned.borrow_mut().remove(&(log, partition));
+        self.owned.borrow_mut().remove(log, partition);
     }
 
     pub(crate) fn remove_log(&self, log: LogId) -> Vec<Rc<OwnedPartition>> {
-        let removed = self.of_log(log);
-        self.owned.borrow_mut().retain(|(of, _), _| *of != log);
-        removed
+        self.owned.borrow_mut().remove_log(log)
     }
 }
 
@@ -240,7 +231,7 @@ impl Partitions {
             .buffered(OPENING_AT_ONCE)
             .collect()
             .await;
-        self.remove_moved_replicas(self.all());
+        self.remove_moved_replicas(logs.iter().flat_map(|entry| self.of_log(entry.id)));
         lines.into_iter().flatten().collect()
     }
 
