@@ -1,6 +1,7 @@
 //! Little-endian field access for the hand-encoded formats, and the framing of small files.
 
 /// Reads the `u32` at byte position `at`.
+#[inline]
 #[must_use]
 pub fn u32_at(bytes: &[u8], at: usize) -> u32 {
     let mut raw = [0; 4];

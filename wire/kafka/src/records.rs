@@ -190,18 +190,28 @@ fn number_len(number: i64) -> usize {
     bits.div_ceil(7) as usize
 }
 
+/// Appends a zigzag varint. Nearly all have one or two bytes, which are written without a loop.
+#[inline]
 fn put_number(number: i64, out: &mut Vec<u8>) {
     let mut value = zigzag(number);
-    while value >= 0x80 {
-        out.push(value.to_le_bytes()[0] | 0x80);
+    let low_byte = |value: u64| value.to_le_bytes()[0];
+    while value >= 1 << 14 {
+        out.push(low_byte(value) | 0x80);
         value >>= 7;
     }
-    out.push(value.to_le_bytes()[0]);
+    if value < 0x80 {
+        out.push(low_byte(value));
+    } else {
+        out.extend_from_slice(&[low_byte(value) | 0x80, low_byte(value >> 7)]);
+    }
 }
 
+#[inline]
 fn put_bytes(bytes: Option<&[u8]>, out: &mut Vec<u8>) {
     put_number(bytes.map_or(-1, |bytes| signed(bytes.len())), out);
-    out.extend_from_slice(bytes.unwrap_or_default());
+    if let Some(bytes) = bytes {
+        out.extend_from_slice(bytes);
+    }
 }
 
 #[cfg(test)]

@@ -262,27 +262,32 @@ fn expect_len(kind: ColumnKind, expected: usize, found: usize) -> Result<(), Bat
 }
 
 /// Returns the offset at `index` in an offsets column.
+#[inline]
 fn offset_at(offsets: &[u8], index: usize) -> i32 {
     u32_at(offsets, index * 4).cast_signed()
 }
 
 /// Returns entry `index` of a delta column, which holds offset deltas or create time deltas in microseconds.
+#[inline]
 pub(super) fn delta_at(deltas: &[u8], index: usize) -> u32 {
     u32_at(deltas, index * 4)
 }
 
 /// Returns the range of entry `index` in a validated offsets column.
+#[inline]
 pub(super) fn range_at(offsets: &[u8], index: usize) -> Range<usize> {
     span_at(offsets, index, index + 1)
 }
 
 /// Returns the range that entries `start..end` occupy in a validated offsets column.
+#[inline]
 fn span_at(offsets: &[u8], start: usize, end: usize) -> Range<usize> {
     let at = |index| usize::try_from(offset_at(offsets, index)).expect("offsets were checked");
     at(start)..at(end)
 }
 
 /// Returns bit `index` of a bitmap, least significant bit first.
+#[inline]
 pub(super) fn bit(bits: &[u8], index: usize) -> bool {
     bits[index / 8] >> (index % 8) & 1 == 1
 }

@@ -100,11 +100,13 @@ impl<'a> Rows<'a> {
     }
 
     /// Returns the offset of row `index` relative to the base offset. `index` must be in range.
+    #[inline]
     pub(super) fn offset_delta(&self, index: usize) -> u64 {
         self.offset_deltas.map_or(index as u64, |deltas| delta_at(deltas, index).into())
     }
 
     /// Returns row `index`, which must be in range.
+    #[inline]
     fn row(&self, index: usize) -> RecordView<'a> {
         let delta = self.create_times.map_or(0, |deltas| delta_at(deltas, index));
         let range = "the range was checked when the rows were opened";
@@ -134,6 +136,7 @@ impl<'a> Binary<'a> {
     }
 
     /// Returns entry `index`, or `None` if it is null.
+    #[inline]
     fn get(self, index: usize) -> Option<&'a [u8]> {
         let valid = self.validity.is_none_or(|validity| bit(validity, index));
         valid.then(|| &self.bytes[range_at(self.offsets, index)])
@@ -151,6 +154,7 @@ struct HeaderColumns<'a> {
 
 impl<'a> HeaderColumns<'a> {
     /// Returns the headers of row `index`.
+    #[inline]
     fn of(self, index: usize) -> Headers<'a> {
         Headers { columns: Some(self), range: range_at(self.offsets, index).into() }
     }
@@ -200,9 +204,7 @@ impl<'a> Headers<'a> {
     /// Iterates over the keys and values in the producer's order. Values may be null, and keys may repeat.
     pub fn iter(&self) -> impl Iterator<Item = (&'a str, Option<&'a [u8]>)> + use<'a> {
         let Self { columns, range } = *self;
-        columns
-            .into_iter()
-            .flat_map(move |columns| (range.start..range.end).map(move |index| columns.get(index)))
+        (range.start..range.end).map_while(move |index| Some(columns?.get(index)))
     }
 
     /// Returns the value of the first header with this key, or `Some(None)` if that value is null.
