@@ -25,6 +25,7 @@ pub(super) const COMMANDS: &[Command] = &[
     grows("psetex", 4, FIRST, |call, words| set_expiring(call, words, Unit::Milliseconds)),
     grows("getset", 3, FIRST, |call, words| set(call, &[words[0], words[1], words[2], b"get"])),
     writes("getdel", 2, FIRST, get_and_delete),
+    writes("delifeq", 3, FIRST, delete_if_equal),
     writes("getex", -2, FIRST, get_and_expire),
     reads("mget", -2, ALL, get_all).with_routing(CommandRouting::Split(Merge::Join)),
     grows("mset", -3, PAIRS, set_all).with_routing(CommandRouting::Split(Merge::Any)),
@@ -77,10 +78,14 @@ fn expiry(
 fn set(call: &mut CommandContext<'_>, words: Args<'_>) -> CommandResult {
     let (key, mut options) = (words[1], Options(&words[3..]));
     let (mut must_exist, mut gets, mut expires) = (None, false, Expiry::Default);
+    let mut must_equal = None;
     while let Some(name) = options.name() {
         match &*name {
-            b"nx" if must_exist != Some(true) => must_exist = Some(false),
-            b"xx" if must_exist != Some(false) => must_exist = Some(true),
+            b"nx" if must_exist != Some(true) && must_equal.is_none() => must_exist = Some(false),
+            b"xx" if must_exist != Some(false) && must_equal.is_none() => must_exist = Some(true),
+            b"ifeq" if must_exist.is_none() && must_equal.is_none() => {
+                must_equal = Some(options.value()?);
+            }
             b"get" => gets = true,
             _ if expires != Expiry::Default => return Err(SYNTAX),
             b"keepttl" => expires = Expiry::Keep,
@@ -90,7 +95,10 @@ fn set(call: &mut CommandContext<'_>, words: Args<'_>) -> CommandResult {
     if gets {
         get(call, words)?;
     }
-    let is_set = must_exist.is_none_or(|must| must == call.table.has(key));
+    let is_set = match must_equal {
+        Some(_) => call.table.text(key)? == must_equal,
+        None => must_exist.is_none_or(|must| must == call.table.has(key)),
+    };
     match expires {
         Expiry::At(time) if is_set && time < call.table.now() => drop(call.delete(key)),
         _ if is_set => store(call, key, words[2], expires),
@@ -112,6 +120,15 @@ fn set_expiring(call: &mut CommandContext<'_>, words: Args<'_>, unit: Unit) -> C
 fn get_and_delete(call: &mut CommandContext<'_>, words: Args<'_>) -> CommandResult {
     get(call, words)?;
     call.delete(words[1]);
+    Ok(())
+}
+
+fn delete_if_equal(call: &mut CommandContext<'_>, words: Args<'_>) -> CommandResult {
+    let is_equal = call.table.text(words[1])? == Some(words[2]);
+    if is_equal {
+        call.delete(words[1]);
+    }
+    call.out.integer(is_equal);
     Ok(())
 }
 

@@ -200,3 +200,33 @@ fn a_setting_that_cannot_take_effect_is_refused() {
         );
     }
 }
+
+/// The replies are those of Valkey 9.1.
+#[test]
+fn a_write_or_a_deletion_can_depend_on_the_current_value() {
+    let mut partition = Partition::new(SpaceConfig::default(), true, NOW_MS);
+    let (ok, text) = (Reply::Status("OK".into()), |it: &str| Reply::Bytes(it.into()));
+    for (line, expected) in [
+        ("set k a ifeq a", Reply::Null),
+        ("delifeq k a", Reply::Integer(0)),
+        ("set k a", ok.clone()),
+        ("set k b ifeq x get", text("a")),
+        ("set k b ex 10 ifeq a", ok),
+        ("ttl k", Reply::Integer(10)),
+        ("delifeq k a", Reply::Integer(0)),
+        ("get k", text("b")),
+        ("delifeq k b", Reply::Integer(1)),
+        ("lpush k a", Reply::Integer(1)),
+    ] {
+        assert_eq!(partition.line(line), expected, "{line}");
+    }
+    for (line, code) in [
+        ("set k b ifeq a", "WRONGTYPE"),
+        ("delifeq k a", "WRONGTYPE"),
+        ("set n b nx ifeq a", "ERR syntax"),
+        ("set n b ifeq a xx", "ERR syntax"),
+        ("set n b ifeq a ifeq a", "ERR syntax"),
+    ] {
+        assert!(matches!(partition.line(line), Reply::Error(it) if it.starts_with(code)), "{line}");
+    }
+}
