@@ -8,6 +8,7 @@ pub mod index;
 pub mod inspect;
 pub mod limits;
 pub mod manifest;
+pub mod memory_budget;
 pub mod merkle;
 pub mod partition;
 pub mod partition_file;

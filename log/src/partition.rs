@@ -28,6 +28,7 @@ mod config;
 mod group;
 mod invariants;
 mod memory;
+mod memory_compaction;
 mod memory_replica;
 mod proofs;
 mod read;
@@ -51,6 +52,8 @@ use pyralog_runtime::time::Monotonic;
 pub use append::PartitionAppendRequest;
 pub use config::{OpenError, PartitionConfig, PartitionConfigChanges, Storage};
 pub(crate) use group::GroupPosition;
+pub use memory::MemoryOverflow;
+use memory::SharedMemory;
 pub use proofs::{Proofs, PublishedCheckpoint, TreeError, TreeFault, TreeStatus};
 pub(crate) use read::{FilePlan, ReadLocation, ReadView};
 pub use read_error::ReadError;
@@ -264,6 +267,9 @@ pub(crate) struct PartitionStateMachine {
     sessions: Sessions,
     transactions: Transactions,
     tail: Tail,
+    /// The part of the server's memory that the partition holds, if the server is memory-only.
+    shared_memory: Option<SharedMemory>,
+
     /// Every record below this offset has been hashed for the Merkle tree, if there is one.
     hashed: Offset,
     closed: Vec<ClosedSegment>,
@@ -328,6 +334,7 @@ impl PartitionStateMachine {
             sessions: recovered.sessions,
             transactions: recovered.transactions,
             tail: Tail::new(end),
+            shared_memory: None,
             hashed: Offset::ZERO,
             closed,
             corrupt_ranges,
@@ -392,9 +399,9 @@ impl PartitionStateMachine {
     }
 
     /// Returns the offset below which records are both visible and synced. Later records must not be signed, uploaded,
-    /// compacted or deleted, because they may still be lost, truncated or aborted.
+    /// compacted or deleted, because they may still be lost, truncated or aborted. An in-memory log needs no sync.
     pub(crate) fn settled(&self) -> Offset {
-        self.visible().min(self.synced)
+        if self.is_memory() { self.visible() } else { self.visible().min(self.synced) }
     }
 
     /// Applies the effects of the transactional batches that can no longer be rolled back.

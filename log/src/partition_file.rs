@@ -93,8 +93,7 @@ struct PartitionFiles {
     tiering: TieringState,
     /// Held while segments are deleted or replaced.
     removing: FairLock,
-    /// Held during compaction.
-    compacting: FairLock,
+
     /// Held while this replica changes its role.
     role_change: FairLock,
     /// The segments that were previously active. Each is tracked for as long as a task still holds its file open for
@@ -122,7 +121,7 @@ impl PartitionFiles {
             tier,
             tiering: TieringState::default(),
             removing: FairLock::default(),
-            compacting: FairLock::default(),
+
             role_change: FairLock::default(),
             rolled: RefCell::default(),
         };
@@ -166,6 +165,8 @@ struct PartitionShell {
     /// The key index, if it is enabled.
     keys: RefCell<Option<Rc<keys::PartitionKeyIndex>>>,
     compaction: RefCell<compaction::CompactionState>,
+    /// Held during compaction.
+    compacting: FairLock,
 }
 
 impl PartitionShell {
@@ -272,9 +273,10 @@ impl Partition {
             complete_from: Cell::new(complete_from),
             keys: RefCell::new(None),
             compaction: RefCell::default(),
+            compacting: FairLock::default(),
         });
         if has_compaction_progress {
-            shell.load_compaction_progress().await;
+            shell.read_progress().await; // The statistics include it even while compaction is off.
         }
         // The task runs until the partition is closed. If the core stops first, that counts as a crash.
         spawn_durable("partition writer", writer::run(Rc::clone(&shell))).detach();

@@ -7,6 +7,8 @@
 //! its last group is evicted. The memory budget counts allocated capacity, not used bytes.
 
 use std::collections::VecDeque;
+use std::ops::Range;
+use std::time::Duration;
 
 use pyralog_runtime::buffer::{Buffer, BufferMut, Slice};
 use pyralog_runtime::time::Monotonic;
@@ -34,6 +36,16 @@ pub(crate) struct GroupSpan {
     pub(crate) arrived: Monotonic,
 }
 
+/// Consecutive write groups.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct GroupRun {
+    pub(crate) span: GroupSpan,
+    /// The arrival time of the first group.
+    pub(crate) began: Monotonic,
+    /// The size of the batches.
+    pub(crate) bytes: u64,
+}
+
 #[derive(Debug)]
 struct TailGroup {
     base: Offset,
@@ -56,8 +68,8 @@ enum Body {
 #[derive(Debug)]
 struct Chunk {
     memory: ChunkMemory,
-    /// The offset after the last record in the chunk.
-    end: Offset,
+    /// The number of groups that are stored in the chunk.
+    groups: usize,
 }
 
 #[derive(Debug)]
@@ -102,6 +114,12 @@ impl Tail {
         self.used_bytes
     }
 
+    /// Returns the memory of the list of groups, in bytes. It matters if the groups are tiny.
+    pub(crate) fn list_bytes(&self) -> u64 {
+        // The list is a ring, of which half may be unused.
+        (2 * self.groups.len() * size_of::<TailGroup>()) as u64
+    }
+
     /// Returns the bytes from the start of the group that contains `offset` to the end of the tail, or `None` if
     /// `offset` is older than the tail.
     pub(crate) fn bytes_from(&self, offset: Offset) -> Option<u64> {
@@ -144,7 +162,7 @@ impl Tail {
             self.share(span, own.freeze().into(), capacity);
             return;
         }
-        let (number, at) = self.chunk_for(span.end, bytes);
+        let (number, at) = self.chunk_for(bytes);
         self.push(span, bytes.len(), Body::Chunk(number, at));
     }
 
@@ -160,7 +178,7 @@ impl Tail {
 
     /// Copies `bytes` into the current chunk, or into a new chunk if they do not fit. Returns the chunk number and the
     /// position.
-    fn chunk_for(&mut self, end: Offset, bytes: &[u8]) -> (u64, usize) {
+    fn chunk_for(&mut self, bytes: &[u8]) -> (u64, usize) {
         let full = match self.chunks.back_mut() {
             Some(Chunk { memory: ChunkMemory::Filling(chunk), .. }) => {
                 chunk.remaining() < bytes.len()
@@ -171,7 +189,7 @@ impl Tail {
             self.finish_chunk();
             let chunk = BufferMut::heap(TAIL_CHUNK_BYTES);
             self.used_bytes += chunk.capacity() as u64;
-            self.chunks.push_back(Chunk { memory: ChunkMemory::Filling(chunk), end });
+            self.chunks.push_back(Chunk { memory: ChunkMemory::Filling(chunk), groups: 0 });
         }
         let number = self.first_chunk + self.chunks.len() as u64 - 1;
         let mut at = 0;
@@ -180,18 +198,18 @@ impl Tail {
         {
             at = memory.len();
             memory.extend_from_slice(bytes);
-            chunk.end = end;
+            chunk.groups += 1;
         }
         (number, at)
     }
 
     fn finish_chunk(&mut self) {
-        if let Some(Chunk { memory: ChunkMemory::Filling(_), end }) = self.chunks.back()
-            && let end = *end
-            && let Some(Chunk { memory: ChunkMemory::Filling(memory), .. }) = self.chunks.pop_back()
+        if let Some(Chunk { memory: ChunkMemory::Filling(_), .. }) = self.chunks.back()
+            && let Some(Chunk { memory: ChunkMemory::Filling(memory), groups }) =
+                self.chunks.pop_back()
         {
             let memory = ChunkMemory::Full(memory.freeze());
-            self.chunks.push_back(Chunk { memory, end });
+            self.chunks.push_back(Chunk { memory, groups });
         }
     }
 
@@ -239,9 +257,12 @@ impl Tail {
         self.groups.get(at).filter(|group| group.base <= offset).map(|_| at)
     }
 
+    fn chunk_index(&self, number: u64) -> usize {
+        usize::try_from(number - self.first_chunk).expect("a chunk index fits in usize")
+    }
+
     fn chunk(&self, number: u64) -> &ChunkMemory {
-        let at = usize::try_from(number - self.first_chunk).expect("a chunk index fits in usize");
-        &self.chunks[at].memory
+        &self.chunks[self.chunk_index(number)].memory
     }
 
     fn with_bytes<T>(&self, group: &TailGroup, look: impl FnOnce(&[u8]) -> T) -> T {
@@ -272,9 +293,7 @@ impl Tail {
     /// Evicts the oldest group and returns its number of records.
     pub(crate) fn evict(&mut self) -> u64 {
         let Some(group) = self.groups.pop_front() else { return 0 };
-        if let Body::Own(_, held) = group.body {
-            self.used_bytes -= held;
-        }
+        self.release(&group);
         self.drop_chunks();
         group.end.since(group.base)
     }
@@ -282,9 +301,7 @@ impl Tail {
     /// Evicts the groups that end at or below `offset`.
     pub(crate) fn evict_before(&mut self, offset: Offset) {
         while let Some(group) = self.groups.pop_front_if(|group| group.end <= offset) {
-            if let Body::Own(_, held) = group.body {
-                self.used_bytes -= held;
-            }
+            self.release(&group);
         }
         self.drop_chunks();
     }
@@ -325,9 +342,7 @@ impl Tail {
     /// Removes every group at or above `end`, which must be the base offset of a group.
     pub(crate) fn roll_back(&mut self, end: Offset) {
         while let Some(group) = self.groups.pop_back_if(|group| group.base >= end) {
-            if let Body::Own(_, held) = group.body {
-                self.used_bytes -= held;
-            }
+            self.release(&group);
             self.bytes = group.bytes_before;
             self.end = group.base;
         }
@@ -339,22 +354,70 @@ impl Tail {
         );
     }
 
+    /// Divides the groups that end at or below `limit` into runs. A run ends once it has `bytes`, and its groups arrived within
+    /// `period`.
+    pub(crate) fn runs(&self, limit: Offset, bytes: u64, period: Duration) -> Vec<GroupRun> {
+        let mut runs: Vec<GroupRun> = Vec::new();
+        for group in self.groups.iter().take_while(|group| group.end <= limit) {
+            let TailGroup { base, end, arrived, len, .. } = *group;
+            match runs.last_mut() {
+                Some(run) if run.bytes < bytes && arrived.since(run.began) <= period => {
+                    run.span = GroupSpan { end, arrived, ..run.span };
+                    run.bytes += len as u64;
+                }
+                _ => {
+                    let span = GroupSpan { base, end, arrived };
+                    runs.push(GroupRun { span, began: arrived, bytes: len as u64 });
+                }
+            }
+        }
+        runs
+    }
+
+    /// Replaces the groups that have exactly these offsets with one group. Returns `false` if the first one was evicted.
+    pub(crate) fn replace(&mut self, offsets: &Range<Offset>, bytes: &[u8]) -> bool {
+        let Some(first) = self.group_of(offsets.start) else { return false };
+        let last = self.groups.partition_point(|group| group.end < offsets.end);
+        let TailGroup { base, bytes_before, .. } = self.groups[first];
+        let TailGroup { end, arrived, .. } = self.groups[last];
+        assert_eq!(base..end, *offsets, "only whole groups can be replaced");
+        let mut own = BufferMut::heap(bytes.len());
+        own.extend_from_slice(bytes);
+        let held = own.capacity() as u64;
+        let body = Body::Own(own.freeze().into(), held);
+        let group = TailGroup { base, end, arrived, bytes_before, len: bytes.len(), body };
+        let replaced: Vec<_> = self.groups.drain(first..=last).collect();
+        self.groups.insert(first, group);
+        self.used_bytes += held;
+        for group in &replaced {
+            self.release(group);
+        }
+        self.drop_chunks();
+        true
+    }
+
+    /// Accounts for a group that was removed from the list.
+    fn release(&mut self, group: &TailGroup) {
+        match group.body {
+            Body::Own(_, held) => self.used_bytes -= held,
+            Body::Chunk(number, _) => {
+                let at = self.chunk_index(number);
+                self.chunks[at].groups -= 1;
+            }
+        }
+    }
+
+    /// Frees the oldest chunks that hold no group, and the unused part of the list of groups.
     fn drop_chunks(&mut self) {
-        let oldest = self.groups.iter().find_map(|group| match group.body {
-            Body::Chunk(number, _) => Some(number),
-            Body::Own(..) => None,
-        });
-        // If none of the remaining groups is stored in a chunk, free all chunks, including the one that is being
-        // filled.
-        let oldest = oldest.unwrap_or(self.first_chunk + self.chunks.len() as u64);
-        while self.first_chunk < oldest
-            && let Some(chunk) = self.chunks.pop_front()
-        {
+        while let Some(chunk) = self.chunks.pop_front_if(|chunk| chunk.groups == 0) {
             self.used_bytes -= match chunk.memory {
                 ChunkMemory::Filling(memory) => memory.capacity() as u64,
                 ChunkMemory::Full(_) => TAIL_CHUNK_BYTES as u64,
             };
             self.first_chunk += 1;
+        }
+        if self.groups.capacity() > 3 * self.groups.len() + 1024 {
+            self.groups.shrink_to(self.groups.len() + self.groups.len() / 2);
         }
         debug_assert!(!self.groups.is_empty() || self.used_bytes == 0, "the tail leaks memory");
     }

@@ -299,6 +299,14 @@ declare_limits! {
     /// quarter of the budget, so that it never causes its own records to be evicted.
     pub const MEMORY_BYTES_MIN: u64 = 1 << 20, "bytes";
 
+    /// The unit in which partitions and tables report their size to the budget of a memory-only server.
+    ///
+    /// Each report writes to memory that all cores share. 16 KiB make that rare, and hide little.
+    pub const MEMORY_BUDGET_STEP_BYTES: u64 = 16 << 10, "bytes";
+
+    /// The size of the pieces in which an in-memory log is compacted. Only one piece exists twice at a time.
+    pub const MEMORY_SEGMENT_BYTES: u64 = 256 << 10, "bytes";
+
     /// Maximum size that is accepted when reading a small file: a recovery checkpoint, an index or a list of corrupt
     /// ranges.
     ///

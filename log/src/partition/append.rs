@@ -153,6 +153,10 @@ impl PartitionStateMachine {
             let waiting = WaitingAppend { ticket, appended };
             return Ok(self.handle_dependent(DependentAppend { acks, level, waiting }));
         }
+        // A transaction marker is exempt, because readers and compaction wait for it.
+        if first.header().outcome().is_none() {
+            self.admit_to_memory(batches.len())?;
+        }
         self.make_room(batches.len(), level)?;
         self.append_time = self.append_time.max(now.wall);
         let base_offset = self.end;
@@ -440,9 +444,11 @@ impl PartitionStateMachine {
         Ok(())
     }
 
-    /// Returns the maximum capacity of a write group in bytes.
+    /// Returns the maximum capacity of a write group in bytes. Where memory is shared, it grows with the log, so that the
+    /// half-empty buffers of many partitions do not displace records.
     fn group_bytes_max(&self) -> usize {
-        let budget = self.settings.memory.map_or(u64::MAX, |(bytes_max, _)| bytes_max / 8);
+        let held = if self.shared_memory.is_some() { self.tail.held_bytes() } else { u64::MAX };
+        let budget = self.memory_bytes_max().min(held) / 8;
         usize::try_from(budget).unwrap_or(usize::MAX).clamp(GATHER_SMALL_BYTES, GATHER_LARGE_BYTES)
     }
 

@@ -3,8 +3,28 @@
 use std::time::Duration;
 
 use super::group::WriteGroup;
-use super::{ClockReadings, PartitionStateMachine};
+use super::{AppendError, ClockReadings, PartitionStateMachine};
+use crate::memory_budget::{MemoryBudget, MemoryRetention, MemoryShare};
 use crate::tail::{GroupSpan, Tail};
+
+/// What a partition of a memory-only server does when its share of the memory is full.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum MemoryOverflow {
+    /// It evicts its oldest records.
+    Evict,
+    /// It asks for a compaction run, and rejects appends if that frees too little.
+    Compact,
+    /// It rejects appends.
+    Refuse,
+}
+
+#[derive(Debug)]
+pub(super) struct SharedMemory {
+    share: MemoryShare,
+    pub(super) overflow: MemoryOverflow,
+    /// The bytes that had been appended when the last completed compaction run began.
+    pub(super) examined_bytes: u64,
+}
 
 impl PartitionStateMachine {
     /// Moves the pending write group into the tail, where readers find it.
@@ -28,16 +48,71 @@ impl PartitionStateMachine {
         }
     }
 
-    /// Evicts the oldest write groups of an in-memory log until the log fits its memory budget.
+    /// Makes the partition share `budget` with the rest of the server, or changes what it does when its share is full.
+    pub(crate) fn share_memory(&mut self, budget: &MemoryBudget, overflow: MemoryOverflow) {
+        let share = budget.share(match overflow {
+            MemoryOverflow::Evict => MemoryRetention::Evicts,
+            MemoryOverflow::Compact | MemoryOverflow::Refuse => MemoryRetention::Retains,
+        });
+        self.shared_memory = Some(SharedMemory { share, overflow, examined_bytes: 0 });
+        self.evict_over_budget();
+    }
+
+    /// Returns the bytes that the buffers of an in-memory log may use now.
+    pub(super) fn memory_bytes_max(&self) -> u64 {
+        let own = self.settings.memory.map_or(u64::MAX, |(bytes_max, _)| bytes_max);
+        let Some(shared) = &self.shared_memory else { return own };
+        own.min(shared.share.bytes_max().saturating_sub(self.tail.list_bytes()))
+    }
+
+    fn retains_records(&self) -> bool {
+        self.shared_memory.as_ref().is_some_and(|it| it.overflow != MemoryOverflow::Evict)
+    }
+
+    /// Checks that a log which never evicts has room for `len` more bytes. If compaction or the evictions of others may
+    /// make room, the append waits.
+    pub(super) fn admit_to_memory(&self, len: usize) -> Result<(), AppendError> {
+        let Some(shared) = self.shared_memory.as_ref().filter(|_| self.retains_records()) else {
+            return Ok(());
+        };
+        let fits = self.memory_bytes() + len as u64 <= self.memory_bytes_max();
+        let must_wait = if fits { shared.share.awaits_eviction() } else { self.needs_compaction() };
+        match (must_wait, fits) {
+            (true, _) => Err(AppendError::Busy),
+            (false, true) => Ok(()),
+            (false, false) => Err(AppendError::MemoryFull),
+        }
+    }
+
+    /// Evicts the oldest write groups of an in-memory log until the log fits its memory budget, and reports its size.
     pub(super) fn evict_over_budget(&mut self) {
-        let Some((bytes_max, _)) = self.settings.memory else { return };
-        if self.is_memory_replica() {
+        if !self.is_memory() || self.is_memory_replica() {
             return;
         }
-        while self.memory_bytes() > bytes_max && self.tail.oldest_end().is_some() {
-            self.stats.evicted_records += self.tail.evict();
+        if !self.retains_records() {
+            while self.memory_bytes() > self.memory_bytes_max() && self.tail.oldest_end().is_some()
+            {
+                self.stats.evicted_records += self.tail.evict();
+            }
+            self.advance_low_to_tail_start();
         }
-        self.advance_low_to_tail_start();
+        self.report_memory();
+    }
+
+    /// Evicts like [`Self::evict_over_budget`], but first packs the pending write group, which may then be evicted too.
+    pub(crate) fn fit_memory_share(&mut self) {
+        if self.memory_bytes() - self.tail.held_bytes() > self.memory_bytes_max() {
+            self.seal_memory_group();
+        }
+        self.evict_over_budget();
+    }
+
+    /// Reports the size of the log to the server's budget.
+    pub(super) fn report_memory(&mut self) {
+        let bytes = self.memory_bytes() + self.tail.list_bytes();
+        if let Some(shared) = &mut self.shared_memory {
+            shared.share.resize(bytes);
+        }
     }
 
     /// Evicts the write groups that are older than the time to live.

@@ -170,6 +170,12 @@ pub enum AppendError {
     /// soon as space is available.
     #[error("{}", .0.remedy())]
     NoSpace(StorageFault),
+    /// A log that never evicts has filled its share of a memory-only server. Nothing was appended.
+    #[error(
+        "the log's memory is full, and a compacted or internal log drops no records: delete data, or raise --max-memory or \
+         the log's --max-bytes"
+    )]
+    MemoryFull,
     /// A write or sync failed, so the state on disk is unknown. Nothing is acknowledged until the partition is
     /// reopened. The reopened log may or may not contain the append.
     #[error("the partition stopped after a disk error: {0}")]
@@ -215,6 +221,9 @@ pub trait Completions {
 
     /// Reports that an in-memory partition has removed records, so that it may accept appends again.
     fn freed_memory(&self) {}
+
+    /// Reports that an in-memory partition will soon be full unless it is compacted.
+    fn needs_compaction(&self) {}
 
     /// Reports that a partition ran out of disk space or could not reopen its file, and is rejecting appends for now.
     /// It is called for each attempt.

@@ -101,6 +101,7 @@ impl PartitionStateMachine {
             self.seal_memory_group();
         }
         self.tail.evict_before(low);
+        self.report_memory();
         self.low = self.low.max(low);
         // A replica cannot distinguish a truncation from an eviction, which is far more common.
         if self.is_memory_replica() {

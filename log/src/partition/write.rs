@@ -84,6 +84,7 @@ impl PartitionStateMachine {
                     self.seal_memory_group(); // The leader sends only the records in the tail.
                 } else {
                     self.expire(now);
+                    self.report_memory();
                 }
                 if self.phase == PartitionPhase::Closing {
                     self.enter_closed_phase();

@@ -10,14 +10,16 @@
 //! run removed, and writing those records again would undo that run.
 
 mod error;
+mod memory;
 mod progress_file;
 mod swap;
 
 use std::ops::ControlFlow;
 
+use pyralog_runtime::buffer::Slice;
 use pyralog_runtime::{file, rng, time, yield_if_needed};
 
-use super::{Partition, PartitionFiles, PartitionShell};
+use super::{Partition, PartitionFiles, PartitionShell, now};
 use crate::batch::{
     Batch, BatchCompactor, BatchHeader, Decoder, Flags, Items, Rows, SecretKey, seal_after_gap,
 };
@@ -32,7 +34,7 @@ use crate::ids::{Offset, Timestamp};
 use crate::limits::{PREALLOCATE_STEP_MAX, READ_BYTES_MAX};
 use crate::manifest::SWAP_NAME;
 use crate::partition::walk::ReadTarget;
-use crate::partition::{ClosedSegment, FilePlan, PartitionPhase, PartitionReadResult};
+use crate::partition::{ClosedSegment, FilePlan, PartitionPhase};
 use crate::rate_limit::BackgroundRateLimiter;
 use crate::segment_file;
 use crate::segment_writer::{SegmentWriteError, SegmentWriter, WrittenSegment};
@@ -61,7 +63,7 @@ impl CompactionState {
 /// One compaction run. It may be dropped at any `await`, except during a swap.
 struct CompactionRun<'a> {
     shell: &'a PartitionShell,
-    files: &'a PartitionFiles,
+
     policy: &'a CompactionPolicy,
     limiter: &'a BackgroundRateLimiter,
     /// The value of [`CompactionState::stop_requests`] when the run started.
@@ -94,7 +96,7 @@ enum CompactionStepOutcome {
 
 impl Partition {
     /// Compacts the closed segments: removes expired tombstones and every record that has a newer record with the same
-    /// key. Offsets do not change. Does nothing if too little of the log is dirty, or if the partition is in memory. A
+    /// key. Offsets do not change. Does nothing if too little of the log is dirty. A
     /// concurrent call waits for the current run. If the future is dropped before it completes, the partition must be
     /// reopened.
     ///
@@ -107,14 +109,14 @@ impl Partition {
     ) -> crate::Boxed<'a, Result<(), CompactError>> {
         Box::pin(async move {
             let shell = &*self.shell;
-            let Some(files) = &shell.files else { return Ok(()) };
+
             let Some(pass) = shell.background.enter() else { return Ok(()) };
             let stop_requests = shell.compaction.borrow().stop_requests;
-            let _turn = files.compacting.take().await;
+            let _turn = shell.compacting.take().await;
+            let appended_bytes = shell.machine.borrow().appended_bytes();
             let (decoder, thinner) = (shell.decoder(), BatchCompactor::default());
             let mut run = CompactionRun {
                 shell,
-                files,
                 policy,
                 limiter,
                 stop_requests,
@@ -125,6 +127,10 @@ impl Partition {
             };
             let outcome = run.all_passes().await;
             shell.compaction.borrow_mut().report_progress();
+            if shell.files.is_none() {
+                shell.machine.borrow_mut().note_memory_compaction(appended_bytes);
+                shell.sink.freed_memory(); // Waiting appends now either fit or fail.
+            }
             drop(pass);
             outcome
         })
@@ -132,10 +138,7 @@ impl Partition {
 
     /// Returns the number of readable records. After compaction, this can be less than the number of offsets.
     pub async fn record_count(&self) -> RecordCount {
-        let progress = match &self.shell.files {
-            Some(files) => self.shell.read_progress(files).await,
-            None => CompactionProgress::default(),
-        };
+        let progress = self.shell.read_progress().await;
         let marks = self.watermarks();
         let CompactionProgress { clean, kept_records, .. } = progress;
         let offsets = marks.high.since(marks.low);
@@ -170,8 +173,10 @@ impl Partition {
 impl CompactionRun<'_> {
     /// Runs passes until no dirty records remain, or too few to justify compaction.
     async fn all_passes(&mut self) -> Result<(), CompactError> {
-        self.shell.recover_interrupted_swap(self.files).await?;
-        let mut progress = self.shell.read_progress(self.files).await;
+        if let Some(files) = &self.shell.files {
+            self.shell.recover_interrupted_swap(files).await?;
+        }
+        let mut progress = self.shell.read_progress().await;
         let mut is_first = true;
         while let Some(plan) = self.plan(progress, is_first) {
             is_first = false;
@@ -184,7 +189,7 @@ impl CompactionRun<'_> {
             self.shell.compaction.borrow_mut().last_inputs = inputs;
             let is_over = done.clean >= plan.dirty.end;
             progress = done;
-            self.shell.write_progress(self.files, &progress).await?;
+            self.shell.write_progress(&progress).await?;
             if is_over {
                 return Ok(());
             }
@@ -195,22 +200,22 @@ impl CompactionRun<'_> {
     /// Plans the next pass. Only the first pass checks the dirty threshold, so a run that has started compacts all
     /// dirty records.
     fn plan(&self, progress: CompactionProgress, is_first: bool) -> Option<CompactionPlan> {
-        let machine = self.shell.machine.borrow();
-        let manifest = self.files.manifest.get();
+        let mut machine = self.shell.machine.borrow_mut();
+        let is_urgent = !is_first || machine.is_short_of_memory();
+        let dirty_percent = if is_urgent { 0 } else { self.policy.dirty_percent };
+        let in_memory =
+            machine.is_memory().then(|| machine.memory_segments(now(), dirty_percent == 0));
+        let manifest = self.shell.files.as_ref().map(|files| files.manifest.get());
         let damaged = machine.damages().iter().map(|damage| damage.segment).min();
         let facts = CompactionInputs {
-            closed: machine.closed(),
+            closed: in_memory.as_deref().unwrap_or(machine.closed()),
             low: machine.watermarks().low,
-            from: manifest.remote.last().map_or(Offset::ZERO, |remote| remote.end),
+            from: manifest.and_then(|it| Some(it.remote.last()?.end)).unwrap_or(Offset::ZERO),
             until: machine.settled().min(damaged.unwrap_or(Offset::MAX)),
             progress,
             now: Timestamp::new(time::unix_us()).min(self.policy.now_max),
         };
-        let policy = if is_first {
-            *self.policy
-        } else {
-            CompactionPolicy { dirty_percent: 0, ..*self.policy }
-        };
+        let policy = CompactionPolicy { dirty_percent, ..*self.policy };
         let CompactionBacklog { bytes, dirty_bytes } = work(&policy, &facts);
         let mut memory = self.shell.compaction.borrow_mut();
         (memory.stats.bytes, memory.stats.dirty_bytes) = (bytes, dirty_bytes);
@@ -229,7 +234,7 @@ impl CompactionRun<'_> {
         if before.ran == Timestamp::default() {
             // Caches of records rely on this time, so it must be set even if the first pass never ends.
             let ran = Timestamp::new(time::unix_us());
-            self.shell.write_progress(self.files, &CompactionProgress { ran, ..before }).await?;
+            self.shell.write_progress(&CompactionProgress { ran, ..before }).await?;
         }
         let remembered = self.shell.machine.borrow().sessions().batches();
         let transactions = self.shell.machine.borrow().transactions().clone();
@@ -237,12 +242,19 @@ impl CompactionRun<'_> {
         let known = plan.segments.partition_point(|closed| closed.base < end);
         let low = self.shell.machine.borrow().watermarks().low;
         self.kept_records = 0;
-        let segment_bytes = self.shell.machine.borrow().settings().segment_bytes;
+        // Segments in memory are not merged, because they were formed for this pass.
+        let segment_bytes = self
+            .shell
+            .files
+            .as_ref()
+            .map_or(0, |_| self.shell.machine.borrow().settings().segment_bytes);
         for group in groups(&plan.segments[..known], segment_bytes) {
             let group = &plan.segments[group];
-            if let CompactionStepOutcome::Stopped =
-                self.compact_segment_group(group, &mut sift).await?
-            {
+            let outcome = match &self.shell.files {
+                Some(files) => self.compact_segment_group(files, group, &mut sift).await?,
+                None => self.rewrite_in_memory(&group[0], &mut sift).await?,
+            };
+            if let CompactionStepOutcome::Stopped = outcome {
                 return Ok(None);
             }
         }
@@ -327,10 +339,10 @@ impl CompactionRun<'_> {
         let low = self.shell.machine.borrow().watermarks().low;
         let mut next = closed.base.max(from).max(low);
         while next < closed.end {
-            let Some(read) = self.read(closed, next).await? else {
+            let Some((slices, end)) = self.read(closed, next).await? else {
                 return Ok(CompactionStepOutcome::Stopped);
             };
-            for batch in read.slices.iter().flat_map(|slice| Items::new(slice).batches()) {
+            for batch in slices.iter().flat_map(|slice| Items::new(slice).batches()) {
                 let batch = batch.map_err(SegmentWriteError::from)?;
                 let rows = self.decoder.rows(&batch).ok();
                 if show(&batch, rows.as_ref())?.is_break() {
@@ -338,7 +350,7 @@ impl CompactionRun<'_> {
                 }
                 yield_if_needed().await;
             }
-            next = read.next_offset;
+            next = end;
         }
         Ok(CompactionStepOutcome::Completed)
     }
@@ -349,16 +361,20 @@ impl CompactionRun<'_> {
         !is_open || self.shell.compaction.borrow().stop_requests != self.stop_requests
     }
 
-    /// Reads the batches at offset `from` of a segment. Returns `None` if the segment no longer exists or the run must
-    /// end.
+    /// Reads the batches at offset `from` of a segment, and returns them with their end offset. Returns `None` if the segment no
+    /// longer exists or the run must end.
     async fn read(
         &self,
         closed: &ClosedSegment,
         from: Offset,
-    ) -> Result<Option<PartitionReadResult>, CompactError> {
+    ) -> Result<Option<(Vec<Slice>, Offset)>, CompactError> {
         if self.is_stopped() {
             return Ok(None);
         }
+        let Some(files) = &self.shell.files else {
+            let slices = self.shell.machine.borrow().read_memory_segment(closed, from);
+            return Ok(slices.map(|slices| (slices, closed.end)));
+        };
         let (segment, limit) = (closed.base, closed.end);
         let plan = FilePlan { segment, closed: Some(*closed), from, limit };
         self.limiter.take(READ_BYTES_MAX as u64).await;
@@ -366,18 +382,19 @@ impl CompactionRun<'_> {
             return Ok(None);
         }
         let target = ReadTarget::Offset(READ_BYTES_MAX);
-        let read = self.shell.read_file(self.files, &plan, target, None).await;
+        let read = self.shell.read_file(files, &plan, target, None).await;
         if !self.shell.has_closed_segment(closed) {
             return Ok(None);
         }
         let read = read?;
         self.shell.compaction.borrow_mut().stats.read_bytes += read.len() as u64;
-        Ok(Some(read))
+        Ok(Some((read.slices, read.next_offset)))
     }
 
     /// Compacts a group of adjacent segments into one. A single segment with nothing to remove stays unchanged.
     async fn compact_segment_group(
         &mut self,
+        files: &PartitionFiles,
         group: &[ClosedSegment],
         sift: &mut CompactionFilter<'_>,
     ) -> Result<CompactionStepOutcome, CompactError> {
@@ -402,11 +419,11 @@ impl CompactionRun<'_> {
             }
             sift.counts = before;
         }
-        let rewritten = self.rewrite(group, sift).await;
-        let is_named = self.files.manifest.get().swap.is_some();
+        let rewritten = self.rewrite(files, group, sift).await;
+        let is_named = files.manifest.get().swap.is_some();
         if rewritten.is_err() && !is_named {
             // The disk may be full, so free the temporary file's space. If that fails, the next run deletes the file.
-            segment_file::remove_if_exists(&self.files.dir.join(SWAP_NAME)).await.ok();
+            segment_file::remove_if_exists(&files.dir.join(SWAP_NAME)).await.ok();
         }
         rewritten
     }
@@ -414,15 +431,16 @@ impl CompactionRun<'_> {
     /// Replaces a group of adjacent segments with one compacted segment.
     async fn rewrite(
         &mut self,
+        files: &PartitionFiles,
         group: &[ClosedSegment],
         sift: &mut CompactionFilter<'_>,
     ) -> Result<CompactionStepOutcome, CompactError> {
-        self.require_space(group).await?;
-        let Some(written) = self.write(group, sift).await? else {
-            segment_file::remove_if_exists(&self.files.dir.join(SWAP_NAME)).await?;
+        Self::require_space(files, group).await?;
+        let Some(written) = self.write(files, group, sift).await? else {
+            segment_file::remove_if_exists(&files.dir.join(SWAP_NAME)).await?;
             return Ok(CompactionStepOutcome::Stopped);
         };
-        let is_swapped = self.shell.swap(self.files, group, written).await?;
+        let is_swapped = self.shell.swap(files, group, written).await?;
         Ok(if is_swapped {
             CompactionStepOutcome::Completed
         } else {
@@ -432,10 +450,13 @@ impl CompactionRun<'_> {
 
     /// Fails if the rewrite could use up the disk space that appends need. Appends have priority, because no client
     /// waits for compaction.
-    async fn require_space(&self, group: &[ClosedSegment]) -> Result<(), CompactError> {
+    async fn require_space(
+        files: &PartitionFiles,
+        group: &[ClosedSegment],
+    ) -> Result<(), CompactError> {
         let most: u64 = group.iter().map(|closed| closed.end_position.get()).sum();
         let needed = most + PREALLOCATE_STEP_MAX;
-        let free = file::free_space(&self.files.dir).await?;
+        let free = file::free_space(&files.dir).await?;
         if free < needed { Err(CompactError::NoSpace { needed, free }) } else { Ok(()) }
     }
 
@@ -443,45 +464,50 @@ impl CompactionRun<'_> {
     /// longer exists or the run must end.
     async fn write(
         &mut self,
+        files: &PartitionFiles,
         group: &[ClosedSegment],
         sift: &mut CompactionFilter<'_>,
     ) -> Result<Option<WrittenSegment>, CompactError> {
-        let path = self.files.dir.join(SWAP_NAME);
-        let new = self.shell.replacement(self.files, &swap::bounds(group));
+        let path = files.dir.join(SWAP_NAME);
+        let new = self.shell.replacement(files, &swap::bounds(group));
         let mut writer = SegmentWriter::create(&path, &new).await?;
         let last = last_offset_of(group);
         for closed in group {
             let low = self.shell.machine.borrow().watermarks().low;
             let mut next = closed.base.max(low);
             while next < closed.end {
-                let Some(read) = self.read(closed, next).await? else {
+                let Some((slices, end)) = self.read(closed, next).await? else {
                     return Ok(None);
                 };
-                for batch in read.slices.iter().flat_map(|slice| Items::new(slice).batches()) {
+                for batch in slices.iter().flat_map(|slice| Items::new(slice).batches()) {
                     let batch = batch.map_err(SegmentWriteError::from)?;
-                    self.write_batch(&batch, sift, last, &mut writer).await?;
+                    if self.compact_batch(&batch, sift, writer.end(), last)? {
+                        self.limiter.take(self.batch.len() as u64).await;
+                        writer.push(&self.batch).await?;
+                    }
                     yield_if_needed().await;
                 }
-                next = read.next_offset;
+                next = end;
             }
         }
-        let written = writer.finish(&self.files.dir).await?;
+        let written = writer.finish(&files.dir).await?;
         self.shell.compaction.borrow_mut().stats.written_bytes += written.closed.end_position.get();
         Ok(Some(written))
     }
 
-    /// Writes the surviving records of a batch.
-    async fn write_batch(
+    /// Puts the surviving records of a batch into `self.batch`, and returns whether there are any. `previous_end` is the end of
+    /// the previous surviving batch, and `last` is the offset of the segment's last record.
+    fn compact_batch(
         &mut self,
         batch: &Batch<'_>,
         sift: &mut CompactionFilter<'_>,
+        previous_end: Offset,
         last: Offset,
-        writer: &mut SegmentWriter,
-    ) -> Result<(), CompactError> {
+    ) -> Result<bool, CompactError> {
         let Self { shell, decoder, thinner, batch: out, kept_records, .. } = self;
         let header = batch.header();
         let mut records = data_records(header);
-        let gap = header.owner.base_offset.since(writer.end());
+        let gap = header.owner.base_offset.since(previous_end);
         let rows = decoder.rows(batch).ok();
         let mut readers = Some(sift.readers(header));
         let encrypt =
@@ -489,7 +515,7 @@ impl CompactionRun<'_> {
         let is_thin = match &rows {
             None => false,
             Some(rows) => match sift.filter_batch(header, rows, last) {
-                RetainedRows::Nothing => return Ok(()),
+                RetainedRows::Nothing => return Ok(false),
                 RetainedRows::Whole => false,
                 RetainedRows::Placeholder => {
                     thinner.erase(header, out);
@@ -516,9 +542,7 @@ impl CompactionRun<'_> {
         }
         readers.map_or(Ok(()), |it| release(out, header, it)).map_err(SegmentWriteError::from)?;
         seal_after_gap(out, header.owner, gap);
-        self.limiter.take(self.batch.len() as u64).await;
-        writer.push(&self.batch).await?;
-        Ok(())
+        Ok(true)
     }
 }
 

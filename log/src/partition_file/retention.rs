@@ -8,6 +8,8 @@ use super::{Partition, PartitionFiles, PartitionShell};
 use crate::durability::Durability;
 use crate::ids::{Offset, Timestamp};
 use crate::manifest::Manifest;
+use crate::memory_budget::MemoryBudget;
+use crate::partition::MemoryOverflow;
 use crate::partition::{AppendError, ClosedSegment, PartitionPhase, Role, TruncateError};
 use crate::reserve;
 #[cfg(doc)]
@@ -16,6 +18,19 @@ use crate::segment::advisory_names;
 use crate::segment_file::{self, SegmentFile, lacks_space};
 
 impl Partition {
+    /// Makes an in-memory partition share `budget` with the rest of the server, or changes what it does when its share is full.
+    pub fn share_memory(&self, budget: &MemoryBudget, overflow: MemoryOverflow) {
+        self.shell.machine.borrow_mut().share_memory(budget, overflow);
+    }
+
+    /// Evicts the records that no longer fit, because others have taken more of the server's memory.
+    pub fn fit_memory_share(&self) {
+        self.shell.machine.borrow_mut().fit_memory_share();
+        if self.shell.machine.borrow().needs_compaction() {
+            self.shell.sink.needs_compaction();
+        }
+    }
+
     /// Raises the low watermark to `offset` and deletes the segments below it. Returns the low watermark, which may
     /// already have been higher. Resolves when the change is durable, or immediately for an in-memory log. Unsynced
     /// records are synced first, so that no offset below the low watermark is ever issued again. If the future is

@@ -35,6 +35,9 @@ pub(super) fn run(shell: Rc<PartitionShell>) -> crate::Boxed<'static, ()> {
                 (None, _) => {
                     let (phase, wakes_in) = {
                         let machine = shell.machine.borrow();
+                        if machine.needs_compaction() {
+                            shell.sink.needs_compaction();
+                        }
                         (machine.phase(), machine.wakes_in(now()))
                     };
                     match wakes_in {

@@ -151,7 +151,7 @@ impl PartitionShell {
         if files.manifest.get().swap.is_none() {
             return;
         }
-        let Some(turn) = files.compacting.try_take() else { return };
+        let Some(turn) = self.compacting.try_take() else { return };
         let shell = Rc::clone(self);
         self.spawn_background_task(async move {
             if let Some(files) = &shell.files

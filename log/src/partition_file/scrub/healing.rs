@@ -58,9 +58,9 @@ impl Partition {
             if shell.machine.borrow_mut().roll_if_corrupt() {
                 shell.work.notify_all(); // Wake the writer to roll the corrupt active segment. A later call repairs the segment once it is closed.
             }
-            let _turn = files.compacting.take().await;
+            let _turn = shell.compacting.take().await;
             shell.recover_interrupted_swap(files).await?;
-            let clean = shell.read_progress(files).await.clean;
+            let clean = shell.read_progress().await.clean;
             let mut healed = 0;
             for hurt in shell.repair_targets(clean, also) {
                 healed += shell.repair_segment(files, &hurt, others, pace).await?;
@@ -178,7 +178,7 @@ impl PartitionShell {
         closed: ClosedSegment,
         pace: &BackgroundRateLimiter,
     ) -> Result<(), SegmentWriteError> {
-        let _turn = files.compacting.take().await;
+        let _turn = self.compacting.take().await;
         if !self.has_closed_segment(&closed) {
             return Ok(());
         }

@@ -68,7 +68,7 @@ impl Model {
         let session =
             Session { id: SessionId::new(9), epoch: 0, first_sequence: self.next_sequence };
         let bytes = bytes_of(sent, sent.in_session.then_some(session));
-        let appended = bench.append(partition, &bytes, Durability::Synced).await.unwrap();
+        let appended = bench.append(partition, &bytes, bench.config().durability).await.unwrap();
         for (offset, record) in (appended.base_offset.get()..).zip(&sent.records) {
             self.log.insert(offset, *record);
         }
@@ -158,7 +158,7 @@ impl Model {
     /// Checks that the last batches of the producer session are recognised as duplicates.
     async fn check_repeats(&self, bench: &PartitionFixture, partition: &Partition) {
         for (bytes, base) in self.session.iter().rev().take(4) {
-            let again = bench.append(partition, bytes, Durability::Synced).await.unwrap();
+            let again = bench.append(partition, bytes, bench.config().durability).await.unwrap();
             assert!(again.duplicate, "a batch at {base} was taken twice");
             assert_eq!(again.base_offset, *base);
         }
@@ -213,6 +213,45 @@ impl Arbitrary for BatchSpec {
         let codec = *g.choose(&[Codec::None, Codec::None, Codec::Lz4, Codec::Zstd]).unwrap();
         Self { records, codec, in_session: u8::arbitrary(g) % 3 == 0 }
     }
+}
+
+#[test]
+fn an_in_memory_log_keeps_the_newest_record_of_each_key() {
+    fn property(seed: u64, steps: Vec<Step>) {
+        let steps = Rc::new(steps);
+        assert!(Host::new(seed).run_process(|bench, _| {
+            let (bench, steps) = (bench.in_memory(1 << 30, None), Rc::clone(&steps));
+            async move {
+                let ((partition, _), mut model) = (bench.open().await, Model::default());
+                partition.index_keys(true);
+                for step in steps.iter() {
+                    let (keys, clears) = match step {
+                        Step::Append(sent) => {
+                            model.append(&bench, &partition, sent).await;
+                            continue;
+                        }
+                        Step::Compact(keys, clears) => (usize::from(*keys), *clears),
+                        Step::Restart { clean, .. } => (100, *clean),
+                    };
+                    model.cleared |= clears;
+                    time::sleep(Duration::from_millis(1)).await;
+                    let policy = policy(keys, if clears { Duration::ZERO } else { Duration::MAX });
+                    partition.compact(&policy, &unpaced()).await.unwrap();
+                    let found = model.check(&partition).await;
+                    model.check_reads(&partition, &found).await;
+                    model.check_repeats(&bench, &partition).await;
+                    assert_eq!(partition.record_count().await.records, found.len() as u64);
+                    for key in 0..9 {
+                        let kept = found.iter().filter(|(_, it)| it.0 == Some(key));
+                        let kept: Vec<_> = kept.map(|(offset, _)| *offset).collect();
+                        let latest = partition.latest_by_key(&[key; 3]).await.unwrap();
+                        assert_eq!(kept, Vec::from_iter(latest.map(|it| it.offset.get())));
+                    }
+                }
+            }
+        }));
+    }
+    QuickCheck::new().rng(seeded(40)).tests(12).quickcheck(property as fn(_, _));
 }
 
 /// Runs the steps on one disk across restarts, and checks the log after each compaction and each start.
