@@ -37,6 +37,7 @@ pub(crate) fn run(mut session: Session, args: ServeArgs) -> Result<(), Failure> 
     session.flag("shards", "server.shards", args.shards);
     session.flag("memory-only", "server.memory_only", args.memory_only.then(|| "true".to_owned()));
     session.flag("max-memory", "server.max_memory", args.max_memory);
+    session.flag("evict", "redis.evict", args.evict);
     session.flag("role", "server.role", args.role);
     session.flag("name", "server.node_name", args.name);
     session.flag("log-level", "observability.log_level", args.log_level);
@@ -256,7 +257,7 @@ fn data_line(config: &ServerConfig) -> String {
     match &config.data {
         DataConfig::Dir(path) => absolute(path).display().to_string(),
         DataConfig::MemoryOnly { max_memory } => {
-            format!("in memory, at most {} of records", bytes_human(*max_memory))
+            format!("in memory, at most {} of records and keys", bytes_human(*max_memory))
         }
     }
 }

@@ -23,6 +23,7 @@ use pyralog_shard::{
 };
 use pyralog_store::StoreConfig;
 use pyralog_wire::config::LogConfig;
+use pyralog_wire::message::Eviction;
 
 pub(crate) use check::{Finding, HostResources, Severity, check, check_exposure};
 pub(crate) use layers::Layers;
@@ -163,6 +164,7 @@ fn redis(layers: &Layers) -> Option<RedisConfig> {
         has_core_ports: layers.flag("redis.core_ports"),
         is_cluster_enabled: layers.flag("redis.cluster_enabled"),
         flushes_all_databases: layers.flag("redis.flush_all_databases"),
+        evict: Eviction::ALL.into_iter().find(|it| it.word() == layers.choice("redis.evict"))?,
     })
 }
 
@@ -261,6 +263,7 @@ fn server(layers: &Layers) -> ServerConfig {
         cluster: cluster(layers),
         tier: tier(layers),
         checkpoint_interval: layers.duration("integrity.checkpoint_interval"),
+        script_time_max: layers.duration("redis.script_time_max"),
         log_defaults: log_defaults(layers),
     }
 }

@@ -155,7 +155,7 @@ const SECTIONS: [Section; 9] = [
             ("Pattern", "kv", "PATTERN_BYTES_MAX"),
             ("Keys of a partition", "kv", "KEYS_MAX"),
             ("Messages that wait for a subscriber", "kv", "MAILBOX_BYTES_MAX"),
-            ("Time of a script", "kv", "SCRIPT_TIME_MAX"),
+            ("Time of a script, by default", "kv", "SCRIPT_TIME_DEFAULT"),
             ("Memory of the scripts of a partition", "kv", "SCRIPT_BYTES_MAX"),
         ],
     ),

@@ -209,15 +209,15 @@ impl From<LogConfig> for LogOptions {
 }
 
 impl LogOptions {
-    /// Applies these options to the server's `defaults`. An in-memory log inherits only the number of partitions,
-    /// because the other defaults concern files.
+    /// Applies these options to the server's `defaults`. From defaults for logs with files, an in-memory log inherits
+    /// only the number of partitions.
     #[must_use]
     pub fn over(&self, defaults: LogConfig) -> LogConfig {
         let base = match self.storage {
-            Some(LogStorage::Memory) => {
+            Some(LogStorage::Memory) if defaults.storage != LogStorage::Memory => {
                 LogConfig { partitions: defaults.partitions, ..LogConfig::memory() }
             }
-            Some(LogStorage::Durable) | None => defaults,
+            _ => defaults,
         };
         LogConfig {
             partitions: self.partitions.unwrap_or(base.partitions),

@@ -112,7 +112,7 @@ pub(crate) async fn create_log(
     };
     match created {
         Err(error) if error.code() == Some(ErrorCode::LogExists) => Ok(false),
-        // Only a server without a data directory makes a durable log an in-memory one, which cannot be compacted.
+        // Only a server without a data directory makes a durable log an in-memory one.
         Err(error)
             if error.code() == Some(ErrorCode::InvalidConfig)
                 && error.to_string().contains("in-memory log") =>

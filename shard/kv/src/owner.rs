@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use pyralog_formats::batch::RecordView;
 use pyralog_formats::ids::{LogId, Offset, Timestamp};
-use pyralog_wire::message::{AskSpace, SpaceAnswered, SpaceConfig, SpaceStats};
+use pyralog_wire::message::{AskSpace, Eviction, SpaceAnswered, SpaceConfig, SpaceStats};
 
 use crate::channels::Channels;
 use crate::commands::activity::Activity;
@@ -118,6 +118,30 @@ impl SpacePartition {
         (self.table.ttl_ms, self.table.is_frozen) = (config.ttl_ms, is_frozen);
         self.table.set_time(now);
         self.config = config;
+    }
+
+    /// Sets the processor time that the scripts of one command may use, as `cpu_clock` measures it.
+    #[must_use]
+    pub fn with_script_limit(self, time_max: Duration, cpu_clock: fn() -> Duration) -> Self {
+        self.scripts.budget.set_limit(time_max, cpu_clock);
+        self
+    }
+
+    /// Sets a limit in bytes that applies besides the configured one, from the next [`Self::prepare`] on.
+    pub fn limit_memory(&mut self, bytes_max: Option<u64>) {
+        self.settings.share_bytes = bytes_max;
+    }
+
+    /// Returns the bytes that the keys and values use.
+    #[must_use]
+    pub fn memory_bytes(&self) -> u64 {
+        self.table.bytes() as u64
+    }
+
+    /// Returns whether the partition can shrink to any limit by evicting keys.
+    #[must_use]
+    pub fn evicts_any_key(&self) -> bool {
+        self.table.evict != Eviction::Refuse && !self.table.evicts_only_expiring
     }
 
     /// Sets the log of this key-value space, if the subscribers of other spaces must receive its messages.

@@ -12,7 +12,8 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use mlua::{
-    Function, HookTriggers, Lua, LuaOptions, LuaString, StdLib, Table, Value, Variadic, VmState,
+    Either, Function, HookTriggers, Lua, LuaOptions, LuaString, StdLib, Table, Value, Variadic,
+    VmState,
 };
 use pyralog_formats::hex::to_hex;
 use pyralog_wire::message::AskSpace;
@@ -176,7 +177,7 @@ impl Interpreter {
             Lua::new_with(StdLib::TABLE | StdLib::STRING | StdLib::MATH, LuaOptions::default())?;
         let native = libraries::all(&lua, budget)?;
         native.set("struct", packing::library(&lua, budget)?)?;
-        let [aborted, inspected, searching, hooked] = [budget; 4].map(Rc::clone);
+        let [aborted, inspected, searching] = [budget; 3].map(Rc::clone);
         let abort =
             move |_: &Lua, text: String| Err::<(), _>(aborted.exceed(CommandError::exceeded(text)));
         native.set("abort", lua.create_function(abort)?)?;
@@ -197,12 +198,25 @@ impl Interpreter {
         let (environment, runner) =
             lua.load(include_str!("scripts/sandbox.lua")).set_name("@sandbox").call(native)?;
         lua.set_memory_limit(SCRIPT_BYTES_MAX)?;
-        // A library call counts as one instruction however long it takes, so the budget is also checked each time a
-        // function returns.
-        let triggers = HookTriggers::new().every_nth_instruction(100).on_returns();
-        lua.set_global_hook(triggers, move |_, _| hooked.check().map(|()| VmState::Continue))?;
+        check_budget_often(&lua, budget, false)?;
         Ok(Self { lua, environment, runner, budget: Rc::clone(budget), known: BTreeMap::new() })
     }
+}
+
+/// Makes scripts check their budget every 100 instructions. A library call counts as one instruction however long it takes, so a
+/// script that is `closely` watched also checks whenever a function returns. That doubles its cost, so it begins only once the script
+/// has run for long.
+fn check_budget_often(lua: &Lua, budget: &Rc<ScriptBudget>, closely: bool) -> mlua::Result<()> {
+    let triggers =
+        HookTriggers { on_returns: closely, ..HookTriggers::new().every_nth_instruction(100) };
+    let budget = Rc::clone(budget);
+    lua.set_global_hook(triggers, move |lua, _| {
+        budget.check()?;
+        if budget.has_run_long() != closely {
+            check_budget_often(lua, &budget, !closely)?;
+        }
+        Ok(VmState::Continue)
+    })
 }
 
 fn manage(call: &mut CommandContext<'_>, words: Args<'_>) -> CommandResult {
@@ -245,7 +259,7 @@ fn run(
         if flags.allows_oom {
             // Such a script may exceed the limit of the space by an eighth, so that memory stays bounded.
             let configured = call.config.memory_bytes / u64::from(call.place.partitions);
-            call.table.budget = usize::try_from(configured / 8 * 9).unwrap_or(usize::MAX);
+            call.table.budget = call.settings.within_share(configured) / 8 * 9;
         } else if flags.is_declared && !is_read_only {
             call.check_room()?;
         }
@@ -283,9 +297,7 @@ impl Interpreter {
         is_read_only: bool,
     ) -> CommandResult {
         let Self { lua, runner, budget, .. } = self;
-        let list = |words: Args<'_>| {
-            lua.create_sequence_from(words.iter().map(|word| mlua::BString::from(*word)))
-        };
+        let list = |words: Args<'_>| lua.create_sequence_from(words.iter().map(LuaString::wrap));
         let (out, asked) = (std::mem::replace(call.out, ReplyWriter::large()), call.asked);
         call.asked = AskSpace { may_write: asked.may_write && !is_read_only, ..asked };
         let ended = lua.scope(|scope| {
@@ -316,19 +328,19 @@ fn dispatch(
     values: &[Value],
     is_read_only: bool,
 ) -> mlua::Result<()> {
-    let bytes = values.iter().filter_map(Value::as_string).map(|text| text.as_bytes().len());
-    if bytes.sum::<usize>() > TRANSFER_BYTES_MAX {
-        let text = format_args!("a command has at most {TRANSFER_BYTES_MAX} bytes");
-        return Err(budget.exceed(CommandError::exceeded(text)));
-    }
     let words = values.iter().map(|value| match value {
-        Value::String(text) => Some(text.as_bytes().to_vec()),
-        Value::Integer(number) => Some(number.to_string().into_bytes()),
-        Value::Number(number) => Some(number.to_string().into_bytes()),
+        Value::String(text) => Some(Either::Left(text.as_bytes())),
+        Value::Integer(number) => Some(Either::Right(number.to_string())),
+        Value::Number(number) => Some(Either::Right(number.to_string())),
         _ => None,
     });
     let words = words.collect::<Option<Vec<_>>>();
-    let words: Option<Vec<_>> = words.as_ref().map(|all| all.iter().map(Vec::as_slice).collect());
+    let words: Option<Vec<_>> =
+        words.as_ref().map(|all| all.iter().map(AsRef::<[u8]>::as_ref).collect());
+    if words.iter().flatten().map(|word| word.len()).sum::<usize>() > TRANSFER_BYTES_MAX {
+        let text = format_args!("a command has at most {TRANSFER_BYTES_MAX} bytes");
+        return Err(budget.exceed(CommandError::exceeded(text)));
+    }
     let problem = match words.as_deref() {
         None => "Lua redis lib command arguments must be strings or integers",
         Some([]) => "Please specify at least one argument for this redis lib call",

@@ -8,6 +8,8 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 pub(crate) use steady::SteadyClock;
 
+use rustix::time::{ClockId, clock_gettime};
+
 use crate::sim;
 
 /// The origin of this process's monotonic clock.
@@ -25,6 +27,12 @@ pub(crate) fn monotonic() -> Duration {
     }
     let now = Instant::now();
     now.saturating_duration_since(*ORIGIN.get_or_init(|| now))
+}
+
+/// Returns the processor time of this thread. A simulated core is never descheduled.
+pub(crate) fn thread_cpu() -> Duration {
+    let read = || clock_gettime(ClockId::ThreadCPUTime).try_into().unwrap_or_default();
+    sim::monotonic().unwrap_or_else(read)
 }
 
 /// Returns the time since the Unix epoch, or zero if the system clock is set to an earlier time.

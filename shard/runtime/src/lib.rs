@@ -35,6 +35,7 @@ pub mod mesh;
 pub mod net;
 pub mod offload;
 pub mod probe;
+pub mod process;
 pub mod rng;
 pub mod sim;
 pub mod time;

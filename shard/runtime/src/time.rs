@@ -81,6 +81,12 @@ pub fn now() -> Monotonic {
     Monotonic(nanos(clock::monotonic()))
 }
 
+/// Returns the processor time that the calling thread has used. The call costs a system call.
+#[must_use]
+pub fn thread_cpu_time() -> Duration {
+    clock::thread_cpu()
+}
+
 /// Returns the wall clock time in microseconds since the Unix epoch. It may jump forwards or backwards, but follows a
 /// step of the system clock only after [`CLOCK_STEP_HOLD`](crate::limits::CLOCK_STEP_HOLD). Works on any thread.
 #[must_use]

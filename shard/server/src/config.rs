@@ -75,6 +75,8 @@ pub struct ServerConfig {
     /// The interval between signed checkpoints for each partition of a log with proofs. A checkpoint is created only if
     /// the partition has grown.
     pub checkpoint_interval: Duration,
+    /// The processor time after which the scripts of a key-value command are ended.
+    pub script_time_max: Duration,
     /// The settings of background maintenance.
     pub housekeeping: HousekeepingConfig,
     /// The object store for the closed segments of tiered logs, if any.
@@ -251,6 +253,7 @@ impl Default for ServerConfig {
             limits: ServerLimits::default(),
             cluster: ClusterConfig::default(),
             checkpoint_interval: pyralog_log::limits::CHECKPOINT_INTERVAL_DEFAULT,
+            script_time_max: pyralog_kv::limits::SCRIPT_TIME_DEFAULT,
             housekeeping: HousekeepingConfig::default(),
             tier: None,
             encryption: EncryptionConfig::default(),
@@ -301,6 +304,21 @@ impl Default for ServerLimits {
 }
 
 impl ServerConfig {
+    /// Adapts the settings to a memory-only node of this size.
+    pub(crate) fn fit_to_memory(&mut self, max_memory: u64) {
+        let partitions = self.log_defaults.partitions;
+        self.log_defaults =
+            LogConfig { partitions, memory_bytes_max: max_memory, ..LogConfig::memory() };
+        // Requests and responses are outside the shared budget, so they must be small beside it.
+        let (share, frame) = (
+            max_memory / 32 / self.shards as u64,
+            u64::from(pyralog_wire::limits::FRAME_BYTES_MAX),
+        );
+        let memory = &mut self.memory;
+        memory.in_flight_bytes_max = share.clamp(2 * frame, memory.in_flight_bytes_max);
+        memory.fetched_bytes_max = share.clamp(frame, memory.fetched_bytes_max);
+    }
+
     /// Returns the configuration of the HTTP listener, if it is enabled.
     #[must_use]
     pub fn http_config(&self) -> Option<HttpConfig> {
@@ -327,15 +345,6 @@ impl ServerConfig {
     /// Returns whether an address is reachable from remote hosts and therefore requires both accounts and TLS.
     pub(crate) fn requires_accounts_and_tls(&self, port: SocketAddr) -> bool {
         !port.ip().is_loopback() && !self.insecure
-    }
-
-    /// Returns the total bytes that can be reserved for the node's in-memory logs.
-    #[must_use]
-    pub fn memory_log_bytes_max(&self) -> u64 {
-        match self.data {
-            DataConfig::Dir(_) => self.memory.memory_log_bytes_max,
-            DataConfig::MemoryOnly { max_memory } => max_memory,
-        }
     }
 }
 

@@ -117,6 +117,10 @@ declare_limits! {
     /// store their records elsewhere. Also, an operator who sizes a host by `max_memory` does not expect a second large
     /// pool.
     pub const MEMORY_ONLY_IO_BYTES: usize = 8 << 20, "bytes";
+        /// The part of `max_memory` that a memory-only node leaves for the program and its connections, up to a fifth.
+    pub const MEMORY_ONLY_RESERVE_BYTES: u64 = 64 << 20, "bytes";
+        /// The interval at which idle partitions of a memory-only node give up memory. At 1 GB/s, others grow by 10 MB meanwhile.
+    pub const MEMORY_SHARE_CHECK: Duration = Duration::from_millis(10), "ms";
     /// The interval at which startup checks whether a port has become free.
     pub const PORT_RELEASE_STEP: Duration = Duration::from_millis(10), "ms";
 

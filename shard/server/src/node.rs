@@ -20,6 +20,7 @@ use futures_util::future::{Either, LocalBoxFuture, pending, select};
 use pyralog_auth::tls::Certificates;
 use pyralog_links::MemberProcess;
 use pyralog_log::budget::unwritten_share;
+use pyralog_log::memory_budget::MemoryBudget;
 use pyralog_log::proof::{NodeKey, PublicKey};
 use pyralog_log::remote::RemoteStore;
 use pyralog_log::tier::Tier;
@@ -32,7 +33,7 @@ use crate::config::{DataConfig, ServerConfig};
 use crate::data_dir::{
     DataDir, DataDirError, ExpectedOwner, NodeIdentityFile, identity_of, membership, node_key,
 };
-use crate::limits::{LANE_MESSAGES, MEMORY_ONLY_IO_BYTES, NODE_ID_MAX};
+use crate::limits::{LANE_MESSAGES, MEMORY_ONLY_IO_BYTES, MEMORY_ONLY_RESERVE_BYTES, NODE_ID_MAX};
 use crate::node::server::{Addresses, StartError};
 use crate::ownership::CATALOG_SHARD;
 use crate::partitions::tier_owner;
@@ -130,6 +131,9 @@ impl Node {
         if config.memory.unwritten_bytes_max == 0 {
             let share = unwritten_share(memory::limit_bytes(), config.shards);
             config.memory.unwritten_bytes_max = share;
+        }
+        if let DataConfig::MemoryOnly { max_memory } = config.data {
+            config.fit_to_memory(max_memory);
         }
         let data = open_data(&config)?;
         if let (Some(data), Some(tier), Some(StoreSource::Opened(_))) =
@@ -234,7 +238,13 @@ impl Node {
         let (identity, key) = (self.identity, self.key.clone());
         let (config, member) = (self.config.clone(), self.member.clone());
         let certificates = self.certificates.clone();
-        let node = NodeSettings { config, identity, key, member, certificates };
+        let memory_budget = match config.data {
+            DataConfig::Dir(_) => None,
+            DataConfig::MemoryOnly { max_memory } => {
+                Some(MemoryBudget::new(max_memory - MEMORY_ONLY_RESERVE_BYTES.min(max_memory / 5)))
+            }
+        };
+        let node = NodeSettings { config, identity, key, member, certificates, memory_budget };
         move |core: Core| {
             let reporter = reporter.clone();
             let (mesh, node) = (mesh.clone(), node.clone());

@@ -18,6 +18,7 @@ mod owned;
 mod reopening;
 pub(crate) mod scrubber;
 mod settings;
+mod shared_memory;
 mod table;
 pub(crate) mod tier_owner;
 pub(crate) mod tiering;
@@ -76,8 +77,10 @@ pub(crate) struct Partitions {
     pub(crate) tier: Option<Tier>,
     /// The rate limiter for all background reads and writes.
     pub(crate) limiter: BackgroundRateLimiter,
-    /// Fires when a log is altered, so that housekeeping runs immediately.
+    /// Fires when a log is altered, so that retention runs immediately.
     housekeeping_due: Event,
+    /// Fires when a log is altered, or a partition in memory needs a compaction run at once.
+    pub(crate) compaction_due: Event,
     /// Shard 0 only: fires when a deleted log has objects to remove.
     pub(crate) cleanup_due: Event,
     pub(crate) space: Rc<DiskSpaceMonitor>,
@@ -105,6 +108,7 @@ impl Partitions {
             tier,
             limiter: BackgroundRateLimiter::new(core.config.housekeeping.io_bytes_per_second),
             housekeeping_due: Event::new(),
+            compaction_due: Event::new(),
             cleanup_due: Event::new(),
             space: Rc::default(),
             corruption_found: Event::new(),
@@ -289,6 +293,7 @@ impl Partitions {
         let (state, line) = match Box::pin(opened).await {
             Ok((partition, report)) => {
                 self.count_recovery(&report);
+                self.share_memory(entry, &partition);
                 let line = recovery_line(&report).map(|line| format!("{place}: {line}"));
                 (State::Open(partition), line)
             }
@@ -348,6 +353,7 @@ impl Partitions {
             }
         }
         self.housekeeping_due.notify_all();
+        self.compaction_due.notify_all();
         problems
     }
 
@@ -363,6 +369,7 @@ impl Partitions {
             partition.stop_compaction();
         }
         partition.index_keys(entry.config.key_index);
+        self.share_memory(entry, partition);
         self.apply_replication_mode(owned);
         let memory =
             (entry.config.storage == LogStorage::Memory).then(|| self.memory_limits(entry));

@@ -18,6 +18,7 @@ use hashbrown::HashMap;
 use pyralog_auth::tls::Certificates;
 use pyralog_cluster::Directory;
 use pyralog_links::MemberProcess;
+use pyralog_log::memory_budget::MemoryBudget;
 use pyralog_log::proof::NodeKey;
 use pyralog_log::tier::Tier;
 use pyralog_runtime::channel::{Event, Sender};
@@ -58,6 +59,7 @@ pub(crate) struct NodeSettings {
     /// The member state, if the node belongs to a cluster.
     pub(crate) member: Option<MemberProcess>,
     pub(crate) certificates: Certificates,
+    pub(crate) memory_budget: Option<MemoryBudget>,
 }
 
 /// The state of a core.
@@ -85,7 +87,7 @@ pub(crate) struct Shard {
 
 impl Shard {
     pub(crate) fn new(lanes: Lanes<Message>, node: NodeSettings, tier: Option<Tier>) -> Rc<Self> {
-        let NodeSettings { config, identity, key, member, certificates } = node;
+        let NodeSettings { config, identity, key, member, certificates, memory_budget } = node;
         Rc::new_cyclic(|shard: &Weak<Self>| {
             let mut core = CoreContext {
                 index: lanes.shard(),
@@ -99,6 +101,7 @@ impl Shard {
                 lanes: CoreLanes::new(lanes),
                 cluster: None,
                 capacity_freed: Event::new(),
+                memory_budget,
             };
             core.cluster = member.map(|it| cluster::join(&core, shard, it, tier.is_some()));
             let core = Rc::new(core);
@@ -196,6 +199,7 @@ impl Shard {
             key: Some(crate::data_dir::node_key::generate_node_key()),
             member: None,
             certificates: Certificates::default(),
+            memory_budget: None,
         };
         Self::new(lanes, node, None)
     }

@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use pyralog_kv::{PartitionPosition, PartitionResponse, SpacePartition, Ticket};
 use pyralog_log::ids::{Epoch, LogId, Offset, PartitionId};
+use pyralog_log::memory_budget::{MemoryRetention, MemoryShare};
 use pyralog_runtime::channel::Event;
 use pyralog_runtime::time::Monotonic;
 use pyralog_runtime::{rng, spawn, time};
@@ -44,6 +45,8 @@ struct Table {
     owned: Rc<OwnedPartition>,
     epoch: Option<Epoch>,
     owner: RefCell<SpacePartition>,
+    /// The part of a memory-only node's memory that the table holds.
+    memory: Option<RefCell<MemoryShare>>,
     /// The requests whose commands are blocked, or whose replies are in `held`.
     pending: RefCell<BTreeMap<Ticket, PendingRequest>>,
     next_ticket: Cell<Ticket>,
@@ -119,6 +122,7 @@ fn table(shard: &Rc<Shard>, owned: &Rc<OwnedPartition>) -> Option<Rc<Table>> {
         SpacePartition::new(place, is_lasting, (shard.core.wall(), rng::entropy_u64()), clock);
     // All nodes of a cluster have the same signing key, and signatures are deterministic. This one is never published.
     let secret = shard.partitions.key().sign(b"pyralog key-value hash seed");
+    let state = state.with_script_limit(shard.core.config.script_time_max, time::thread_cpu_time);
     let state = state.with_hash_seed(pyralog_log::layout::u64_at(&secret, 0));
     let (pending, next_ticket, held, start, is_flushed, end) = Default::default();
     let (changed, due, loaded) = (Event::new(), Event::new(), Event::new());
@@ -127,6 +131,11 @@ fn table(shard: &Rc<Shard>, owned: &Rc<OwnedPartition>) -> Option<Rc<Table>> {
         owned: Rc::clone(owned),
         epoch: epoch(owned),
         owner: RefCell::new(state),
+        memory: shard
+            .core
+            .memory_budget
+            .as_ref()
+            .map(|it| it.share(MemoryRetention::Retains).into()),
         pending,
         next_ticket,
         held,
@@ -278,11 +287,21 @@ impl Table {
         let config =
             shard.core.catalog.borrow().space(self.owned.log()).copied().unwrap_or_default();
         let is_frozen = self.has_files() && shard.partitions.space.problem().is_some();
+        let mut memory = self.memory.as_ref().map(RefCell::borrow_mut);
+        owner.limit_memory(memory.as_ref().map(|it| it.bytes_max()));
         owner.prepare(config, shard.core.wall(), is_frozen);
         let is_shared = config.database.is_some() && databases(shard).len() > 1;
         owner.share_channels(is_shared.then(|| self.owned.log()));
         let deadline = owner.next_deadline();
         let result = work(&mut owner);
+        if let Some(mut share) = memory.take() {
+            share.set_retention(if owner.evicts_any_key() {
+                MemoryRetention::Evicts
+            } else {
+                MemoryRetention::Retains
+            });
+            share.resize(owner.memory_bytes());
+        }
         owner.record_step_time(time::now().since(began));
         if owner.has_changes() {
             self.changed.notify_all();

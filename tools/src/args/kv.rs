@@ -96,7 +96,7 @@ Examples:
   pyralog kv create cache --memory 4GiB --evict lru --ttl 30m
   pyralog kv create sessions --database 0
   pyralog kv create carts --memory 1GiB --evict lru --replicas 3
-  pyralog kv create jobs --durability written --partitions 1 --database 1
+  pyralog kv create jobs --durability written --partitions 8 --database 1
 
 A space is a log of the same name: `log delete` deletes it, and grants refer to it as log:NAME.")]
 pub(crate) struct KvCreateArgs {
@@ -105,7 +105,7 @@ pub(crate) struct KvCreateArgs {
     #[arg(long, short = 'd', value_name = "LEVEL", value_enum)]
     pub(crate) durability: Option<DurabilityArg>,
     /// Number of partitions, which cannot be changed later; all keys of a transaction or script must be in one
-    /// partition [default: one per core]
+    /// partition [default: 1, or one per core with redis.core_ports]
     #[arg(long, short = 'p', value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) partitions: Option<u32>,
     /// Number of nodes that keep each partition, so that the keys survive a failover [default: 1 with `memory`

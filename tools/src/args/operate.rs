@@ -44,9 +44,12 @@ pub(crate) struct ServeArgs {
     /// Keep all data in memory and write nothing to disk [setting server.memory_only]
     #[arg(long, conflicts_with = "data_dir")]
     pub(crate) memory_only: bool,
-    /// Maximum record bytes that a memory-only server keeps [setting server.max_memory]
+    /// Memory that the logs and key-value spaces of a memory-only server share [setting server.max_memory]
     #[arg(long, value_name = "SIZE")]
     pub(crate) max_memory: Option<String>,
+    /// Make the Redis databases caches that evict by this policy: lru, lfu or ttl [setting redis.evict]
+    #[arg(long, value_name = "POLICY")]
+    pub(crate) evict: Option<String>,
     /// Role of this node: all, pyramid or obelisk [setting server.role]
     #[arg(long, value_name = "ROLE")]
     pub(crate) role: Option<String>,

@@ -12,5 +12,5 @@ mod session;
 
 pub use session::{
     ClientQuery, ClientRegistry, ClientReport, ConnectionHandle, Core, Execution, RedisConnection,
-    RedisNode, ResponseFuture, Topology,
+    RedisNode, ResponseFuture, ServerProcess, Topology,
 };

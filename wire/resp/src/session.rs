@@ -36,6 +36,7 @@ use pyralog_wire::{ErrorReply, Request, Response};
 use crate::inline::read_inline;
 use clients::ReplyMode;
 pub use cluster::{RedisNode, Topology};
+pub use info::ServerProcess;
 use pipeline::PipelineBatch;
 use registry::Registration;
 pub use registry::{ClientQuery, ClientRegistry, ClientReport, ConnectionHandle};
@@ -141,6 +142,9 @@ pub trait Core {
 
     /// Returns the time since the server started.
     fn uptime(&self) -> Duration;
+
+    /// Returns the resources that the server's process uses, if they are known.
+    fn process(&self) -> Option<ServerProcess>;
 
     /// Returns a future that resolves after `time`.
     fn sleep(&self, time: Duration) -> LocalBoxFuture<'static, ()>;

@@ -122,7 +122,6 @@ pub(super) fn check(config: &LogConfig) -> Result<(), ConfigError> {
     range("tombstone_ms", compaction.tombstone_ms, 0, LIFE_MS_MAX)?;
     if config.storage == LogStorage::Memory {
         let needing = [
-            ("compaction", compaction.is_on),
             ("tiered", config.is_tiered),
             ("integrity", config.integrity != Integrity::None),
             ("retention", retention != Retention::default()),

@@ -79,7 +79,7 @@ impl SpaceConfig {
 pub struct CreateSpace {
     /// The name.
     pub name: String,
-    /// The number of partitions. 0 creates one per core.
+    /// The number of partitions. 0 creates one, or one per core on a server with `redis.core_ports`.
     pub partitions: u32,
     /// The durability that an acknowledgement guarantees. With `memory` durability, the space has no files.
     #[rkyv(with = DurabilityAsNumber)]
@@ -91,7 +91,7 @@ pub struct CreateSpace {
 }
 
 impl CreateSpace {
-    /// Creates a request for a space with one partition per core. It is `synced`, unless an eviction policy makes it a
+    /// Creates a request for a space with the default number of partitions. It is `synced`, unless an eviction policy makes it a
     /// cache, which is kept in memory.
     #[must_use]
     pub fn new(name: &str, config: SpaceConfig) -> Self {

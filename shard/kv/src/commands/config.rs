@@ -55,6 +55,8 @@ pub(crate) struct Settings {
     pub(super) slow_log_max: usize,
     /// A memory limit below the limit of the key-value space.
     memory_bytes: Option<u64>,
+    /// The part of the server's memory that the partition may use, if that is limited.
+    pub(crate) share_bytes: Option<u64>,
     /// The policy that replaces the eviction policy of the key-value space.
     policy: Option<(&'static str, Eviction)>,
     ignored: BTreeMap<String, String>,
@@ -69,6 +71,7 @@ impl Default for Settings {
             slow_us: 10_000,
             slow_log_max: 128,
             memory_bytes: None,
+            share_bytes: None,
             policy: None,
             ignored: BTreeMap::new(),
         }
@@ -83,11 +86,16 @@ impl Settings {
     /// Sets the memory budget and the eviction policy of a table.
     pub(crate) fn apply(&self, config: &SpaceConfig, partitions: u32, table: &mut Table) {
         let bytes = self.memory_bytes.unwrap_or(config.memory_bytes) / u64::from(partitions);
-        table.budget = usize::try_from(bytes).unwrap_or(usize::MAX);
+        table.budget = self.within_share(bytes);
         table.evict = self.policy.map_or(config.evict, |(_, evict)| evict);
         table.evicts_only_expiring =
             self.policy.is_some_and(|(name, _)| name.starts_with("volatile"));
         table.evicts_at_random = self.policy.is_some_and(|(name, _)| name.ends_with("random"));
+    }
+
+    /// Reduces a limit to the partition's share of the server's memory.
+    pub(crate) fn within_share(&self, bytes: u64) -> usize {
+        usize::try_from(bytes.min(self.share_bytes.unwrap_or(u64::MAX))).unwrap_or(usize::MAX)
     }
 
     fn set(&mut self, config: &SpaceConfig, name: &[u8], value: &[u8]) -> CommandResult {

@@ -6,23 +6,47 @@ use std::time::Duration;
 
 use crate::arguments::CommandError;
 use crate::commands::CommandResult;
-use crate::limits::{SCRIPT_BYTES_MAX, SCRIPT_TIME_MAX};
+use crate::limits::{SCRIPT_BYTES_MAX, SCRIPT_TIME_DEFAULT};
+
+/// The time at the start of a script that does not count. Most scripts end within it.
+const UNMEASURED_TIME: Duration = Duration::from_millis(1);
 
 /// The remaining time for the scripts of the current command or transaction, and the first limit that they exceeded.
 pub(crate) struct ScriptBudget {
     pub(crate) clock: fn() -> Duration,
+    /// The processor time that the scripts may use, and the clock that measures it.
+    limit: Cell<(Duration, fn() -> Duration)>,
+    /// The time on `clock` before which nothing can change. `cpu_clock` costs a system call, so it is not read earlier.
     deadline: Cell<Option<Duration>>,
+    /// The first reading of the processor time.
+    cpu_start: Cell<Option<Duration>>,
+    /// Whether the scripts have used an eighth of their time.
+    has_run_long: Cell<bool>,
     exceeded: RefCell<Option<CommandError>>,
 }
 
 impl ScriptBudget {
     pub(super) fn new(clock: fn() -> Duration) -> Self {
-        Self { clock, deadline: Cell::new(None), exceeded: RefCell::new(None) }
+        let (deadline, cpu_start, has_run_long, exceeded) = Default::default();
+        Self {
+            clock,
+            limit: Cell::new((SCRIPT_TIME_DEFAULT, clock)),
+            deadline,
+            cpu_start,
+            has_run_long,
+            exceeded,
+        }
+    }
+
+    pub(crate) fn set_limit(&self, time_max: Duration, cpu_clock: fn() -> Duration) {
+        self.limit.set((time_max, cpu_clock));
     }
 
     /// Resets the budget for the next client command.
     pub(crate) fn reset(&self) {
         if self.deadline.take().is_some() {
+            self.cpu_start.take();
+            self.has_run_long.take();
             self.exceeded.take();
         }
     }
@@ -30,7 +54,7 @@ impl ScriptBudget {
     /// Starts the timer, unless an earlier script in the transaction has started it.
     pub(super) fn start(&self) {
         self.deadline
-            .update(|deadline| deadline.or_else(|| Some((self.clock)() + SCRIPT_TIME_MAX)));
+            .update(|deadline| deadline.or_else(|| Some((self.clock)() + UNMEASURED_TIME)));
     }
 
     /// Records an exceeded limit, and returns an error that unwinds the script.
@@ -41,14 +65,34 @@ impl ScriptBudget {
 
     /// Fails if the script has run out of time or exceeded another limit.
     pub(super) fn check(&self) -> mlua::Result<()> {
-        let is_late = self.deadline.get().is_some_and(|deadline| (self.clock)() > deadline);
-        if is_late || self.exceeded.borrow().is_some() {
+        if self.is_late() || self.exceeded.borrow().is_some() {
+            let (time_max, _) = self.limit.get();
             let text = format_args!(
-                "the script was ended after reaching its time limit of {SCRIPT_TIME_MAX:?}"
+                "the script was ended after reaching its time limit of {time_max:?} (redis.script_time_max)"
             );
             return Err(self.exceed(CommandError::exceeded(text)));
         }
         Ok(())
+    }
+
+    fn is_late(&self) -> bool {
+        let now = (self.clock)();
+        if self.deadline.get().is_none_or(|deadline| now <= deadline) {
+            return false;
+        }
+        let (time_max, cpu_clock) = self.limit.get();
+        let cpu_now = cpu_clock();
+        let cpu_start = self.cpu_start.get().unwrap_or(cpu_now);
+        self.cpu_start.set(Some(cpu_start));
+        let used = cpu_now.saturating_sub(cpu_start);
+        self.has_run_long.set(used >= time_max / 8);
+        let next = if self.has_run_long() { time_max } else { time_max / 8 };
+        self.deadline.set(Some(now + next.saturating_sub(used)));
+        used >= time_max
+    }
+
+    pub(super) fn has_run_long(&self) -> bool {
+        self.has_run_long.get()
     }
 
     /// Returns the limit that was exceeded, if any.

@@ -22,7 +22,8 @@ end
 
 local function guarded(...) return inspected(pcall(...)) end
 
--- The budget is checked between instructions and at each return. The wrappers below bound the library calls that could run long in between.
+-- The budget is checked between instructions, and in a long script at each return. The wrappers below bound the library calls
+-- that could run long in between.
 
 -- Lua's matcher calls itself for each item of a pattern, and no clock stops it.
 for _, name in ipairs({ "find", "match", "gmatch", "gfind", "gsub" }) do
@@ -42,6 +43,7 @@ for _, name in ipairs({ "find", "match", "gmatch", "gfind", "gsub" }) do
       is_too_slow = is_too_slow or len * select(2, plain((...), "%%", "")) > 2 ^ 27
     end
     if is_too_slow then native.abort("pattern too complex") end
+    if len > 2 ^ 12 then native.inspect() end
     return plain(text, pattern, ...)
   end
 end

@@ -30,7 +30,7 @@ pub(super) struct ReclamationState {
 }
 
 impl Table {
-    pub(super) fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.store.bytes() + self.reclamation.bytes
     }
 

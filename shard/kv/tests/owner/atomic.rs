@@ -152,12 +152,24 @@ fn a_script_cannot_catch_a_limit_and_changes_nothing() {
 }
 
 #[test]
+fn a_script_is_not_charged_for_the_time_in_which_its_thread_does_not_run() {
+    let mut partition = empty();
+    partition.owner = partition.owner.with_script_limit(Duration::from_secs(1), || Duration::ZERO);
+    TICK.set(Duration::from_secs(10));
+    let reply =
+        partition.run(&["eval", "for i = 1, 100 do redis.call('incr', 'k') end return 7", "0"]);
+    TICK.set(Duration::ZERO);
+    assert_eq!(reply, Reply::Integer(7));
+}
+
+#[test]
 fn the_time_limit_holds_in_and_between_library_calls() {
     let mut partition = empty();
+    partition.owner = partition.owner.with_script_limit(Duration::from_secs(1), super::clock);
     let hundred = "9,".repeat(100);
     for work in [
         "while true do pcall(function() while true do end end) end".to_owned(),
-        "local t = '' ".to_owned() + &"t:upper();".repeat(40),
+        "local t = '' ".to_owned() + &"t:upper();".repeat(600),
         format!("table.sort(setmetatable({{{hundred}}}, {{}}))"),
         format!("string.find('{}', 'a*b')", "a".repeat(2000)),
         format!("cjson.decode('[{}1]')", "[],".repeat(20_000)),

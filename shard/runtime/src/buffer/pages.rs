@@ -89,6 +89,19 @@ impl Drop for Mapping {
     }
 }
 
+/// Returns the free pages of all heaps to the kernel. glibc otherwise keeps them for the thread that has used them.
+#[expect(unsafe_code, reason = "std cannot trim the heap; docs/internals/unsafe.md")]
+pub(crate) fn trim_heap() {
+    #[cfg(target_env = "gnu")]
+    {
+        // SAFETY: This is glibc's signature. The function locks each heap, and changes only memory that is free.
+        unsafe extern "C" {
+            safe fn malloc_trim(pad: usize) -> std::ffi::c_int;
+        }
+        malloc_trim(0);
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -2,6 +2,8 @@
 
 use std::net::SocketAddr;
 
+use pyralog_wire::message::Eviction;
+
 use super::{ConfigError, ServerConfig};
 
 /// The settings of the Redis listener.
@@ -18,6 +20,8 @@ pub struct RedisConfig {
     pub is_cluster_enabled: bool,
     /// Whether `FLUSHALL` empties all key-value spaces that have a database number, and not only the selected one.
     pub flushes_all_databases: bool,
+    /// The eviction policy of the key-value spaces that the server creates for Redis databases.
+    pub evict: Eviction,
 }
 
 impl RedisConfig {
@@ -31,6 +35,7 @@ impl RedisConfig {
             has_core_ports,
             is_cluster_enabled,
             flushes_all_databases: true,
+            evict: Eviction::Refuse,
         }
     }
 

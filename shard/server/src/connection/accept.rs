@@ -85,6 +85,9 @@ fn admit(shard: &Rc<Shard>, accepted: Accepted, port: ListenerKind) {
 fn refuse_excess(shard: &Rc<Shard>, stream: Stream, port: ListenerKind, most: usize) {
     shard.core.metrics.add(Counter::ConnectionsRefused, 1);
     shard.core.metrics.failed(None, ErrorCode::TooManyConnections.number());
+    if port == ListenerKind::Redis {
+        shard.spaces.clients.count_refusal();
+    }
     if port == ListenerKind::Kafka || shard.connections.refusing.get() >= REFUSING_AT_ONCE {
         return;
     }

@@ -32,6 +32,7 @@ pub(crate) fn start(shard: &Rc<Shard>) {
     // Both tasks end when the core is quiesced.
     spawn_into(Class::Background, run_retention(Rc::clone(shard), Rc::clone(&clock))).detach();
     spawn_into(Class::Background, compact_all(Rc::clone(shard), clock)).detach();
+    shard.partitions.start_fitting_memory();
 }
 
 /// Rolls segments and enforces retention on all partitions, round after round.
@@ -62,7 +63,7 @@ async fn run_retention(shard: Rc<Shard>, clock: Rc<RefCell<AgingClock>>) {
 /// Compacts the partitions of compacted logs.
 async fn compact_all(shard: Rc<Shard>, clock: Rc<RefCell<AgingClock>>) {
     while shard.core.phase() < Phase::Quiesced {
-        let due = shard.partitions.housekeeping_due.listen();
+        let due = shard.partitions.compaction_due.listen();
         for (owned, partition) in opened_partitions(&shard) {
             let now = clock.borrow_mut().now(shard.core.wall(), time::now());
             compact(&shard, &owned, &partition, now).await;
@@ -103,13 +104,17 @@ async fn compact(shard: &Shard, owned: &OwnedPartition, partition: &Partition, n
     let Some(erasable_end) = shard.partitions.compacted_everywhere(owned, partition).await else {
         return;
     };
+    // The map of keys is not part of the budget of a memory-only server, so it must be small beside it.
+    let memory_bytes_max =
+        shard.core.memory_budget.as_ref().map_or(u64::MAX, |it| it.bytes_max() / 32);
     let policy = CompactionPolicy {
         now_max: now,
         erasable_end,
         lag: Duration::from_millis(config.lag_ms),
         tombstones: Duration::from_millis(config.tombstone_ms),
         dirty_percent,
-        memory_bytes: usize::try_from(settings.compaction_memory_bytes).unwrap_or(usize::MAX),
+        memory_bytes: usize::try_from(settings.compaction_memory_bytes.min(memory_bytes_max))
+            .unwrap_or(usize::MAX),
     };
     let before = partition.compaction_stats();
     let outcome = Box::pin(partition.compact(&policy, &shard.partitions.limiter)).await;

@@ -30,13 +30,12 @@ use pyralog_runtime::net::receive::ReceiveBuffer;
 use pyralog_runtime::time::{self, Monotonic};
 use pyralog_runtime::{IoError, IoErrorKind};
 use pyralog_wire::rights::{Permission, Rights, Scope};
-use pyralog_wire::{ErrorReply, LogOptions, LogStorage, Request};
+use pyralog_wire::{ErrorReply, Request};
 
 use self::brokers::BrokerView;
 use crate::access::quota::{self, Cost};
 use crate::access::{self, Principal};
 use crate::catalog::changes::propose;
-use crate::config::DataConfig;
 use crate::connection::driver::{self, Piece, Protocol, Responder, Step};
 use crate::connection::{Connection, run_until_interrupted};
 use crate::groups::host::LocalHost;
@@ -169,15 +168,13 @@ pub(crate) fn start(shard: &Rc<Shard>, connection: Connection, stream: Stream) {
 
 fn settings(core: &CoreContext, broker: i32, peer: &str) -> Settings {
     let config = core.config.kafka.as_ref();
-    let is_in_memory = matches!(core.config.data, DataConfig::MemoryOnly { .. });
-    let storage = is_in_memory.then_some(LogStorage::Memory);
+
     Settings {
         cluster: core.identity.cluster_id,
         broker,
         client: peer.to_owned(),
         creates_topics: config.is_some_and(|kafka| kafka.creates_topics),
-        log_defaults: LogOptions { storage, ..LogOptions::default() }
-            .over(core.config.log_defaults),
+        log_defaults: core.config.log_defaults,
     }
 }
 

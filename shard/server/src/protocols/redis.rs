@@ -17,10 +17,11 @@ use pyralog_log::ids::PartitionId;
 use pyralog_resp::limits::{BACKLOG_BYTES_MAX, STALL_TIME_MAX};
 use pyralog_resp::{
     ClientQuery, ClientRegistry, ClientReport, ConnectionHandle, Core, Execution, RedisConnection,
-    ResponseFuture, Topology,
+    ResponseFuture, ServerProcess, Topology,
 };
 use pyralog_runtime::net::Stream;
 use pyralog_runtime::net::receive::ReceiveBuffer;
+use pyralog_runtime::process::{self, ProcessUsage};
 use pyralog_runtime::time::{self, Monotonic};
 use pyralog_runtime::{IoError, rng, yield_if_needed};
 use pyralog_wire::message::{AskSpace, CreateSpace, SpaceConfig, SpaceInfo};
@@ -159,17 +160,14 @@ impl Core for RedisCore {
         known.as_ref().map(|(.., space)| Rc::clone(space))
     }
 
-    /// Creates the key-value space for a Redis database. Unless clients use cluster mode, the space has a single
-    /// partition, so that a command can combine any keys.
+    /// Creates the key-value space for a Redis database.
     fn create(&self, name: &str, database: u16) -> ResponseFuture {
-        let mut config = SpaceConfig { database: Some(database), ..SpaceConfig::default() };
+        let evict = self.shard.core.config.redis.map_or_default(|redis| redis.evict);
+        let mut config = SpaceConfig { database: Some(database), evict, ..SpaceConfig::default() };
         if let DataConfig::MemoryOnly { max_memory } = self.shard.core.config.data {
             config.memory_bytes = max_memory;
         }
-        let create = CreateSpace {
-            partitions: u32::from(!self.is_cluster()),
-            ..CreateSpace::new(name, config)
-        };
+        let create = CreateSpace::new(name, config);
         let shard = Rc::clone(&self.shard);
         let client = Rc::clone(&self.principal);
         Box::pin(async move {
@@ -219,6 +217,12 @@ impl Core for RedisCore {
 
     fn connections_max(&self) -> usize {
         self.shard.core.config.limits.connections_max * self.shard.core.shards
+    }
+
+    fn process(&self) -> Option<ServerProcess> {
+        let ProcessUsage { id, user_time, system_time, resident_bytes, host_bytes } =
+            process::usage()?;
+        Some(ServerProcess { id, user_time, system_time, resident_bytes, host_bytes })
     }
 
     fn uptime(&self) -> Duration {

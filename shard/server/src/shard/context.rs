@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use pyralog_cluster::{ClusterCore, Controller, Directory};
 use pyralog_log::ids::{LogId, Timestamp};
+use pyralog_log::memory_budget::MemoryBudget;
 use pyralog_runtime::channel::{Event, Listener};
 use pyralog_runtime::lifecycle::{Lifecycle, Phase};
 use pyralog_runtime::time::{self, Monotonic};
@@ -35,6 +36,8 @@ pub(crate) struct CoreContext {
     pub(crate) cluster: Option<Rc<ClusterCore>>,
     /// Fires when an operation completes that may have freed budget or buffer space.
     pub(crate) capacity_freed: Event,
+    /// The memory that all partitions and tables share, if the node is memory-only.
+    pub(crate) memory_budget: Option<MemoryBudget>,
 }
 
 impl CoreContext {

@@ -86,6 +86,12 @@ impl Completions for ShardEvents {
         }
     }
 
+    fn needs_compaction(&self) {
+        if let Some(shard) = self.0.upgrade() {
+            shard.partitions.compaction_due.notify_all();
+        }
+    }
+
     fn unwritten(&self) -> Budget {
         // If the `Shard` was dropped, the core is shutting down, and the partition is about to close.
         self.0.upgrade().map_or_else(|| Budget::new(0), |shard| shard.budgets.unwritten.clone())

@@ -12,6 +12,7 @@ mod groups;
 mod kafka;
 mod large_records;
 mod leases;
+mod memory_only;
 mod node;
 mod permissions;
 mod pressure;

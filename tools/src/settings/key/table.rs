@@ -35,7 +35,7 @@ keys! {
     "server.data_dir" = "pyralog-data", Kind::Path;
     /// Keep all data in memory and write nothing to disk: a cache with the same API.
     "server.memory_only" = "false", Kind::Flag;
-    /// Bytes of records that a memory-only server keeps. Above this size, it drops the oldest.
+    /// Memory that the logs and key-value spaces of a memory-only server share as they grow.
     "server.max_memory" = "4GiB",
         Kind::Size { min: wire::MEMORY_BYTES_MIN, max: wire::MEMORY_BYTES_MAX };
     /// File with the password of the user "admin", whom a memory-only server creates at every
@@ -98,6 +98,12 @@ keys! {
     /// Make FLUSHALL empty every key-value space that has a database number, as in Redis. With
     /// false, it empties only the selected space.
     "redis.flush_all_databases" = "true", Kind::Flag;
+    /// Eviction policy of the key-value spaces that the server creates for Redis databases. Any
+    /// but "refuse" makes them caches, which are kept only in memory.
+    "redis.evict" = "refuse", Kind::Choice(&["refuse", "lru", "lfu", "ttl"]);
+    /// Processor time after which a script is ended and rolled back. A script blocks its core.
+    "redis.script_time_max" = "5s",
+        Kind::Duration { min_ns: 10_000_000, max_ns: 600_000_000_000 };
     /// PEM file with the certificate and its chain. Empty = the one from `pyralog tls init`.
     "tls.certificate" = "", Kind::File;
     /// PEM file with the private key of the certificate.

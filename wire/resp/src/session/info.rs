@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
+use std::time::Duration;
 
+use pyralog_formats::durability::Durability;
 use pyralog_kv::arguments::{Args, integer, lower};
 use pyralog_kv::commands::{CommandResult, config, server};
 use pyralog_wire::message::{SpaceConfig, SpaceInfo, SpaceStats};
@@ -16,6 +18,39 @@ use super::requests::Authority;
 
 /// The title of a section, and its fields as `name:value`, separated by spaces.
 type Section = (&'static str, String);
+
+/// The resources that the server's process uses, for all protocols together.
+#[derive(Clone, Copy, Debug)]
+pub struct ServerProcess {
+    /// The process id.
+    pub id: u32,
+    /// The processor time outside the kernel.
+    pub user_time: Duration,
+    /// The processor time in the kernel.
+    pub system_time: Duration,
+    /// The resident memory.
+    pub resident_bytes: u64,
+    /// The memory of the host.
+    pub host_bytes: u64,
+}
+
+impl ServerProcess {
+    /// Returns the fields of the section `title`, each after a space.
+    fn fields(&self, title: &str) -> String {
+        let Self { id, user_time, system_time, resident_bytes, host_bytes } = *self;
+        let [user, system] = [user_time, system_time].map(|it| it.as_secs_f64());
+        let [resident, host] = [resident_bytes, host_bytes].map(human_bytes);
+        match title {
+            "Server" => format!(" process_id:{id}"),
+            "Memory" => format!(
+                " used_memory_rss:{resident_bytes} used_memory_rss_human:{resident} total_system_memory:{host_bytes} \
+                 total_system_memory_human:{host}"
+            ),
+            "CPU" => format!(" used_cpu_sys:{system:.6} used_cpu_user:{user:.6}"),
+            _ => String::new(),
+        }
+    }
+}
 
 /// The statistics of a key-value space's commands: the numbers of each field, summed over the partitions.
 #[derive(Default)]
@@ -101,12 +136,14 @@ impl RedisConnection {
                 policy = String::from_utf8_lossy(name).into_owned();
             }
         }
+        let process = self.core.process();
         let mut text = String::new();
         for (title, mut fields) in self.sections((config, &policy), &replies, &reports) {
             if !wants(title) {
                 continue;
             }
             fields += &activity.fields(title);
+            fields.extend(process.map(|it| it.fields(title)));
             if title == "Keyspace"
                 && let Some(space) = &space
             {
@@ -145,7 +182,7 @@ impl RedisConnection {
         (config, policy): (SpaceConfig, &str),
         replies: &[Reply],
         reports: &[ClientReport],
-    ) -> [Section; 10] {
+    ) -> [Section; 11] {
         let stats = total(replies);
         let [peak, channels, patterns] = server::extra_stats(replies);
         let SpaceStats { memory_bytes: used, blocked_clients, commands, .. } = stats;
@@ -159,6 +196,10 @@ impl RedisConnection {
         let (peak, limit, tracking) = (peak.max(used), config.memory_bytes, sum(|it| it.tracking));
         let [used_human, peak_human, limit_human] = [used, peak, limit].map(human_bytes);
         let (days, database) = (uptime / 86_400, config.database.unwrap_or(0));
+        let is_durable =
+            self.space.as_ref().is_some_and(|(it, _)| it.durability > Durability::Memory);
+        let is_durable = u8::from(is_durable);
+        let refused = sum(|it| it.refused);
         let server = format!(
             "redis_version:{REDIS_VERSION} pyralog_version:{version} redis_mode:{mode} os:Linux arch_bits:64 \
              tcp_port:{port} uptime_in_seconds:{uptime} uptime_in_days:{days}"
@@ -172,7 +213,7 @@ impl RedisConnection {
             "total_connections_received:{accepted} total_commands_processed:{commands} total_net_input_bytes:{input} \
              total_net_output_bytes:{output} expired_keys:{expired_keys} evicted_keys:{evicted_keys} \
              keyspace_hits:{hits} keyspace_misses:{misses} pubsub_channels:{channels} pubsub_patterns:{patterns} \
-             migrate_cached_sockets:0 longest_step_us:{longest_step_us}"
+             rejected_connections:{refused} migrate_cached_sockets:0 longest_step_us:{longest_step_us}"
         );
         let clients = format!(
             "connected_clients:{open} maxclients:{most} blocked_clients:{blocked_clients} tracking_clients:{tracking}"
@@ -184,10 +225,13 @@ impl RedisConnection {
             // Clients wait for `loading:0` before they send commands, but commands are accepted during a reload.
             (
                 "Persistence",
-                "loading:0 rdb_bgsave_in_progress:0 aof_rewrite_in_progress:0".to_owned(),
+                format!(
+                    "loading:0 rdb_bgsave_in_progress:0 aof_enabled:{is_durable} aof_rewrite_in_progress:0"
+                ),
             ),
             ("Stats", counters),
             ("Replication", "role:master connected_slaves:0 master_repl_offset:0".to_owned()),
+            ("CPU", String::new()),
             ("Commandstats", String::new()),
             ("Errorstats", String::new()),
             ("Cluster", format!("cluster_enabled:{}", u8::from(self.core.is_cluster_enabled()))),

@@ -25,6 +25,7 @@ pub struct ClientRegistry {
     /// The pause of each account.
     pauses: RefCell<BTreeMap<String, Pause>>,
     accepted: Cell<u64>,
+    refused: Cell<u64>,
     input_bytes: Cell<u64>,
     output_bytes: Cell<u64>,
     /// The total size of the buffers of the connections that have not been killed.
@@ -74,6 +75,7 @@ pub struct ClientReport {
     pub(super) open: u64,
     pub(super) tracking: u64,
     pub(super) accepted: u64,
+    pub(super) refused: u64,
     pub(super) input_bytes: u64,
     pub(super) output_bytes: u64,
     /// The connections that the action has affected.
@@ -123,6 +125,11 @@ pub(super) struct Registration {
 }
 
 impl ClientRegistry {
+    /// Counts a connection that exceeded the limit.
+    pub fn count_refusal(&self) {
+        self.refused.update(|count| count + 1);
+    }
+
     /// Executes a query.
     #[must_use]
     pub fn execute(&self, query: &ClientQuery) -> ClientReport {
@@ -137,6 +144,7 @@ impl ClientRegistry {
             open: open.len() as u64,
             tracking: tracking as u64,
             accepted: self.accepted.get(),
+            refused: self.refused.get(),
             input_bytes: self.input_bytes.get(),
             output_bytes: self.output_bytes.get(),
             clients,

@@ -9,7 +9,6 @@ use pyralog_groups::limits::COORDINATORS;
 use pyralog_log::durability::Durability;
 use pyralog_log::limits::MEMORY_BYTES_MIN;
 use pyralog_log::partitioner::KeyPartitioner;
-use pyralog_wire::limits::MEMORY_BYTES_DEFAULT;
 use pyralog_wire::message::{
     AddPartitions, ConfigureLog, CreateReplicatedSpace, CreateSpace, LogProperty,
 };
@@ -135,10 +134,12 @@ fn with_partitioner(core: &CoreContext, command: Command) -> Result<Command, Err
 /// Returns the configuration of the log that stores a key-value space. A durable key-value space gets a compacted log.
 /// An in-memory one gets a short log that only lists the changed keys. Its size limit does not apply to replicas.
 fn log_of_space(core: &CoreContext, create: &CreateSpace) -> LogConfig {
-    let partitions = if create.partitions == 0 {
-        core.shards.try_into().unwrap_or(1)
-    } else {
-        create.partitions
+    // A command can combine any keys only if there is one partition. Clients of the ports of single cores expect less.
+    let partitions = match create.partitions {
+        0 if core.config.redis.is_some_and(|it| it.has_core_ports) => {
+            core.shards.try_into().unwrap_or(1)
+        }
+        partitions => partitions.max(1),
     };
     if create.durability == Durability::Memory || core.config.data.path().is_none() {
         return LogConfig { partitions, memory_bytes_max: MEMORY_BYTES_MIN, ..LogConfig::memory() };
@@ -168,18 +169,22 @@ async fn create_command(
     if is_internal {
         config = if name == name::AUDIT_LOG { LogConfig::audit() } else { LogConfig::internal() };
     }
-    if matches!(shard.core.config.data, DataConfig::MemoryOnly { .. }) {
+    if let DataConfig::MemoryOnly { max_memory } = shard.core.config.data {
+        if name.starts_with(DATABASE_LOG_PREFIX) && config.compaction.is_on {
+            let text = "a database needs durable storage, and cannot be an in-memory log";
+            return Err(ErrorReply::new(ErrorCode::InvalidConfig, text));
+        }
         if is_internal {
-            config = LogConfig { key_index: true, ..LogConfig::memory() };
+            let compaction = config.compaction;
+            config = LogConfig {
+                key_index: true,
+                compaction,
+                memory_bytes_max: max_memory,
+                ..LogConfig::memory()
+            };
         }
         config.storage = LogStorage::Memory;
         config.durability = Durability::Memory;
-        // An explicit memory budget is either granted in full or rejected. The default budget is capped at half of the
-        // remaining memory, so that other logs fit too.
-        if config.memory_bytes_max == MEMORY_BYTES_DEFAULT {
-            let half = memory_left(&shard.core) / 2 / u64::from(config.partitions.max(1));
-            config.memory_bytes_max = MEMORY_BYTES_DEFAULT.min(half.max(MEMORY_BYTES_MIN));
-        }
     }
     if name == name::COORDINATORS_LOG {
         config.partitions = COORDINATORS;
@@ -312,7 +317,7 @@ async fn require_space(shard: &Shard, command: &Command) -> Result<(), ErrorRepl
 fn memory_left(core: &CoreContext) -> u64 {
     let promised: u64 =
         core.catalog.borrow().iter().map(|entry| reserved_memory_bytes(&entry.config)).sum();
-    core.config.memory_log_bytes_max().saturating_sub(promised)
+    core.config.memory.memory_log_bytes_max.saturating_sub(promised)
 }
 
 fn reserved_memory_bytes(config: &LogConfig) -> u64 {
@@ -322,7 +327,8 @@ fn reserved_memory_bytes(config: &LogConfig) -> u64 {
     }
 }
 
-/// Rejects an in-memory log configuration that does not fit in the node's memory budget.
+/// Rejects an in-memory log that the node cannot hold. A node with files reserves each log's whole limit, because all
+/// replicas must keep the same records. On a memory-only node, the logs share the memory as they grow.
 fn require_memory(
     core: &CoreContext,
     config: &LogConfig,
@@ -333,6 +339,13 @@ fn require_memory(
             "memory_bytes_max is {}: an in-memory partition needs at least {MEMORY_BYTES_MIN}",
             config.memory_bytes_max
         );
+        return Err(ErrorReply::new(ErrorCode::InvalidConfig, text));
+    }
+    if config.storage == LogStorage::Durable || core.memory_budget.is_some() {
+        return Ok(());
+    }
+    if config.compaction.is_on {
+        let text = "compaction requires durable storage, except on a memory-only server";
         return Err(ErrorReply::new(ErrorCode::InvalidConfig, text));
     }
     let left = memory_left(core) + replaced.map_or(0, reserved_memory_bytes);
@@ -346,9 +359,7 @@ fn require_memory(
             "{} partitions with memory_bytes_max {} need {wanted} bytes, but only {left} of the \
              node's {} bytes are left: lower memory_bytes_max, delete logs, or give the server \
              more memory",
-            config.partitions,
-            config.memory_bytes_max,
-            core.config.memory_log_bytes_max()
+            config.partitions, config.memory_bytes_max, core.config.memory.memory_log_bytes_max
         ),
     ))
 }
