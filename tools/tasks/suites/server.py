@@ -69,6 +69,15 @@ def kafka_ecosystem() -> None:
     tools.run(KAFKA / "clients.py", debug_program(), java_client("Streams"), *scripts)
 
 
+@task("kafka.memory", gate="")
+def kafka_memory() -> None:
+    """Runs librdkafka, Kafka Streams and Kafka Connect against a memory-only server."""
+    tools = kafka_tools()
+    jars(tools.home / "connect", "wire/kafka/test/connect.xml")
+    clients = java_client("Streams"), quoted(KAFKA / "connect")
+    tools.run(KAFKA / "clients.py", debug_program(), *clients, env={"MEMORY_ONLY": "1"})
+
+
 @task("kafka.quickstarts")
 def kafka_quickstarts() -> None:
     """Compares the output of the manual's quick starts with their pages."""

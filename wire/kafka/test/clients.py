@@ -31,7 +31,8 @@ PATIENCE = 30.0
 @contextmanager
 def server(program: str, folder: str) -> Iterator[tuple[str, str]]:
     """Runs a server, and gives the address for clients of Kafka and that of the schema registry."""
-    arguments = ["serve", "--json", "--data-dir", f"{folder}/data", "--shards", "2", "--log-level", "warn"]
+    storage = ["--memory-only"] if "MEMORY_ONLY" in os.environ else ["--data-dir", f"{folder}/data"]
+    arguments = ["serve", "--json", *storage, "--shards", "2", "--log-level", "warn"]
     addresses = ["--listen", "127.0.0.1:0", "--http", "127.0.0.1:0", "--kafka", "127.0.0.1:0", "--redis", "off"]
     topics = ["--set", "logs.partitions=6"]  # those that are made when a client first asks
     sessions = ["--set", "kafka.session_timeout=3s"]
