@@ -233,7 +233,21 @@ def steps() -> None:
         longest("flushing", lambda: client.flushdb() and until_empty())
 
 
+def jobs() -> None:
+    """BullMQ adds 150,000 jobs in pipelines of scripts, and one script removes them."""
+
+    def measure(is_ours: bool) -> list[float]:
+        with start(is_ours) as server:
+            used = [server.cpu_us()]
+            for step in ("add", "drain"):
+                subprocess.run(["node", os.environ["BULLMQ"], str(server.port), step, "150000"], check=True)
+                used.append(server.cpu_us())
+            return [(after - before) / 150_000 for before, after in itertools.pairwise(used)]
+
+    compare("BullMQ, us of CPU per job", ["addBulk", "drain"], measure)
+
+
 print(f"{'':<49} {'pyralog':>11} {Path(PEER).name[:11]:>11}  ratio")
-for part in (rates, durable, shards, latency, memory, budget, hits, steps):
+for part in (rates, durable, shards, latency, memory, budget, hits, steps, jobs):
     if part.__name__ in sys.argv[2:] or (not sys.argv[2:] and part != latency):
         part()

@@ -20,6 +20,7 @@ def script(name: str, path: str, summary: str) -> None:
 
 script("ceilings", "perf/ceilings/measure.py", "[ROUNDS [SCENARIO...]] Ingest and latency against their ceilings.")
 script("startup", "perf/startup/measure.sh", "[THOUSANDS] The time to start and to stop with many idle partitions.")
+script("memory", "perf/memory/measure.py", "[MIB] The start and the peak memory of a memory-only server. Needs kcat.")
 script("quota", "perf/quota/measure.sh", "[DURATION] The latency of an account beside one that exceeds its quota.")
 script("tls", "perf/tls/measure.sh", "[ROUNDS [SECONDS]] The cost of TLS.")
 script("encryption", "perf/encryption/measure.sh", "[ROUNDS [SECONDS]] The cost of encryption at rest.")
@@ -80,8 +81,9 @@ def kafka(records: str = "2000000") -> None:
 
 @task("bench.redis")
 def redis(*parts: str) -> None:
-    """[rates durable shards latency memory budget hits steps] A space against redis-server, or the server in PEER."""
-    run("taskset", "-c", "1", server.redis_tools().home / "bin/python", "perf/kv/measure.py", release_program(), *parts)
+    """[rates durable shards latency memory budget hits steps jobs] A space against redis-server, or the server in PEER."""
+    command = server.redis_tools().home / "bin/python", "perf/kv/measure.py", release_program(), *parts
+    run("taskset", "-c", "1", *command, env={"BULLMQ": node(TOOLS / "redis-node", "wire/resp/test") / "bulk.js"})
 
 
 @task("bench.python")
