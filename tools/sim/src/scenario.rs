@@ -397,7 +397,15 @@ fn draw_log(rng: &mut Rng, number: u64, kind: ServerKind) -> LogPlan {
     let ServerKind { memory_only, store } = kind;
     let partitions = u32::try_from(1 + rng.below(3)).expect("at most 3");
     let in_memory = memory_only || rng.below(6) == 0;
-    let config = if in_memory {
+    let config = if memory_only && number.is_multiple_of(2) {
+        let LogConfig { compaction, .. } = draw_lifecycle(rng);
+        LogConfig {
+            partitions,
+            segment_age_ms: SEGMENT_AGE_MS_MIN,
+            compaction: Compaction { is_on: true, ..compaction },
+            ..LogConfig::memory()
+        }
+    } else if in_memory {
         LogConfig {
             partitions,
             memory_bytes_max: pyralog_log::limits::MEMORY_BYTES_MIN,
