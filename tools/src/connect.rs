@@ -265,7 +265,7 @@ fn cause_of(error: &ClientError) -> &ClientError {
 fn hint_for_error_code(code: ErrorCode) -> Option<&'static str> {
     match code {
         ErrorCode::NoSpace => Some(
-            "`pyralog log truncate`, `log delete` and `log alter --retention-size` work on a full disk",
+            "`pyralog log truncate`, `log delete` and, for a log on disk, `log alter --retention-size` free space",
         ),
         ErrorCode::LoginRequired => Some(
             "run `pyralog login NAME`, or set PYRALOG_TOKEN, or PYRALOG_USER and PYRALOG_PASSWORD",

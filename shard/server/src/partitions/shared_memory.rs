@@ -2,6 +2,7 @@
 
 use std::rc::Rc;
 
+use pyralog_log::memory_budget::MemoryBudget;
 use pyralog_log::partition::MemoryOverflow;
 use pyralog_log::partition_file::Partition;
 use pyralog_runtime::{process, spawn, time};
@@ -36,7 +37,7 @@ impl Partitions {
             let mut growth_bytes = 0;
             let mut is_over = false;
             while partitions.core.phase() < Phase::Quiesced {
-                time::sleep(MEMORY_SHARE_CHECK).await;
+                next_check(&budget).await;
                 let has_grown = budget.growth_bytes() - growth_bytes > budget.bytes_max() / 256;
                 let was_over =
                     std::mem::replace(&mut is_over, budget.used_bytes() > budget.bytes_max());
@@ -67,10 +68,16 @@ async fn release_freed_memory(core: Rc<CoreContext>) {
     };
     let mut growth_bytes = 0;
     while core.phase() < Phase::Quiesced {
-        time::sleep(MEMORY_SHARE_CHECK).await;
+        next_check(budget).await;
         if budget.growth_bytes() - growth_bytes > max_memory / 256 {
             growth_bytes = budget.growth_bytes();
             process::trim_heap_above(max_memory).await;
         }
     }
+}
+
+/// Resolves when memory must be checked again. That is rarely while half of it is free, so that an idle server sleeps.
+async fn next_check(budget: &MemoryBudget) {
+    let is_tight = budget.used_bytes() > budget.bytes_max() / 2;
+    time::sleep(if is_tight { MEMORY_SHARE_CHECK } else { 10 * MEMORY_SHARE_CHECK }).await;
 }
