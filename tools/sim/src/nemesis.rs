@@ -91,6 +91,8 @@ impl Nemesis {
             misdirected: rate(Fault::Misdirected, 2_000),
             lost_write: rate(Fault::LostWrite, 2_000),
             slow: rate(Fault::SlowDisk, 5_000),
+            // With a torn replica beside the one that has lost state, a partition would rightly wait for an operator.
+            completes_writes: self.scenario.has(Fault::LoseState),
         };
         let (errors, wrong) = (rate(Fault::StoreErrors, 60_000), rate(Fault::StoreLies, 60_000));
         for server in servers {

@@ -417,8 +417,10 @@ impl Disk {
                 .get_mut(&write.inode)
                 .expect("a file exists while an operation on it is in flight");
             match crash {
-                Crash::Process => file.apply_random_part(write, seq, &mut self.rng),
-                Crash::Power => file.apply_whole_write(&write, seq),
+                Crash::Process if !self.injector.completes_writes() => {
+                    file.apply_random_part(write, seq, &mut self.rng)
+                }
+                Crash::Process | Crash::Power => file.apply_whole_write(&write, seq),
             }
         }
     }

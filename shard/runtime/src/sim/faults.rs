@@ -98,6 +98,8 @@ pub struct DiskFaults {
     pub lost_write: u32,
     /// Rate of [`DiskFault::Slow`] per million operations.
     pub slow: u32,
+    /// Whether a process crash completes the writes in flight, instead of tearing some of them.
+    pub completes_writes: bool,
 }
 
 /// Network delays and fault rates. The default delays every TCP segment by 20 to 200 us and injects no faults.

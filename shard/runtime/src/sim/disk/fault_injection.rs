@@ -39,6 +39,10 @@ impl FaultInjector {
         }
     }
 
+    pub(super) const fn completes_writes(&self) -> bool {
+        self.rates.completes_writes
+    }
+
     pub(super) fn set_rates(&mut self, rates: DiskFaults) {
         self.rates = rates;
     }
