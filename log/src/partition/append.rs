@@ -153,8 +153,10 @@ impl PartitionStateMachine {
             let waiting = WaitingAppend { ticket, appended };
             return Ok(self.handle_dependent(DependentAppend { acks, level, waiting }));
         }
+        let takes_memory =
+            self.is_memory() && self.queue.back().is_none_or(|it| it.remaining() < batches.len());
         // A transaction marker is exempt, because readers and compaction wait for it.
-        if first.header().outcome().is_none() {
+        if takes_memory && first.header().outcome().is_none() {
             self.admit_to_memory(batches.len())?;
         }
         self.make_room(batches.len(), level)?;
@@ -174,7 +176,9 @@ impl PartitionStateMachine {
         let appended =
             Appended { base_offset, next_offset: self.end, append_time, duplicate: false };
         self.record_group_durability(batches.len(), level);
-        self.evict_over_budget();
+        if takes_memory {
+            self.evict_over_budget();
+        }
         self.settle_transactions();
         let needs_others = acks > Acks::Leader && self.role != Role::Standalone;
         if level == Durability::Memory && !needs_others {
@@ -414,17 +418,19 @@ impl PartitionStateMachine {
 
     /// Ensures that the last queued write group has room for an append of `bytes` at `level`.
     pub(super) fn make_room(&mut self, bytes: usize, level: Durability) -> Result<(), AppendError> {
-        let large = self.group_bytes_max();
         let limit = self.segment_limit();
         let is_memory = self.is_memory();
         let rolls = self.rolls_now();
         if let Some(group) = self.queue.back() {
             let end = group.next_position().plus(bytes as u64);
             let fits = is_memory || end <= limit && !rolls;
-            if fits && self.queue.reserve(bytes, large) {
+            if fits
+                && (bytes <= group.remaining() || self.queue.reserve(bytes, self.group_bytes_max()))
+            {
                 return Ok(());
             }
         }
+        let large = self.group_bytes_max();
         let small = if self.needs_large_buffers() { large } else { GATHER_SMALL_BYTES.min(large) };
         if is_memory {
             self.seal_memory_group();

@@ -109,8 +109,9 @@ impl PartitionStateMachine {
 
     /// Reports the size of the log to the server's budget.
     pub(super) fn report_memory(&mut self) {
-        let bytes = self.memory_bytes() + self.tail.list_bytes();
-        if let Some(shared) = &mut self.shared_memory {
+        let bytes =
+            self.shared_memory.as_ref().map(|_| self.memory_bytes() + self.tail.list_bytes());
+        if let (Some(shared), Some(bytes)) = (&mut self.shared_memory, bytes) {
             shared.share.resize(bytes);
         }
     }

@@ -210,6 +210,7 @@ impl PartitionStateMachine {
             groups.chain(flight).for_each(|acknowledged| *acknowledged = true);
         }
         assert!(self.committed() >= self.seen, "committed records are hidden: {}", self.offsets());
+        self.evict_over_budget();
     }
 
     /// Marks the unwritten write groups that start below `end` as acknowledged, so that a full disk does not roll them
