@@ -238,6 +238,7 @@ def jobs() -> None:
 
     def measure(is_ours: bool) -> list[float]:
         with start(is_ours) as server:
+            server.client.config_set("maxmemory-policy", "noeviction")
             used = [server.cpu_us()]
             for step in ("add", "drain"):
                 subprocess.run(["node", os.environ["BULLMQ"], str(server.port), step, "150000"], check=True)

@@ -20,7 +20,7 @@ pub(crate) struct ScriptBudget {
     deadline: Cell<Option<Duration>>,
     /// The first reading of the processor time.
     cpu_start: Cell<Option<Duration>>,
-    /// Whether the scripts have used an eighth of their time.
+    /// Whether the scripts have used half of their time.
     has_run_long: Cell<bool>,
     exceeded: RefCell<Option<CommandError>>,
 }
@@ -85,8 +85,8 @@ impl ScriptBudget {
         let cpu_start = self.cpu_start.get().unwrap_or(cpu_now);
         self.cpu_start.set(Some(cpu_start));
         let used = cpu_now.saturating_sub(cpu_start);
-        self.has_run_long.set(used >= time_max / 8);
-        let next = if self.has_run_long() { time_max } else { time_max / 8 };
+        self.has_run_long.set(used >= time_max / 2);
+        let next = if self.has_run_long() { time_max } else { time_max / 2 };
         self.deadline.set(Some(now + next.saturating_sub(used)));
         used >= time_max
     }

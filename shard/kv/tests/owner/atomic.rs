@@ -169,7 +169,7 @@ fn the_time_limit_holds_in_and_between_library_calls() {
     let hundred = "9,".repeat(100);
     for work in [
         "while true do pcall(function() while true do end end) end".to_owned(),
-        "local t = '' ".to_owned() + &"t:upper();".repeat(600),
+        "local t = '' ".to_owned() + &"t:upper();".repeat(1500),
         format!("table.sort(setmetatable({{{hundred}}}, {{}}))"),
         format!("string.find('{}', 'a*b')", "a".repeat(2000)),
         format!("cjson.decode('[{}1]')", "[],".repeat(20_000)),
