@@ -53,8 +53,8 @@ class Server:
 
     def cache(self, database: int, size: int, *command: str) -> None:
         """Writes twice the limit to a Redis database."""
-        run = ["redis-benchmark", "-p", self.addresses["redis"].rpartition(":")[2], "--dbnum", str(database), "-P", "16"]
-        run += ["-c", "8", "-r", str(10**9), "-n", str(2 * LIMIT // (size + 100)), *command, "v" * size]
+        run = ["redis-benchmark", "-p", self.addresses["redis"].rpartition(":")[2], "--dbnum", str(database)]
+        run += ["-P", "16", "-c", "8", "-r", str(10**9), "-n", str(2 * LIMIT // (size + 100)), *command, "v" * size]
         subprocess.run(run, check=True, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
 
 

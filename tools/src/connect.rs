@@ -342,7 +342,7 @@ mod tests {
             ]
         };
         for (error, status, hint) in [
-            (refused(ErrorCode::NoSpace), Status::Failure, "full disk"),
+            (refused(ErrorCode::NoSpace), Status::Failure, "free space"),
             (refused(ErrorCode::WrongRole), Status::Failure, "--role all"),
             (refused(ErrorCode::ShuttingDown), Status::Unavailable, ""),
             (unreachable(io::ErrorKind::ConnectionRefused), Status::Unavailable, ""),

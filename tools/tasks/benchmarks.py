@@ -81,9 +81,10 @@ def kafka(records: str = "2000000") -> None:
 
 @task("bench.redis")
 def redis(*parts: str) -> None:
-    """[rates durable shards latency memory budget hits steps jobs] A space against redis-server, or the server in PEER."""
-    command = server.redis_tools().home / "bin/python", "perf/kv/measure.py", release_program(), *parts
-    run("taskset", "-c", "1", *command, env={"BULLMQ": node(TOOLS / "redis-node", "wire/resp/test") / "bulk.js"})
+    """[rates durable shards latency memory budget hits steps jobs] A space against redis-server, or against PEER."""
+    python = server.redis_tools().home / "bin/python"
+    env = {"BULLMQ": node(TOOLS / "redis-node", "wire/resp/test") / "bulk.js"}
+    run("taskset", "-c", "1", python, "perf/kv/measure.py", release_program(), *parts, env=env)
 
 
 @task("bench.python")

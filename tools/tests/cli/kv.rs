@@ -19,7 +19,7 @@ fn keys_are_written_read_watched_and_counted() {
     assert!(kv(&served, "get cache k").failed(1).contains("pyralog kv create cache"));
     assert_eq!(
         kv(&served, "create cache --memory 64MiB --evict lru --ttl 30m").text(),
-        "created cache (2 partitions, in memory only, at most 64MiB, eviction lru, time to live 30min)\n"
+        "created cache (1 partition, in memory only, at most 64MiB, eviction lru, time to live 30min)\n"
     );
     assert!(kv(&served, "create small --memory 1KiB").failed(2).contains("memory_bytes"));
     let mut watch = served.command(&["kv", "watch", "cache", "--prefix", "k"]);

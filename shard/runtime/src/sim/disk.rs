@@ -418,7 +418,7 @@ impl Disk {
                 .expect("a file exists while an operation on it is in flight");
             match crash {
                 Crash::Process if !self.injector.completes_writes() => {
-                    file.apply_random_part(write, seq, &mut self.rng)
+                    file.apply_random_part(write, seq, &mut self.rng);
                 }
                 Crash::Process | Crash::Power => file.apply_whole_write(&write, seq),
             }
