@@ -166,11 +166,11 @@ fn a_script_is_not_charged_for_the_time_in_which_its_thread_does_not_run() {
 fn the_time_limit_holds_in_and_between_library_calls() {
     let mut partition = empty();
     partition.owner = partition.owner.with_script_limit(Duration::from_secs(1), super::clock);
-    let hundred = "9,".repeat(100);
+    let nines = "9,".repeat(500);
     for work in [
         "while true do pcall(function() while true do end end) end".to_owned(),
         "local t = '' ".to_owned() + &"t:upper();".repeat(1500),
-        format!("table.sort(setmetatable({{{hundred}}}, {{}}))"),
+        format!("table.sort(setmetatable({{{nines}}}, {{}}))"),
         format!("string.find('{}', 'a*b')", "a".repeat(2000)),
         format!("cjson.decode('[{}1]')", "[],".repeat(20_000)),
     ] {
