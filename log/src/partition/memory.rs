@@ -7,12 +7,12 @@ use super::{AppendError, ClockReadings, PartitionStateMachine};
 use crate::memory_budget::{MemoryBudget, MemoryRetention, MemoryShare};
 use crate::tail::{GroupSpan, Tail};
 
-/// What a partition of a memory-only server does when its share of the memory is full.
+/// The action that a partition of a memory-only server takes when its share of the memory is full.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MemoryOverflow {
     /// It evicts its oldest records.
     Evict,
-    /// It asks for a compaction run, and rejects appends if that frees too little.
+    /// It requests a compaction run, and rejects appends if that frees too little.
     Compact,
     /// It rejects appends.
     Refuse,

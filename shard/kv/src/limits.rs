@@ -121,7 +121,7 @@ declare_limits! {
     /// Maximum time that messages are kept for a subscriber that does not poll for them.
     pub const MAILBOX_TIME_MAX: Duration = Duration::from_mins(1), "ms";
 
-    /// Default limit on the processor time of a script, or of all scripts in a transaction. `BullMQ` needs up to 5 s
+    /// Default limit on the CPU time of a script, or of all scripts in a transaction. `BullMQ` needs up to 5 s
     /// to drain 150,000 jobs.
     pub const SCRIPT_TIME_DEFAULT: Duration = Duration::from_secs(15), "ms";
 

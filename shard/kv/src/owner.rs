@@ -120,7 +120,7 @@ impl SpacePartition {
         self.config = config;
     }
 
-    /// Sets the processor time that the scripts of one command may use, as `cpu_clock` measures it.
+    /// Sets the CPU time that the scripts of one command may use, as `cpu_clock` measures it.
     #[must_use]
     pub fn with_script_limit(self, time_max: Duration, cpu_clock: fn() -> Duration) -> Self {
         self.scripts.budget.set_limit(time_max, cpu_clock);

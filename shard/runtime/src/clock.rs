@@ -29,7 +29,7 @@ pub(crate) fn monotonic() -> Duration {
     now.saturating_duration_since(*ORIGIN.get_or_init(|| now))
 }
 
-/// Returns the processor time of this thread. A simulated core is never descheduled.
+/// Returns the CPU time of this thread. A simulated core is never descheduled.
 pub(crate) fn thread_cpu() -> Duration {
     let read = || clock_gettime(ClockId::ThreadCPUTime).try_into().unwrap_or_default();
     sim::monotonic().unwrap_or_else(read)

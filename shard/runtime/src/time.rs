@@ -81,7 +81,7 @@ pub fn now() -> Monotonic {
     Monotonic(nanos(clock::monotonic()))
 }
 
-/// Returns the processor time that the calling thread has used. The call costs a system call.
+/// Returns the CPU time that the calling thread has used. The call costs a system call.
 #[must_use]
 pub fn thread_cpu_time() -> Duration {
     clock::thread_cpu()

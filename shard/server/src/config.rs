@@ -75,7 +75,7 @@ pub struct ServerConfig {
     /// The interval between signed checkpoints for each partition of a log with proofs. A checkpoint is created only if
     /// the partition has grown.
     pub checkpoint_interval: Duration,
-    /// The processor time after which the scripts of a key-value command are ended.
+    /// The CPU time after which the scripts of a key-value command are ended.
     pub script_time_max: Duration,
     /// The settings of background maintenance.
     pub housekeeping: HousekeepingConfig,

@@ -14,11 +14,11 @@ const UNMEASURED_TIME: Duration = Duration::from_millis(1);
 /// The remaining time for the scripts of the current command or transaction, and the first limit that they exceeded.
 pub(crate) struct ScriptBudget {
     pub(crate) clock: fn() -> Duration,
-    /// The processor time that the scripts may use, and the clock that measures it.
+    /// The CPU time that the scripts may use, and the clock that measures it.
     limit: Cell<(Duration, fn() -> Duration)>,
     /// The time on `clock` before which nothing can change. `cpu_clock` costs a system call, so it is not read earlier.
     deadline: Cell<Option<Duration>>,
-    /// The first reading of the processor time.
+    /// The first reading of the CPU time.
     cpu_start: Cell<Option<Duration>>,
     /// Whether the scripts have used half of their time.
     has_run_long: Cell<bool>,

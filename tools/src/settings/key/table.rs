@@ -101,7 +101,7 @@ keys! {
     /// Eviction policy of the key-value spaces that the server creates for Redis databases. Any
     /// but "refuse" makes them caches, which are kept only in memory.
     "redis.evict" = "refuse", Kind::Choice(&["refuse", "lru", "lfu", "ttl"]);
-    /// Processor time after which a script is ended and rolled back. A script blocks its core.
+    /// CPU time after which a script is ended and rolled back. A script blocks its core.
     "redis.script_time_max" = "15s",
         Kind::Duration { min_ns: 10_000_000, max_ns: 600_000_000_000 };
     /// PEM file with the certificate and its chain. Empty = the one from `pyralog tls init`.

@@ -24,9 +24,9 @@ type Section = (&'static str, String);
 pub struct ServerProcess {
     /// The process id.
     pub id: u32,
-    /// The processor time outside the kernel.
+    /// The CPU time outside the kernel.
     pub user_time: Duration,
-    /// The processor time in the kernel.
+    /// The CPU time in the kernel.
     pub system_time: Duration,
     /// The resident memory.
     pub resident_bytes: u64,
