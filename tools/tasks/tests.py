@@ -94,6 +94,8 @@ def test(prefix: str = "", *options: str) -> None:
         raise TaskError(f"no name starts with {prefix}: {' '.join(names)}")
 
     env = {name: str(value) for name, value in {**os.environ, **cargo(), **public_suites()}.items()}
+    # Queries lower their own priority, so other tests would starve them, unless all have a low one.
+    os.nice(18)
     # Each binary has a thread per core, but its tests mostly wait for servers and disks.
     pool = ThreadPoolExecutor(max_workers=2)
     try:

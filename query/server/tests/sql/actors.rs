@@ -87,7 +87,7 @@ fn a_websocket_outlives_its_subscriptions_requests_and_queries() {
         rpc.send(&endless.to_string());
         kill(&program, &format!("http/websocket/{path}"));
         let response = rpc.next();
-        assert_eq!((&response["id"], &response["error"]["message"]), (&json!(7), &json!(message)));
+        assert!(response["id"] == 7 && response["error"]["message"] == message, "{response}");
     }
     served.fill("access", 1, ["1"]);
     assert_eq!(rpc.next()["params"]["subscriptionId"], 2);

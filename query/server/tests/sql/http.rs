@@ -146,7 +146,10 @@ fn queries_have_a_lower_priority_than_the_log_server() {
     let (queries, connections) =
         (nices("(query) "), [nices("(connection) "), nices("(short) ")].concat());
     let own = rustix::process::getpriority_process(None).unwrap();
-    assert!(!queries.is_empty() && queries.iter().all(|nice| *nice >= 15), "{stats:?}");
+    assert!(
+        !queries.is_empty() && queries.iter().all(|nice| *nice == 19.min(own + 15)),
+        "{stats:?}"
+    );
     assert!(!connections.is_empty() && connections.iter().all(|nice| *nice == own), "{stats:?}");
 }
 
