@@ -6,6 +6,7 @@ pub mod checkpoint;
 pub mod compaction;
 pub mod index;
 pub mod inspect;
+pub mod journal;
 pub mod limits;
 pub mod manifest;
 pub mod memory_budget;

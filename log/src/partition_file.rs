@@ -9,6 +9,7 @@
 
 mod background;
 mod compaction;
+mod journaling;
 mod keys;
 mod manifest;
 mod memory_replica;
@@ -34,6 +35,7 @@ use crate::batch::Decoder;
 use crate::checkpoint::{CHECKPOINT_NAME, CORRUPT_RANGES_NAME};
 use crate::durability::Durability;
 use crate::ids::{LogId, Offset, PartitionId, SessionId, Timestamp};
+use crate::journal::Journal;
 use crate::limits::MERKLE_KEPT_BYTES;
 use crate::manifest::MANIFEST_NAME;
 use crate::mark::{Incarnation, StampKey};
@@ -80,6 +82,7 @@ struct PartitionFiles {
     recycle: PathBuf,
     /// The active segment.
     head: RefCell<Rc<SegmentFile>>,
+    journal: Option<Rc<Journal>>,
     /// The file that was prepared for the next segment.
     prepared: RefCell<Option<SegmentFile>>,
     /// The position at which the partition's current incarnation started.
@@ -108,11 +111,13 @@ impl PartitionFiles {
         recycle: &Path,
         opened: RecoveredPartition,
         tier: Option<Tier>,
+        journal: Option<Rc<Journal>>,
     ) -> (Self, RecoveredPartitionState, RecoveryReport) {
         let files = Self {
             dir: dir.to_owned(),
             recycle: recycle.to_owned(),
             head: RefCell::new(Rc::new(opened.head)),
+            journal,
             prepared: RefCell::new(None),
             opening: Cell::new(opened.opening),
             dormant: Cell::new(opened.dormant),
@@ -229,10 +234,15 @@ impl Partition {
                 (machine, None, report)
             }
             Storage::Durable { dir, recycle } => {
+                let journal = sink.journal(config.log);
+                if let Some(journal) = &journal {
+                    Box::pin(journal.complete((config.log, config.partition), dir)).await?;
+                }
                 let mut opened = Box::pin(recovery_file::open(&config, dir, recycle)).await?;
                 replica::init_replica_state(&config, &mut opened);
                 has_compaction_progress = opened.has_compaction_progress;
-                let (files, recovered, report) = PartitionFiles::new(dir, recycle, opened, tier);
+                let (files, recovered, report) =
+                    PartitionFiles::new(dir, recycle, opened, tier, journal);
                 let mut machine = PartitionStateMachine::new(settings, recovered);
                 if let Some(replica) = &files.manifest.get().replica {
                     machine.restore_replica_state(replica.sealed, replica.committed);
@@ -445,7 +455,7 @@ impl Partition {
         let shell = &self.shell;
         self.remember_commit_point().await;
         shell.machine.borrow_mut().close();
-        shell.finish().await;
+        shell.finish(true).await;
     }
 
     /// Stops the partition immediately and deletes its files. Segment files are moved to the recycle directory while it
@@ -457,7 +467,7 @@ impl Partition {
         let shell = &self.shell;
         shell.machine.borrow_mut().abandon();
         shell.deliver();
-        shell.finish().await;
+        shell.finish(false).await;
         if let Some(replica) = &shell.memory_replica {
             return Ok(replica.delete().await?);
         }
@@ -489,8 +499,8 @@ pub async fn delete_files(dir: &Path, recycle: &Path) -> Result<(), OpenError> {
 }
 
 impl PartitionShell {
-    /// Waits for the writer task and the background tasks, then closes the files.
-    async fn finish(self: &Rc<Self>) {
+    /// Waits for the writer task and the background tasks, then closes the files. `is_kept` is false if they are deleted next.
+    async fn finish(self: &Rc<Self>, is_kept: bool) {
         self.work.notify_all();
         self.changed.notify_all();
         self.tree.iter().for_each(|tree| tree.wake());
@@ -502,6 +512,9 @@ impl PartitionShell {
             changed.await;
         }
         self.background.close().await;
+        if let Some(files) = &self.files {
+            files.leave_journal(is_kept).await;
+        }
         if let Some((manifest, _)) = self.replica_state() {
             // A manifest write in flight must not land after the directory has been reopened or deleted.
             manifest.wait_for_manifest_writes().await;

@@ -47,8 +47,8 @@ use crate::segment::{
 use crate::segment_file::{self, NEXT_NAME, SegmentFile, header_block};
 use crate::sessions::Sessions;
 use crate::transactions::Transactions;
-pub(crate) use advisory::{Window, read_index};
-use advisory::{read_checkpoint, read_damages, remove_temporary};
+pub(crate) use advisory::{Window, read_checkpoint, read_index};
+use advisory::{read_damages, remove_temporary};
 pub use quarantine::QUARANTINE_NAME;
 pub(crate) use resync::sync_parent_directory;
 pub(crate) use space::open;

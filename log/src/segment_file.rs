@@ -5,13 +5,15 @@
 //! segment name only afterwards, when the partition rolls to it. Old content in a recycled file can therefore never
 //! pass as data of the new segment.
 
-use std::cell::Cell;
+mod deferred;
+
+use std::cell::{Cell, RefCell};
 use std::cmp::Reverse;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use pyralog_runtime::buffer::{Buffer, BufferMut};
-use pyralog_runtime::channel::Event;
+use pyralog_runtime::channel::{Event, FairLock};
 use pyralog_runtime::file::{self, DirectFile, Entry, REOPEN, Sync};
 use pyralog_runtime::{IoError, IoErrorKind, rng, time};
 
@@ -22,6 +24,7 @@ use crate::limits::{
 };
 use crate::reserve::RESERVE_NAME;
 use crate::segment::{BLOCK_BYTES, FilePosition, SegmentHeader, segment_name};
+use deferred::Deferred;
 
 /// The name of a prepared file that is not yet a segment.
 pub(crate) const NEXT_NAME: &str = "next.tmp";
@@ -50,6 +53,9 @@ pub(crate) struct SegmentFile {
     /// The byte range that is being initialised. No write group may be written there until that is done.
     initialising: Cell<Option<(u64, u64)>>,
     initialised_event: Event,
+    deferred: RefCell<Option<Deferred>>,
+    /// Held during each write of records, because a flush and the next write group share a block.
+    writing: FairLock,
 }
 
 impl SegmentFile {
@@ -60,10 +66,16 @@ impl SegmentFile {
     pub(crate) fn new(file: DirectFile, header: SegmentHeader, end: u64) -> Result<Self, IoError> {
         file.permit_descriptor_release();
         let allocated = Cell::new(file.len()?);
-        let initialised = Cell::new(end);
-        let initialising = Cell::new(None);
-        let initialised_event = Event::new();
-        Ok(Self { file, header, allocated, initialised, initialising, initialised_event })
+        Ok(Self {
+            file,
+            header,
+            allocated,
+            initialised: Cell::new(end),
+            initialising: Cell::new(None),
+            initialised_event: Event::new(),
+            deferred: RefCell::default(),
+            writing: FairLock::default(),
+        })
     }
 
     pub(crate) const fn file(&self) -> &DirectFile {
@@ -75,11 +87,7 @@ impl SegmentFile {
     }
 
     /// Writes whole blocks at `position`. They are preallocated first, unless the file is still short.
-    ///
-    /// # Errors
-    /// If the error satisfies [`is_full`], the blocks may be partially written. After any other error, their content is
-    /// unknown.
-    pub(crate) async fn write(
+    async fn write_blocks(
         &self,
         position: FilePosition,
         buffer: &Buffer,
@@ -174,9 +182,7 @@ impl SegmentFile {
     pub(crate) async fn initialise(&self, blocks: Range<u64>) -> Result<(), IoError> {
         let piece = usize::try_from(blocks.end - blocks.start).unwrap_or(READ_BYTES_MAX);
         let piece = piece.min(READ_BYTES_MAX);
-        let mut zeros = BufferMut::with_capacity(piece);
-        zeros.extend_with(piece, 0);
-        let zeros = zeros.freeze();
+        let zeros = zeros(piece);
         let (mut at, mut result) = (blocks.start, Ok(()));
         while at + piece as u64 <= blocks.end {
             result = self.file.write(at, &zeros, Sync::Data).await;
@@ -273,6 +279,13 @@ async fn rename_to_segment_name(dir: &Path, prepared: SegmentFile) -> Result<Seg
     file::rename(dir.join(NEXT_NAME), &path).await?;
     prepared.file.renamed(path);
     Ok(prepared)
+}
+
+/// Returns a buffer of zeros for direct I/O.
+pub(crate) fn zeros(len: usize) -> Buffer {
+    let mut zeros = BufferMut::with_capacity(len);
+    zeros.extend_with(len, 0);
+    zeros.freeze()
 }
 
 /// Encodes the header into a buffer for direct I/O.

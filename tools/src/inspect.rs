@@ -18,6 +18,7 @@ use pyralog_log::ids::Offset;
 use pyralog_log::segment::parse_segment_name;
 use pyralog_runtime::file::blocking;
 use pyralog_shard::catalog::Catalog;
+use pyralog_shard::data_dir::offline::has_journal;
 use pyralog_text::exit::Failure;
 
 use crate::args::InspectArgs;
@@ -45,6 +46,9 @@ pub(crate) fn run(session: &Session, args: &InspectArgs) -> Result<(), Failure> 
         if args.verify || args.batches { InspectDepth::Everything } else { InspectDepth::Summary };
     if args.repair {
         return repair::run(output, &subject, args.yes);
+    }
+    if repair::locate_data_dir(&subject).is_ok_and(|(data, _)| has_journal(&data)) {
+        output.note("the newest records may be only in the journal, which is not inspected; a start or --repair copies them to their segments");
     }
     match subject {
         InspectTarget::Segment { dir, base } => inspect_and_print_partition(

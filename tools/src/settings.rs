@@ -241,6 +241,7 @@ fn server(layers: &Layers) -> ServerConfig {
             fetched_bytes_max: layers.size("memory.fetched_bytes_max"),
             tail_bytes: layers.size("memory.tail_bytes"),
             memory_log_bytes_max: layers.size("memory.memory_log_bytes_max"),
+            journal_bytes: layers.size("memory.journal_bytes"),
         },
         limits: ServerLimits {
             connections_max: layers.number("limits.connections_max"),

@@ -38,6 +38,7 @@ mod server;
 mod workload;
 
 use pyralog_client::{Durability, LogConfig};
+use pyralog_shard::data_dir::offline::has_journal;
 use server::{Ports, ServerProcess};
 use workload::{Verdict, Workload, verify};
 
@@ -105,4 +106,29 @@ fn sigterm_under_load_loses_nothing_at_any_level() {
         assert_eq!(verify(&server.address(), "drains", &sent), Verdict::Exact, "{durability}");
         server.terminate();
     }
+}
+
+#[test]
+fn journaled_records_survive_sigkill_exactly_once() {
+    let mut rng = fastrand::Rng::with_seed(seed());
+    let directory = tempfile::tempdir().unwrap();
+    let has_journal = || has_journal(&directory.path().join("data"));
+    let ports = Ports::reserve();
+    let mut server = ServerProcess::start(directory.path(), ports, 1);
+    let config = LogConfig { partitions: 16, segment_bytes: 1 << 20, ..LogConfig::default() };
+    let workload = Workload::start(&server.address(), "journaled", config);
+    for round in 0..rounds(4) {
+        let is_used = (0..1000).any(|_| {
+            workload.wait_for_acknowledgements(rng.u64(1..3_000));
+            has_journal()
+        });
+        assert!(is_used, "the appends of sixteen partitions never overlap");
+        workload.wait_for_acknowledgements(rng.u64(1..10_000));
+        server.kill();
+        server = ServerProcess::start(directory.path(), ports, 1 + round % 2);
+    }
+    let sent = workload.stop();
+    assert_eq!(verify(&server.address(), "journaled", &sent), Verdict::Exact);
+    server.terminate();
+    assert!(!has_journal(), "a clean stop leaves complete segments");
 }

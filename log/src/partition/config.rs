@@ -178,6 +178,11 @@ pub enum OpenError {
         /// The requested durability level.
         found: Durability,
     },
+    /// The replay of a journal failed at startup, for the given cause.
+    #[error(
+        "acknowledged records cannot be copied from the journal: {0}; restart the server after repairing the disk"
+    )]
+    Journal(String),
     /// The directory belongs to another partition.
     #[error("{dir} holds segments of another partition")]
     WrongPartition {

@@ -181,9 +181,11 @@ impl PartitionStateMachine {
     }
 
     /// Returns whether the plan's segment still exists unchanged. It may have been deleted or replaced since the plan
-    /// was created.
+    /// was created, and a closed partition has dropped the deferred bytes of its active segment.
     pub(crate) fn has_planned_segment(&self, plan: &FilePlan) -> bool {
-        let Some(wanted) = &plan.closed else { return plan.segment == self.head.segment };
+        let Some(wanted) = &plan.closed else {
+            return plan.segment == self.head.segment && self.phase != PartitionPhase::Closed;
+        };
         let at = self.closed.partition_point(|closed| closed.base < wanted.base);
         self.closed.get(at) == Some(wanted)
     }

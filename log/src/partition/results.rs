@@ -10,7 +10,9 @@ use pyralog_runtime::{IoError, IoErrorKind};
 use crate::batch::BatchError;
 use crate::budget::Budget;
 use crate::durability::Durability;
+use crate::ids::LogId;
 use crate::ids::{Offset, Timestamp};
+use crate::journal::Journal;
 use crate::limits::UNWRITTEN_BYTES_DEFAULT;
 use crate::partition_file::ReadAhead;
 use crate::sessions::SessionError;
@@ -241,6 +243,12 @@ pub trait Completions {
     /// calls this once, when it opens. By default, nothing is read ahead.
     fn read_ahead(&self) -> Rc<ReadAhead> {
         Rc::new(ReadAhead::new(Budget::new(0)))
+    }
+
+    /// Returns the core's journal, if the partitions of `log` may use it. A partition calls this once, when it opens.
+    fn journal(&self, log: LogId) -> Option<Rc<Journal>> {
+        let _ = log;
+        None
     }
 
     /// Returns whether the core's buffers exceed their memory target. If so, a partition keeps almost nothing in its

@@ -12,6 +12,7 @@ use super::{
     AppendError, AppendOutcome, ClockReadings, ClosedSegment, PartitionConfigChanges,
     PartitionPhase, PartitionStateMachine, Role, SegmentWriteHead, StorageFault, WaitingAppend,
 };
+use crate::batch::MARK_BYTES;
 use crate::durability::{Acks, Durability};
 use crate::ids::{Offset, Timestamp};
 use crate::index::Index;
@@ -39,6 +40,8 @@ pub(crate) struct Write {
     pub(crate) position: FilePosition,
     pub(crate) buffer: Buffer,
     pub(crate) mode: WriteMode,
+    /// The range of `buffer` that holds the commit mark and the batches.
+    pub(crate) group: Range<usize>,
 }
 
 /// The I/O operation that the writer task must perform next.
@@ -338,11 +341,12 @@ impl PartitionStateMachine {
         }
         let FinishedWriteGroup { buffer, body } =
             group.finish(&self.partial_block, &mark.encode(self.key));
+        let group = body.start - MARK_BYTES..body.end;
         if !copied && span.base < span.end {
             self.tail.share(span, buffer.slice(body), capacity);
         }
         self.trim_tail();
-        Write { position, buffer, mode }
+        Write { position, buffer, mode, group }
     }
 
     /// Handles the completion of the write in flight.

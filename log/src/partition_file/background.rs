@@ -82,12 +82,17 @@ impl PartitionShell {
         });
     }
 
-    /// Initialises blocks ahead of the writer if write groups are small and appends wait for the disk.
+    /// Initialises blocks ahead of the writer if write groups are small and appends wait for the segment.
     fn start_initialising(self: &Rc<Self>, files: &PartitionFiles) {
         let (position, due) = {
             let machine = self.machine.borrow();
             let small = machine.recent_group_bytes() < INITIALISE_GROUP_BYTES;
-            (machine.head().position, small && machine.settings().durability >= Durability::Written)
+            let waits = match machine.settings().durability {
+                Durability::Memory => false,
+                Durability::Written => true,
+                Durability::Synced => !files.journal.as_ref().is_some_and(|it| it.is_open()),
+            };
+            (machine.head().position, small && waits)
         };
         if !due {
             return;
@@ -177,6 +182,11 @@ async fn checkpoint(shell: Rc<PartitionShell>) {
         return; // The checkpoint in progress, or the next one, is sufficient.
     }
     let (index, content) = encode_index_and_checkpoint(&shell, files);
+    // Without this, `pyralog inspect` would miss records that the checkpoint covers. Recovery finds them in any case.
+    let head = Rc::clone(&files.head.borrow());
+    if let Err(error) = head.flush().await {
+        warn_unless_full(&error, "cannot write records from the journal to their segment");
+    }
     if let Some((name, bytes)) = index
         && let Err(error) = file::write_small_atomic(files.dir.join(name), bytes).await
     {

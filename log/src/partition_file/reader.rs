@@ -154,14 +154,16 @@ impl Partition {
         let (shell, plan) = (&self.shell, self.shell.machine.borrow().plan_of_file(from));
         let (Some(files), Some(plan)) = (&shell.files, plan) else { return Ok(None) };
         let segment = shell.open(files, &plan).await?;
-        if segment.handle.key().is_some() {
+        let deferred = files.head.borrow().first_deferred_offset();
+        let end = deferred.map_or(plan.limit, |first| plan.limit.min(first));
+        if segment.handle.key().is_some() || end <= from {
             return Ok(None);
         }
         Ok(Some(SegmentFileLocation {
             path: files.dir.join(segment_name(plan.segment)),
             key: shell.walk_context(files, &plan).key,
             start: shell.start_of(files, &segment, &plan, ReadTarget::Offset(0)),
-            end: plan.limit,
+            end,
         }))
     }
 

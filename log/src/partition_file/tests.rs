@@ -7,6 +7,7 @@ mod explicit_offsets;
 mod full_disk;
 mod harness;
 mod interrupted;
+mod journal;
 mod keys;
 mod lent_buffers;
 mod replaced;

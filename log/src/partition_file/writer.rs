@@ -6,8 +6,9 @@ use pyralog_runtime::file::{self, Sync};
 use pyralog_runtime::{IoError, spawn_durable, time};
 
 use super::background::checkpoint_now;
-use super::{PartitionFiles, PartitionShell, now};
+use super::{PartitionFiles, PartitionShell, journaling, now};
 use crate::ids::Offset;
+use crate::journal::Journaled;
 use crate::limits::IDLE_MARK_AFTER;
 use crate::partition::{
     PartitionPhase, StorageFault, Write, WriteMode, WriteSample, WriterOperation,
@@ -93,7 +94,45 @@ fn end_dormancy<'a>(
 async fn write_group(shell: &Rc<PartitionShell>, files: &PartitionFiles, write: Write) {
     let head = Rc::clone(&files.head.borrow());
     let started = time::now();
-    let bytes = write.buffer.len();
+    let incarnation = shell.machine.borrow().incarnation();
+    let mut journaled = Journaled::No;
+    let result = match files.journal_for(&write) {
+        None => write_directly(files, &head, &write).await,
+        Some(journal) => {
+            journaled = journaling::append(journal, &head, &write, incarnation).await;
+            match journaled {
+                Journaled::Yes => Ok(()),
+                _ => Box::pin(journal.observe(write_directly(files, &head, &write))).await,
+            }
+        }
+    };
+    let (bytes, synced) = (write.buffer.len(), write.mode == WriteMode::Synced);
+    drop(write);
+    if shell.is_closed_or_poisoned() {
+        return; // The partition was deleted, or a concurrent sync failed, so nothing waits for this write.
+    }
+    match result {
+        Ok(()) => {
+            shell.machine.borrow_mut().written(now());
+            if shell.sink.is_short() {
+                shell.machine.borrow_mut().shed_tail();
+            }
+            if journaled != Journaled::Yes {
+                let duration = time::now().since(started);
+                shell.sink.wrote(WriteSample { bytes, duration, synced });
+            }
+        }
+        // A group that may be in the journal cannot be rolled back, even on a full disk.
+        Err((error, full)) => fail(shell, &error, full && journaled == Journaled::No),
+    }
+}
+
+/// Writes a group to its segment. An error comes with whether the write may be repeated.
+async fn write_directly(
+    files: &PartitionFiles,
+    head: &SegmentFile,
+    write: &Write,
+) -> Result<(), (IoError, bool)> {
     let sync = if write.mode == WriteMode::Synced { Sync::Data } else { Sync::No };
     let mut written = head.write(write.position, &write.buffer, sync).await;
     if written.as_ref().is_err_and(lacks_space)
@@ -101,7 +140,7 @@ async fn write_group(shell: &Rc<PartitionShell>, files: &PartitionFiles, write: 
     {
         written = head.write(write.position, &write.buffer, sync).await;
     }
-    let result = match (written, write.mode) {
+    match (written, write.mode) {
         (Err(error), _) if is_full(&error) => Err((error, true)),
         (Err(error), _) => Err((error, false)),
         // A failed sync is never retried, whatever the error.
@@ -109,22 +148,6 @@ async fn write_group(shell: &Rc<PartitionShell>, files: &PartitionFiles, write: 
             head.file().sync_data().await.map_err(|error| (error, false))
         }
         (Ok(()), WriteMode::Plain | WriteMode::Synced) => Ok(()),
-    };
-    drop(write);
-    if shell.is_closed_or_poisoned() {
-        return; // The partition was deleted, or a concurrent sync failed, so nothing waits for this write.
-    }
-    match result {
-        Ok(()) => {
-            let synced = sync == Sync::Data;
-            shell.machine.borrow_mut().written(now());
-            if shell.sink.is_short() {
-                shell.machine.borrow_mut().shed_tail();
-            }
-            let duration = time::now().since(started);
-            shell.sink.wrote(WriteSample { bytes, duration, synced });
-        }
-        Err((error, full)) => fail(shell, &error, full),
     }
 }
 
@@ -247,6 +270,10 @@ async fn next_segment(
     files: &PartitionFiles,
     base: Offset,
 ) -> Result<SegmentFile, IoError> {
+    // The existence of the next segment proves that this one is complete.
+    let head = Rc::clone(&files.head.borrow());
+    head.flush().await?;
+    files.leave_journal(true).await;
     while shell.preparing.get() {
         shell.work.listen().await;
     }

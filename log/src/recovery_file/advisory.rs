@@ -46,7 +46,7 @@ impl Window {
     }
 }
 
-pub(super) async fn read_checkpoint(dir: &Path) -> Result<Option<Checkpoint>, OpenError> {
+pub(crate) async fn read_checkpoint(dir: &Path) -> Result<Option<Checkpoint>, IoError> {
     let Some(bytes) = read_advisory(&dir.join(CHECKPOINT_NAME)).await? else { return Ok(None) };
     match Checkpoint::decode(&bytes) {
         Ok(checkpoint) => Ok(Some(checkpoint)),
@@ -102,11 +102,11 @@ pub(super) async fn remove_temporary(dir: &Path, entries: &[Entry]) {
 }
 
 /// Reads an advisory file, which may be missing or unreadable without harm.
-async fn read_advisory(path: &Path) -> Result<Option<Vec<u8>>, OpenError> {
+async fn read_advisory(path: &Path) -> Result<Option<Vec<u8>>, IoError> {
     match file::read_small(path, SMALL_FILE_BYTES_MAX).await {
         Ok(bytes) => Ok(Some(bytes)),
         Err(error) if error.kind() == IoErrorKind::NotFound => Ok(None),
-        Err(error) if error.kind() == IoErrorKind::PermissionDenied => Err(error.into()),
+        Err(error) if error.kind() == IoErrorKind::PermissionDenied => Err(error),
         Err(error) => {
             tracing::warn!(path = %path.display(), %error, "cannot read an advisory file");
             Ok(None)

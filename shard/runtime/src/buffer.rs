@@ -277,6 +277,13 @@ impl Deref for Slice {
     }
 }
 
+impl From<Vec<u8>> for Slice {
+    fn from(bytes: Vec<u8>) -> Self {
+        let len = bytes.len();
+        Self::of_shared(Rc::new(bytes), 0..len)
+    }
+}
+
 impl From<Buffer> for Slice {
     fn from(buffer: Buffer) -> Self {
         let range = 0..buffer.len();

@@ -194,6 +194,8 @@ pub struct MemoryConfig {
     /// The limit on the bytes of records in all in-memory logs of a durable node. Memory-only nodes use `max_memory`
     /// instead.
     pub memory_log_bytes_max: u64,
+    /// The size of the journal file, which also limits the journaled bytes that wait in memory for their segments.
+    pub journal_bytes: u64,
 }
 
 /// The limits and timeouts of connections.
@@ -283,6 +285,7 @@ impl Default for MemoryConfig {
             fetched_bytes_max: limits::FETCHED_BYTES,
             tail_bytes: IO_BYTES as u64 / 2,
             memory_log_bytes_max: 4 << 30,
+            journal_bytes: pyralog_log::limits::JOURNAL_BYTES_DEFAULT,
         }
     }
 }

@@ -6,6 +6,7 @@
 //! <data>/catalog/       the partition with the commands of the catalog
 //! <data>/logs/<log id>/<partition>/
 //! <data>/recycle/       segment files waiting for their next life
+//! <data>/journal/       the journals of the cores, while they are needed or after a crash
 //! <data>/scarab/        up to which time ids may have been dealt, a file for each shard
 //! <data>/obelisk/       the counters
 //! <data>/keys/          the node's secret key, see `node_key`

@@ -31,6 +31,7 @@ use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
 use pyralog_log::ids::{LogId, PartitionId};
+use pyralog_log::journal::{JOURNAL_DIRECTORY, Journal};
 use pyralog_log::partition::{
     AppendError, Completions, PartitionConfig, PartitionConfigChanges, Storage, Tiering,
 };
@@ -75,6 +76,8 @@ pub(crate) struct Partitions {
     pub(crate) masters: MasterKeyCache,
     /// The object store, if the server has one.
     pub(crate) tier: Option<Tier>,
+    /// The journal, if the server has a data directory.
+    pub(crate) journal: Option<Rc<Journal>>,
     /// The rate limiter for all background reads and writes.
     pub(crate) limiter: BackgroundRateLimiter,
     /// Fires when a log is altered, so that retention runs immediately.
@@ -100,8 +103,16 @@ impl Partitions {
         key: Option<NodeKey>,
         tier: Option<Tier>,
     ) -> Rc<Self> {
+        let journal = core.config.data.path().map(|data| {
+            Journal::new(
+                data.join(JOURNAL_DIRECTORY),
+                core.config.memory.journal_bytes,
+                Rc::clone(&events) as Rc<_>,
+            )
+        });
         Rc::new(Self {
             core: Rc::clone(core),
+            journal,
             events,
             key: key.map_or_default(OnceCell::from),
             masters: MasterKeyCache::new(core),

@@ -37,7 +37,7 @@ pub struct FileClass {
 
 /// The file classes, with their guarantees under silent faults. Every class must survive crashes and visible faults:
 /// errors, short transfers, and full or slow disks. A file belongs to the first class that matches.
-pub const CLASSES: [FileClass; 17] = [
+pub const CLASSES: [FileClass; 18] = [
     FileClass {
         name: "index",
         matches: |path| has_extension(path, "idx"),
@@ -69,6 +69,12 @@ pub const CLASSES: [FileClass; 17] = [
         },
         silent_corruption: FaultGuarantee::Detect,
         rationale: "corrupt ranges are quarantined and reported, and reads of them fail",
+    },
+    FileClass {
+        name: "journal",
+        matches: |path| under(path, "journal"),
+        silent_corruption: FaultGuarantee::Exempt,
+        rationale: "a lost frame is reported as corrupt records of many partitions, which the oracles cannot attribute to it",
     },
     FileClass {
         name: "checkpoint",

@@ -28,6 +28,8 @@ pub enum Step {
     Sweep,
     /// A node writes its Raft votes and the entries that its cluster agrees on.
     Agreement,
+    /// A journal is created, written, replayed or removed. It is written so often that crashes need not aim at it.
+    Journal,
 }
 
 impl Step {
@@ -75,6 +77,7 @@ impl Step {
         let stem = name.split('.').next().unwrap_or(name);
         match (name, stem) {
             _ if path.iter().any(|part| part == "raft") => Some(Self::Agreement),
+            _ if name.ends_with(".journal") => Some(Self::Journal),
             ("next.tmp", _) => Some(Self::Roll),
             ("swap.tmp", _) => Some(Self::Swap),
             (_, "manifest") => Some(Self::Manifest),
@@ -97,6 +100,7 @@ impl fmt::Display for Step {
             Self::Deletion => "deletion",
             Self::Sweep => "sweep",
             Self::Agreement => "agreement",
+            Self::Journal => "journal",
         })
     }
 }

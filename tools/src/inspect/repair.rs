@@ -8,6 +8,7 @@ use pyralog_log::segment::keys_name;
 use pyralog_runtime::file::blocking;
 use pyralog_shard::catalog::LogEntry;
 use pyralog_shard::data_dir::offline::{Repaired, partition_directory, repair};
+use pyralog_shard::data_dir::offline::{has_journal, lock_and_complete};
 use pyralog_text::exit::Failure;
 use serde_json::{Value, json};
 
@@ -29,6 +30,10 @@ struct RepairCandidate {
 pub(super) fn run(output: Output, subject: &InspectTarget, yes: bool) -> Result<(), Failure> {
     let (data, only) = locate_data_dir(subject)?;
     output.require_confirmable("--repair", yes)?;
+    if has_journal(&data) {
+        lock_and_complete(&data).map_err(|error| Failure::failed(error.to_string()))?;
+        output.note("the records in the journal have been copied to their segments");
+    }
     let patients = examine(&data, only.as_deref())?;
     if patients.is_empty() && is_member(&data) {
         return Err(Failure::failed("a cluster member repairs its replicas while it runs")
@@ -67,7 +72,9 @@ pub(super) fn run(output: Output, subject: &InspectTarget, yes: bool) -> Result<
 
 /// Returns the data directory that contains `subject`, and the partition's directory if `subject` is a partition or a
 /// segment.
-fn locate_data_dir(subject: &InspectTarget) -> Result<(PathBuf, Option<PathBuf>), Failure> {
+pub(super) fn locate_data_dir(
+    subject: &InspectTarget,
+) -> Result<(PathBuf, Option<PathBuf>), Failure> {
     let dir = match subject {
         InspectTarget::Data(dir) => return Ok((dir.clone(), None)),
         InspectTarget::Partition(dir) | InspectTarget::Segment { dir, .. } => dir,

@@ -122,7 +122,7 @@ impl ServerProcess {
             .arg(directory.join("data"))
             .args(["--listen", &format!("127.0.0.1:{}", ports.shared)])
             .args(["--shards", &shards.to_string()])
-            .args(["--set", "memory.io_bytes=16MiB"])
+            .args(["--set", "memory.io_bytes=16MiB", "--set", "memory.journal_bytes=1MiB"])
             .args(extra.flags)
             .stdout(Stdio::piped())
             .stderr(extra.stderr.map_or_else(Stdio::inherit, |path| {

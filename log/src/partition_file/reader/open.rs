@@ -70,7 +70,9 @@ impl Handle {
     ) -> Result<Vec<Slice>, ReadError> {
         let file = match self {
             Self::Own(file) => file,
-            Self::Writers(segment) => segment.file(),
+            Self::Writers(segment) => {
+                return Ok(vec![segment.read(position, least.max(most)).await?]);
+            }
             Self::Remote(remote) => return Ok(remote.read(position.get(), least, most).await?),
         };
         Ok(vec![file.read(position.get(), least.max(most)).await?])

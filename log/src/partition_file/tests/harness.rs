@@ -20,6 +20,7 @@ pub(super) struct Sink {
     waiting: RefCell<HashMap<Ticket, OnceSender<Result<Appended, AppendError>>>>,
     next: Cell<u64>,
     is_short: Cell<bool>,
+    journal: RefCell<Option<Rc<Journal>>>,
 }
 
 impl Completions for Sink {
@@ -32,6 +33,10 @@ impl Completions for Sink {
 
     fn is_short(&self) -> bool {
         self.is_short.get()
+    }
+
+    fn journal(&self, _log: LogId) -> Option<Rc<Journal>> {
+        self.journal.borrow().clone()
     }
 
     fn read_ahead(&self) -> Rc<ReadAhead> {
@@ -127,6 +132,13 @@ impl PartitionFixture {
     /// Turns simulated memory pressure on or off. While it is on, the tail is shrunk after every write.
     pub(super) fn set_memory_pressure(&self, is_short: bool) {
         self.sink.is_short.set(is_short);
+    }
+
+    /// Gives the partitions that are opened from now on a journal.
+    pub(super) fn use_journal(&self, dir: &str, bytes: u64) -> Rc<Journal> {
+        let journal = Journal::new(dir.into(), bytes, Rc::new(Sink::default()));
+        self.sink.journal.replace(Some(Rc::clone(&journal)));
+        journal
     }
 
     /// Deletes all files of the fixture.

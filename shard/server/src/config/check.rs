@@ -158,6 +158,7 @@ impl MemoryConfig {
         within("memory.unwritten_bytes_max", self.unwritten_bytes_max, 0, most, "bytes")?;
         within("memory.fetched_bytes_max", self.fetched_bytes_max, frame, most, "bytes")?;
         within("memory.tail_bytes", self.tail_bytes, limits::TAIL_BYTES_MIN, most, "bytes")?;
+        within("memory.journal_bytes", self.journal_bytes, 1 << 20, 1 << 30, "bytes")?;
         within("memory.memory_log_bytes_max", self.memory_log_bytes_max, 0, most, "bytes")
     }
 }

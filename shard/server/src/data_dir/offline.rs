@@ -14,11 +14,14 @@ use std::sync::mpsc;
 
 use pyralog_log::batch::Batch;
 use pyralog_log::ids::{LogId, PartitionId};
+use pyralog_log::journal::{self, Incomplete, JOURNAL_DIRECTORY};
 use pyralog_log::partition::{
-    AppendError, Appended, Completions, PartitionConfig, Storage, Ticket,
+    AppendError, Appended, Completions, OpenError, PartitionConfig, Storage, Ticket,
 };
 use pyralog_log::partition_file::Partition;
 use pyralog_log::recovery::{RecoveryExtent, RecoveryReport};
+use pyralog_log::reserve;
+use pyralog_runtime::file::blocking;
 use pyralog_runtime::{MachineConfig, Pin};
 
 use crate::catalog::command_log::CatalogReplay;
@@ -37,6 +40,9 @@ pub enum OfflineError {
     /// The core could not be started, or it stopped early.
     #[error("cannot run a core for the operation: {0}")]
     Core(String),
+    /// The journals cannot be replayed.
+    #[error("{0}")]
+    Journal(String),
 }
 
 /// Returns the directory of a partition within a data directory.
@@ -83,6 +89,40 @@ pub struct Repaired {
     pub outcome: Result<RecoveryReport, String>,
 }
 
+/// Returns whether a data directory has a journal, which may hold records that their segments lack.
+#[must_use]
+pub fn has_journal(data: &Path) -> bool {
+    blocking::list_dir(&data.join(JOURNAL_DIRECTORY)).is_ok_and(|files| !files.is_empty())
+}
+
+/// Locks a data directory, and completes its segments from the journals that a crash has left.
+///
+/// # Errors
+/// Fails if the directory cannot be locked, or if a file cannot be read or written.
+pub fn lock_and_complete(data: &Path) -> Result<DataDir, OfflineError> {
+    let directory = DataDir::open_existing(data)?;
+    if has_journal(data) {
+        let data = data.to_owned();
+        let replayed = on_a_core("replay", move || replay_journals(data.clone()))?;
+        if let Some((_, cause)) = replayed.map_err(OfflineError::Journal)?.pop_first() {
+            return Err(OfflineError::Journal(OpenError::Journal(cause).to_string()));
+        }
+    }
+    Ok(directory)
+}
+
+/// Completes the segments of a data directory from its journals, before any partition is opened.
+pub(crate) async fn replay_journals(data: PathBuf) -> Result<Incomplete, String> {
+    let directory_of = |log, partition| partition_directory(&data, log, partition);
+    let dir = data.join(JOURNAL_DIRECTORY);
+    let mut replayed = journal::replay(&dir, &directory_of).await;
+    let has_failures = replayed.as_ref().is_ok_and(|incomplete| !incomplete.is_empty());
+    if has_failures && reserve::release(&recycle_directory(&data)).await {
+        replayed = journal::replay(&dir, &directory_of).await;
+    }
+    replayed.map_err(|error| format!("cannot replay a journal with acknowledged records: {error}"))
+}
+
 /// Recovers partitions as a server start would, but scans all their data. Indexes and recovery checkpoints are rebuilt,
 /// and corrupt ranges are listed and copied to quarantine. Holds the directory's lock while it runs.
 ///
@@ -92,7 +132,7 @@ pub fn repair(
     data: &Path,
     partitions: Vec<(LogEntry, PartitionId)>,
 ) -> Result<Vec<Repaired>, OfflineError> {
-    let _held = DataDir::open_existing(data)?;
+    let _held = lock_and_complete(data)?;
     let data = data.to_owned();
     on_a_core("repair", move || repair_all(data.clone(), partitions.clone()))
 }

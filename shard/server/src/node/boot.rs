@@ -1,7 +1,7 @@
 //! The startup sequence of a node, which shard 0 coordinates.
 //!
 //! 1. Shard 0 listens on the shared port, so that an address in use is detected before anything is opened. Then it
-//!    opens and replays the catalog.
+//!    replays the journals, and opens the catalog.
 //! 2. Every shard receives the catalog, listens on the shared port and its own port, and opens its partitions, a few at
 //!    a time.
 //! 3. When all shards are ready, they learn each other's addresses and start accepting. Clients that connected earlier
@@ -11,6 +11,7 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 
 use futures_util::future::join_all;
+use pyralog_log::journal::Incomplete;
 use pyralog_log::proof::NodeKey;
 use pyralog_runtime::net::{ListenOptions, Listener};
 use pyralog_runtime::{Task, file, spawn, spawn_blocking};
@@ -22,6 +23,7 @@ use crate::cluster;
 use crate::config::DataConfig;
 use crate::connection::{ListenerKind, accept, watchdog};
 use crate::data_dir::node_key;
+use crate::data_dir::offline::replay_journals;
 use crate::limits::BOOT_WAIT;
 use crate::node::server::{Addresses, StartError};
 use crate::node::{StartedNode, endpoints};
@@ -56,7 +58,9 @@ pub(crate) async fn boot_node(shard: &Rc<Shard>) -> Result<(StartedNode, Task<()
         .redis
         .map(|it| listen(shard, ListenerKind::Redis, it.listen, true))
         .transpose()?;
-    make_folders(&shard.core).await.map_err(|problem| StartError::Shard { shard: 0, problem })?;
+    let incomplete = prepare_files(&shard.core)
+        .await
+        .map_err(|problem| StartError::Shard { shard: 0, problem })?;
     let OpenedCatalog { log, catalog, bootstrap } =
         open_catalog(shard).await.map_err(StartError::Catalog)?;
     command_log::remove_leftovers(shard, &catalog).await;
@@ -68,6 +72,7 @@ pub(crate) async fn boot_node(shard: &Rc<Shard>) -> Result<(StartedNode, Task<()
     let order = BootInfo {
         catalog,
         members,
+        incomplete,
         key,
         listen: address,
         listen_for_nodes: for_nodes,
@@ -232,7 +237,9 @@ pub(crate) async fn boot_shard(shard: &Rc<Shard>, order: BootInfo) -> Result<Boo
     let redis = shard.core.config.redis.filter(|it| it.has_core_ports).map(|it| it.listen);
     let port_for_redis =
         listen_too(ListenerKind::Redis, order.listen_for_redis, redis).map_err(told)?;
-    make_folders(&shard.core).await?;
+    if let Some(journal) = &shard.partitions.journal {
+        journal.keep_closed(order.incomplete);
+    }
     shard.partitions.set_signing_key(*order.key);
     shard.ids.open().await;
     shard.counters.load_names().await?;
@@ -253,11 +260,11 @@ pub(crate) async fn boot_shard(shard: &Rc<Shard>, order: BootInfo) -> Result<Boo
     })
 }
 
-/// Creates the directory for recycled segment files.
-async fn make_folders(core: &CoreContext) -> Result<(), String> {
-    let DataConfig::Dir(data) = &core.config.data else { return Ok(()) };
-    let folder = recycle_directory(data);
-    file::create_dir_all(&folder).await.map_err(|error| error.to_string())
+/// Creates the directories that all cores share, and completes the segments from the journals of the previous run.
+async fn prepare_files(core: &CoreContext) -> Result<Incomplete, String> {
+    let DataConfig::Dir(data) = &core.config.data else { return Ok(Incomplete::new()) };
+    file::create_dir_all(recycle_directory(data)).await.map_err(|error| error.to_string())?;
+    replay_journals(data.clone()).await
 }
 
 /// Starts accepting connections, and starts the background tasks.

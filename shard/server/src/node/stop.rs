@@ -102,6 +102,9 @@ pub(crate) async fn drain(shard: &Rc<Shard>) {
         .await
         .ok();
     shard.partitions.close_all().await;
+    if let Some(journal) = &shard.partitions.journal {
+        journal.close().await;
+    }
     shard.counters.close_all().await;
     shard.ids.close().await;
     if let Some(cluster) = &shard.core.cluster {

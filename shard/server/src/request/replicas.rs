@@ -96,6 +96,9 @@ pub(super) async fn follow(
     if let Err(FollowError::Refused(_)) = followed {
         partitions.discard_records_without_epochs(owned, &partition).await;
     }
+    if followed.is_err() && partition.has_failed() {
+        partition.close().await; // No write of it may land after it has been reopened.
+    }
     let (partition, position) = followed.map_err(|error| {
         owned.note_failure(&error.to_string());
         follow_error(&error)

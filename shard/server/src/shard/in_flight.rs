@@ -8,6 +8,8 @@ use std::cell::RefCell;
 use std::rc::{Rc, Weak};
 
 use pyralog_log::durability::Durability;
+use pyralog_log::ids::LogId;
+use pyralog_log::journal::Journal;
 use pyralog_log::partition::{
     AppendError, Appended, Completions, StorageFault, Ticket, WriteSample,
 };
@@ -22,6 +24,7 @@ use pyralog_wire::{ErrorCode, Kind, Request, Response};
 use crate::admission::Budget;
 use crate::groups::placement::start_coordinator;
 use crate::metrics::Counter;
+use crate::ownership::CATALOG_LOG;
 use crate::partitions::{OwnedPartition, PartitionEvents};
 use crate::request::errors::append_error;
 use crate::service::PendingRequest;
@@ -100,6 +103,11 @@ impl Completions for ShardEvents {
     fn read_ahead(&self) -> Rc<ReadAhead> {
         let nothing = || Rc::new(ReadAhead::new(Budget::new(0)));
         self.0.upgrade().map_or_else(nothing, |shard| Rc::clone(&shard.budgets.ahead))
+    }
+
+    fn journal(&self, log: LogId) -> Option<Rc<Journal>> {
+        // Offline commands read the catalog without a replay.
+        self.0.upgrade().filter(|_| log != CATALOG_LOG)?.partitions.journal.clone()
     }
 
     fn starved(&self, fault: StorageFault) {

@@ -12,6 +12,7 @@ use bytes::Bytes;
 use pyralog_cluster::change::ChangePart;
 use pyralog_cluster::message::{CoreRequest, CoreResponse};
 use pyralog_log::ids::{LogId, PartitionId};
+use pyralog_log::journal::Incomplete;
 use pyralog_log::partition::StorageFault;
 use pyralog_log::proof::NodeKey;
 use pyralog_replication::ids::PartitionKey;
@@ -141,6 +142,8 @@ pub(crate) struct BootInfo {
     pub(crate) catalog: Catalog,
     /// The members of the cluster, if the node belongs to one.
     pub(crate) members: Option<Members>,
+    /// The partitions that the replay of the journals could not complete.
+    pub(crate) incomplete: Incomplete,
     /// The node's signing key.
     pub(crate) key: Box<NodeKey>,
     /// The shared client address, with the port that was actually bound.

@@ -41,6 +41,7 @@ impl Server {
             memory: MemoryConfig {
                 tail_bytes: 4 << 20,
                 unwritten_bytes_max: 8 << 20,
+                journal_bytes: 1 << 20,
                 ..MemoryConfig::default()
             },
             housekeeping: HousekeepingConfig {

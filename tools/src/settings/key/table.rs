@@ -131,6 +131,9 @@ keys! {
         Kind::Size { min: FRAME_BYTES, max: wire::MEMORY_BYTES_MAX };
     /// Cache for the newest records of all partitions. It serves tail reads without disk I/O.
     "memory.tail_bytes" = "128MiB", Kind::Size { min: 1 << 20, max: wire::MEMORY_BYTES_MAX };
+    /// Size of the journal, a file in which the small synced appends of many partitions share
+    /// syncs. It exists only under such a load, and its records also stay in memory.
+    "memory.journal_bytes" = "64MiB", Kind::Size { min: 1 << 20, max: 1 << 30 };
     /// Budget for the records of all in-memory logs (for the whole node, not per shard).
     "memory.memory_log_bytes_max" = "4GiB", Kind::Size { min: 0, max: wire::MEMORY_BYTES_MAX };
     /// Maximum number of connections per shard.

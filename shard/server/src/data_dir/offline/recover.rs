@@ -25,7 +25,7 @@ use pyralog_wire::name::is_internal;
 
 use super::{OfflineError, on_a_core, partition_directory};
 use crate::catalog::LogEntry;
-use crate::data_dir::{DataDir, DataDirError, membership};
+use crate::data_dir::{DataDirError, membership};
 use crate::partitions::recycle_directory;
 
 /// Whether a recovery changes the data directory.
@@ -118,7 +118,7 @@ fn with_raft_log<T: Send + 'static>(
     + Sync
     + 'static,
 ) -> Result<Result<T, String>, OfflineError> {
-    let directory = DataDir::open_existing(data)?;
+    let directory = super::lock_and_complete(data)?;
     if !directory.is_member() {
         return Err(DataDirError::NotMember { path: data.into() }.into());
     }
