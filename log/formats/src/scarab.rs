@@ -181,14 +181,18 @@ impl ScarabId {
     }
 }
 
+impl ScarabId {
+    /// Returns the text form as ASCII.
+    #[must_use]
+    pub fn digits(self) -> [u8; TEXT_LEN] {
+        std::array::from_fn(|index| DIGITS[(self.0 >> (5 * (TEXT_LEN - 1 - index)) & 31) as usize])
+    }
+}
+
 /// Formats the id as [`TEXT_LEN`] digits of Crockford's base 32. The text sorts in the same order as the ids.
 impl fmt::Display for ScarabId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut text = [0; TEXT_LEN];
-        for (place, digit) in text.iter_mut().rev().enumerate() {
-            *digit = DIGITS[(self.0 >> (5 * place) & 31) as usize];
-        }
-        f.pad(std::str::from_utf8(&text).expect("the digits are ASCII"))
+        f.pad(std::str::from_utf8(&self.digits()).expect("the digits are ASCII"))
     }
 }
 

@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::str::FromStr;
 use std::time::Duration;
 
-use chrono::{DateTime, SecondsFormat};
+use chrono::{DateTime, Datelike as _, SecondsFormat, Timelike as _};
 use humantime::{format_duration, parse_duration};
 
 /// The range of timestamps that a plain number may denote, in microseconds since the Unix epoch: the years 1973
@@ -76,6 +76,33 @@ pub fn rfc3339(time_us: i64) -> String {
         || time_us.to_string(),
         |time| time.to_rfc3339_opts(SecondsFormat::Micros, true),
     )
+}
+
+/// Appends the text of [`rfc3339`]. This is much faster for the years 0 to 9999.
+pub fn write_rfc3339(time_us: i64, out: &mut Vec<u8>) {
+    let time = DateTime::from_timestamp_micros(time_us).map(|it| it.naive_utc());
+    let Some((time, year @ ..10_000)) = time.map(|it| (it, it.year().cast_unsigned())) else {
+        return out.extend_from_slice(rfc3339(time_us).as_bytes());
+    };
+    let mut text = *b"0000-00-00T00:00:00.000000Z";
+    let fields = [
+        year,
+        time.month(),
+        time.day(),
+        time.hour(),
+        time.minute(),
+        time.second(),
+        time.nanosecond() / 1000,
+    ];
+    for (mut number, digits) in
+        fields.into_iter().zip([0..4, 5..7, 8..10, 11..13, 14..16, 17..19, 20..26])
+    {
+        for digit in text[digits].iter_mut().rev() {
+            *digit += (number % 10) as u8;
+            number /= 10;
+        }
+    }
+    out.extend_from_slice(&text);
 }
 
 /// Parses the output of [`rfc3339`].
@@ -217,5 +244,16 @@ mod tests {
     #[test]
     fn a_time_beyond_all_calendars_is_still_printed() {
         assert_eq!(rfc3339(i64::MAX), "9223372036854775807");
+    }
+
+    #[test]
+    fn both_formatters_write_the_same_text() {
+        let mut rng = fastrand::Rng::with_seed(1);
+        let edges = [i64::MIN, i64::MAX, -1, 0, -62_167_219_200_000_001, 253_402_300_800_000_000];
+        for time_us in edges.into_iter().chain((0..10_000).map(|it| rng.i64(..) >> (it % 16))) {
+            let mut text = Vec::new();
+            write_rfc3339(time_us, &mut text);
+            assert_eq!(String::from_utf8(text).unwrap(), rfc3339(time_us));
+        }
     }
 }

@@ -2,8 +2,9 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use core::fmt::NumBuffer;
 use pyralog_formats::scarab::ScarabId;
-use pyralog_formats::time_spec::{from_rfc3339, rfc3339};
+use pyralog_formats::time_spec::{from_rfc3339, write_rfc3339};
 use serde::de::IgnoredAny;
 use serde_json::Value;
 
@@ -38,15 +39,19 @@ pub enum JsonValue {
 /// Appends `record` to `out` as one JSON object and a newline. Bytes that are not UTF-8 are base64-encoded in a field
 /// with the suffix `_base64`.
 pub fn write_record(record: &OutRecord<'_>, json: JsonValue, out: &mut Vec<u8>) {
-    let id = record.id.map_or_else(|| "null".to_owned(), |id| format!("\"{id}\""));
-    let head = format!(
-        "{{\"partition\":{},\"offset\":{},\"id\":{id},\"time\":\"{}\"",
-        record.partition,
-        record.offset,
-        rfc3339(record.time_us)
-    );
-    out.extend_from_slice(head.as_bytes());
-    out.push(b',');
+    out.extend_from_slice(b"{\"partition\":");
+    json_number(record.partition.into(), out);
+    out.extend_from_slice(b",\"offset\":");
+    json_number(record.offset, out);
+    if let Some(id) = record.id {
+        out.extend_from_slice(b",\"id\":\"");
+        out.extend_from_slice(&id.digits());
+        out.extend_from_slice(b"\",\"time\":\"");
+    } else {
+        out.extend_from_slice(b",\"id\":null,\"time\":\"");
+    }
+    write_rfc3339(record.time_us, out);
+    out.extend_from_slice(b"\",");
     bytes_field("key", record.key, out);
     out.push(b',');
     match record.value {
@@ -166,7 +171,11 @@ pub fn bytes_field(name: &str, bytes: Option<&[u8]>, out: &mut Vec<u8>) {
 }
 
 pub(crate) fn json_text(text: &str, out: &mut Vec<u8>) {
-    serde_json::to_writer(out, text).expect("serializing a string into a Vec cannot fail");
+    json_escape_simd::escape_into(text, out);
+}
+
+pub(crate) fn json_number(number: u64, out: &mut Vec<u8>) {
+    out.extend_from_slice(number.format_into(&mut NumBuffer::new()).as_bytes());
 }
 
 #[cfg(test)]

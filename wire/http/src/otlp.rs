@@ -85,7 +85,8 @@ impl Signal {
                 Encoded::Json(body.trim_ascii())
             }
         };
-        let mut records = OtlpRecords::default();
+        // The records are usually larger than the request.
+        let mut records = OtlpRecords { lines: Vec::with_capacity(2 * body.len()), rejected: 0 };
         WORK_BYTES.set(0);
         let decoded = self.decode_request(request, &mut records);
         if WORK_BYTES.get() > OTLP_WORK_BYTES_MAX {
@@ -97,6 +98,7 @@ impl Signal {
     }
 
     fn decode_request(self, request: Encoded<'_>, records: &mut OtlpRecords) -> DecodeResult {
+        let mut own = Columns::default();
         let envelope = match self {
             Self::Logs => &schema::LOGS,
             Self::Traces => &schema::TRACES,
@@ -109,8 +111,11 @@ impl Signal {
                 let group = Message::parse(group, &envelope.scope_group)?;
                 let shared = SharedColumns { service, scope: &Columns::of(&group)?, resource };
                 group.for_each(schema::CHILDREN, |item| match self {
-                    Self::Logs => records.push(&shared, [&log_record(item)?, &Columns::default()]),
-                    Self::Traces => records.push(&shared, [&span(item)?, &Columns::default()]),
+                    Self::Logs => records
+                        .push(&shared, [log_record(item, own.cleared())?, &Columns::default()]),
+                    Self::Traces => {
+                        records.push(&shared, [span(item, own.cleared())?, &Columns::default()])
+                    }
                     Self::Metrics => records.push_data_points(&shared, item),
                 })
             })
@@ -194,23 +199,22 @@ impl OtlpRecords {
     }
 }
 
-fn log_record(item: Encoded<'_>) -> DecodeResult<Columns> {
+fn log_record<'c>(item: Encoded<'_>, columns: &'c mut Columns) -> DecodeResult<&'c Columns> {
     let record = Message::parse(item, schema::LOG_RECORD)?;
     // A log record that was read from a file often has only the time at which it was observed.
     let time = match record.unsigned(schema::LOG_TIME)? {
         0 => record.unsigned(schema::LOG_OBSERVED_TIME)?,
         time => time,
     };
-    let mut columns = Columns::default();
     columns.push_time("time", time);
     columns.push_message(&record)?;
     Ok(columns)
 }
 
-fn span(item: Encoded<'_>) -> DecodeResult<Columns> {
+fn span<'c>(item: Encoded<'_>, columns: &'c mut Columns) -> DecodeResult<&'c Columns> {
     let span = Message::parse(item, schema::SPAN)?;
     let (start, end) = (span.unsigned(schema::SPAN_START)?, span.unsigned(schema::SPAN_END)?);
-    let mut columns = Columns::of(&span)?;
+    columns.push_message(&span)?;
     if start != 0 && end != 0 {
         columns.push_literal("duration_ns", i128::from(end) - i128::from(start));
     }

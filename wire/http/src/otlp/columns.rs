@@ -1,16 +1,18 @@
 //! Writes the fields of OTLP messages as the members of a JSON object.
 
+use std::borrow::Cow;
 use std::fmt::Display;
 use std::io::Write as _;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD};
+use pyralog_formats::hex::to_hex;
 use pyralog_formats::limits::VALUE_BYTES_MAX;
-use pyralog_formats::time_spec::rfc3339;
+use pyralog_formats::time_spec::write_rfc3339;
 
 use super::message::{DecodeResult, Encoded, Message};
 use super::schema::{self, ColumnRule, Field, FieldType};
-use crate::json_record::json_text;
+use crate::json_record::{json_number, json_text};
 use crate::limits::VALUE_DEPTH_MAX;
 
 /// The severity ranges. Each range has four numbers, and the first range starts at 1.
@@ -54,6 +56,12 @@ impl Columns {
         Ok(columns)
     }
 
+    /// Removes all columns, and keeps their memory for the next record.
+    pub(super) fn cleared(&mut self) -> &mut Self {
+        self.text.clear();
+        self
+    }
+
     pub(super) fn text(&self) -> &[u8] {
         &self.text
     }
@@ -64,7 +72,7 @@ impl Columns {
     }
 
     pub(super) fn push_time(&mut self, column: &str, time_ns: u64) {
-        self.write(format_args!("\"{column}\":"));
+        self.write_name(column);
         self.write_time(time_ns);
         self.text.push(b',');
     }
@@ -104,7 +112,7 @@ impl Columns {
             _ => {}
         }
         let column_start = self.text.len();
-        self.write(format_args!("\"{}\":", field.column));
+        self.write_name(field.column);
         let value_start = self.text.len();
         match field.kind {
             FieldType::Attributes => self.write_pairs(message, field.number)?,
@@ -118,7 +126,7 @@ impl Columns {
             }
             (b"\"\"" | b"{}", _, FieldType::Text | FieldType::Id | FieldType::Attributes) => {
                 self.text.truncate(value_start);
-                self.write("null");
+                self.write_null();
             }
             _ => {}
         }
@@ -130,7 +138,9 @@ impl Columns {
         match kind {
             FieldType::Text => self.write_text(value)?,
             FieldType::Bool => self.write(value.boolean()?),
-            FieldType::Unsigned | FieldType::Fixed64 => self.write(value.unsigned()?),
+            FieldType::Unsigned | FieldType::Fixed64 => {
+                json_number(value.unsigned()?, &mut self.text)
+            }
             FieldType::Signed => self.write(value.signed()?),
             FieldType::ZigZag => self.write(value.zigzag()?),
             FieldType::Double => self.write_double(value.double()?),
@@ -190,7 +200,7 @@ impl Columns {
         let list = |value| Message::parse(value, schema::VALUE_LIST);
         self.depth += 1;
         match (present.next(), present.next()) {
-            (None, _) => self.write("null"),
+            (None, _) => self.write_null(),
             (_, Some(_)) => return Err("a value has more than one type".to_owned()),
             (Some(("stringValue", value)), _) => self.write_text(value)?,
             (Some(("boolValue", value)), _) => self.write(value.boolean()?),
@@ -210,7 +220,11 @@ impl Columns {
     fn write_text(&mut self, value: Encoded<'_>) -> DecodeResult {
         match value {
             Encoded::Bytes(text) => {
-                json_text(&String::from_utf8_lossy(bounded(text)), &mut self.text);
+                // The strict check is several times as fast.
+                let text = bounded(text);
+                let text = str::from_utf8(text)
+                    .map_or_else(|_| String::from_utf8_lossy(text), Cow::Borrowed);
+                json_text(&text, &mut self.text);
             }
             Encoded::Json(text @ [b'"', ..]) => self.text.extend_from_slice(bounded(text)),
             _ => return Err("expected a string".to_owned()),
@@ -234,9 +248,7 @@ impl Columns {
     fn write_id(&mut self, value: Encoded<'_>) -> DecodeResult {
         self.text.push(b'"');
         if let Encoded::Bytes(bytes) = value {
-            for byte in bounded(bytes) {
-                self.write(format_args!("{byte:02x}"));
-            }
+            self.text.extend_from_slice(to_hex(bounded(bytes)).as_bytes());
         } else {
             let text = json_string(value)?.to_ascii_lowercase();
             if !text.len().is_multiple_of(2) || !text.bytes().all(|it| it.is_ascii_hexdigit()) {
@@ -276,10 +288,23 @@ impl Columns {
     /// Writes a time with nine fractional digits, so that text order equals time order. Zero means unknown.
     fn write_time(&mut self, time_ns: u64) {
         if time_ns == 0 {
-            return self.write("null");
+            return self.write_null();
         }
-        let text = rfc3339((time_ns / 1000).cast_signed());
-        self.write(format_args!("\"{}{:03}Z\"", text.trim_end_matches('Z'), time_ns % 1000));
+        self.text.push(b'"');
+        write_rfc3339((time_ns / 1000).cast_signed(), &mut self.text);
+        self.text.pop(); // The `Z` follows the nanoseconds.
+        self.text.extend([100, 10, 1].map(|unit| b'0' + (time_ns / unit % 10) as u8));
+        self.text.extend_from_slice(b"Z\"");
+    }
+
+    fn write_name(&mut self, column: &str) {
+        self.text.push(b'"');
+        self.text.extend_from_slice(column.as_bytes());
+        self.text.extend_from_slice(b"\":");
+    }
+
+    fn write_null(&mut self) {
+        self.text.extend_from_slice(b"null");
     }
 
     fn write(&mut self, value: impl Display) {

@@ -17,9 +17,9 @@ use axum::extract::{Extension, Path, Request};
 use axum::http::StatusCode;
 use axum::http::request::Parts;
 use axum::response::{IntoResponse, Response};
-use futures_util::future::join_all;
+use futures_util::future::{join, join_all};
 use pyralog_formats::batch::{BuilderConfig, PushError, Record, RowsBuilder, Session};
-use pyralog_formats::ids::{LogId, Offset, PartitionId};
+use pyralog_formats::ids::{LogId, Offset, PartitionId, Timestamp};
 use pyralog_formats::limits::{BATCH_BYTES_DEFAULT, BATCH_BYTES_MAX, RECORD_BYTES_MAX};
 use pyralog_formats::partitioner::KeyPartitioner;
 use pyralog_wire::message::{
@@ -74,7 +74,7 @@ async fn append_body(
         BodyFormat::Text | BodyFormat::Undeclared => LineContent::Text,
         _ => LineContent::Json,
     };
-    let mut upload = Upload::start(records, records.log(log).await?, options, content).await?;
+    let mut upload = Upload::start(records, records.log(log), options, content).await?;
     let appended = async {
         let mut buffer = records.capacity.buffer(Vec::new())?;
         if may_stream && body.is_line_delimited(format, &mut buffer, &mut slot).await? {
@@ -148,6 +148,9 @@ pub(super) struct Upload<'r> {
     records: &'r RecordsContext,
     log: LogRoute,
     clock: NodeClock,
+    /// The time at which the latest part of the body arrived, which is the create time of its records.
+    received: Timestamp,
+
     content: LineContent,
     key_field: Option<KeyPath>,
     partitioner: KeyPartitioner,
@@ -180,11 +183,14 @@ pub(super) struct Upload<'r> {
 impl<'r> Upload<'r> {
     pub(super) async fn start(
         records: &'r RecordsContext,
-        log: LogRoute,
+        log: impl Future<Output = Result<LogRoute, ApiError>>,
         options: AppendOptions,
         content: LineContent,
     ) -> Result<Self, ApiError> {
         let AppendOptions { key_field, partition, expected_end, digest } = options;
+        // Each request to a core costs two thread switches, so these share them.
+        let (log, clock) = join(log, NodeClock::from_service(&*records.service)).await;
+        let (log, clock) = (log?, clock?);
         check_write_permission(records, &log).await?;
         let name = &log.name;
         let partitions = log.config.partitions;
@@ -227,7 +233,8 @@ impl<'r> Upload<'r> {
         Ok(Self {
             records,
             partitioner,
-            clock: NodeClock::from_service(&*records.service).await?,
+            clock,
+            received: clock.now(),
             content: if key_field.is_some() { LineContent::Json } else { content },
             key_field,
             digest,
@@ -262,6 +269,7 @@ impl<'r> Upload<'r> {
         lines.push(prefix.bytes());
         drop(prefix);
         loop {
+            self.received = self.clock.now();
             while let Some(line) = lines.next_line().map_err(|problem| self.bad_line(&problem))? {
                 self.buffer_line(line).await?;
             }
@@ -316,6 +324,7 @@ impl<'r> Upload<'r> {
         };
         slot.resume().await;
         self.digest = digest;
+        self.received = self.clock.now();
         let mut rest = text.bytes();
         while !rest.is_empty() {
             let (line, others) = rest.split_at(memchr::memchr(b'\n', rest).unwrap_or(rest.len()));
@@ -371,7 +380,7 @@ impl<'r> Upload<'r> {
             }
             _ => self.partition,
         };
-        let create_time = self.clock.now();
+        let create_time = self.received;
         let record = Record { key: key.as_deref(), value: Some(value), create_time, headers: &[] };
         loop {
             let new = || RowsBuilder::new(self.builder);

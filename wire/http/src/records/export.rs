@@ -76,7 +76,7 @@ impl ExportTarget {
         let mut slot = records.admit().await?;
         let compression = ContentEncoding::of(&head.headers)?;
         let options = AppendOptions::of(head)?;
-        let log = self.find_log(records).await?;
+        let log = self.find_log(records);
         let mut upload = Upload::start(records, log, options, LineContent::Text).await?;
         let mut buffer = records.capacity.buffer(Vec::new())?;
         body.read_to_end(&mut buffer, &mut slot).await?;

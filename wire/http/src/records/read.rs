@@ -401,6 +401,10 @@ impl<'s> Reader<'s> {
                         return ControlFlow::Break(());
                     }
                     *left -= 1;
+                    if text.is_empty() {
+                        // Growing the text in steps would copy it several times.
+                        text.reserve(2 * share.min(2 * header.uncompressed_len as usize));
+                    }
                     write(partition, header, record, text);
                     place = Offset::new(record.offset.get() + 1);
                     ControlFlow::Continue(())
@@ -481,8 +485,7 @@ impl<'s> Reader<'s> {
             };
             let fetched = ask!(self.service, Fetch, fetch);
             let (fetched, payload) = fetched.map_err(|error| self.read_error(index, error))?;
-            let payload = payload.concat();
-            for batch in Items::new(&payload).batches() {
+            for batch in payload.iter().flat_map(|piece| Items::new(piece).batches()) {
                 let batch = batch.expect("the log returns complete, verified batches");
                 let header = *batch.header();
                 let (base, next) = (header.owner.base_offset, header.next_offset());
@@ -508,7 +511,7 @@ impl<'s> Reader<'s> {
                 yield_now().await;
             }
             at = at.max(fetched.next_offset);
-            if payload.is_empty() || at >= fetched.high {
+            if payload.iter().all(|piece| piece.is_empty()) || at >= fetched.high {
                 return Ok(at);
             }
         }
