@@ -81,6 +81,11 @@ impl Store {
                 *place = self.index.find(*hash, |_| true);
             }
             places.into_iter().flatten().for_each(|place| self.cells.prefetch_cell(place));
+            if self.object_count() > 0 {
+                // Each pass follows one more pointer.
+                let keys = places.map(|place| place.map(|place| self.key(place)));
+                std::hint::black_box(keys.map(|key| key?.first().copied()));
+            }
         }
     }
 
@@ -153,6 +158,13 @@ impl Store {
         new: NewValue<'_>,
         head: CellHeader,
     ) -> Option<Box<Object>> {
+        if let (Some(place), NewValue::Text(value)) = (old, &new)
+            && key.len() + value.len() > CONTENT_BYTES_MAX
+            && self.replace_large_text(place, value)
+        {
+            self.set_head(place, head);
+            return None;
+        }
         let content = match new {
             NewValue::Text(value) if key.len() + value.len() <= CONTENT_BYTES_MAX => {
                 Content::Text { key, value }
@@ -180,6 +192,20 @@ impl Store {
         }
         self.index.add(self.hash(key), place);
         replaced
+    }
+
+    /// Replaces the string of a cell's object, which keeps its key and its place. Returns `false` if there is no such string.
+    fn replace_large_text(&mut self, place: CellAddress, new: &[u8]) -> bool {
+        let Content::Object(number) = self.cells.content(place) else { return false };
+        self.change_object(number, |object| {
+            let Value::Text(text) = &mut object.value else { return false };
+            if text.len() == new.len() {
+                text.copy_from_slice(new)
+            } else {
+                *text = new.into()
+            }
+            true
+        })
     }
 
     fn add_object(&mut self, key: &[u8], id: u64, value: Value) -> Content<'static> {
