@@ -3,9 +3,9 @@
 package pyralog
 
 import (
+	"bytes"
 	"cmp"
 	"context"
-	"encoding/binary"
 	"encoding/json"
 	"errors"
 	"net/http"
@@ -21,7 +21,7 @@ const (
 	// The server's limits for producer.send and for other requests.
 	sendBytesMax    = 4 << 20
 	requestBytesMax = 1 << 20
-	// This leaves room for a record of 16 MiB in Base64, and for a GraphQL result.
+	// This leaves room for a record of 16 MiB, and for a GraphQL result.
 	responseBytesMax = 64 << 20
 	// Silence is counted in timer ticks, so that a suspended process does not blame the server.
 	silentTicksMax = 4
@@ -36,14 +36,32 @@ type request struct {
 	params object
 	result any  // Receives the decoded result, unless it is nil.
 	lost   Kind // The kind of error if no response arrives. The default, Unavailable, allows a retry.
+
+	isBinary   bool
+	attachment [][]byte // The parts that follow the text of a binary request.
+	attached   *decoder // Receives the bytes after the text of a binary response, unless it is nil.
+}
+
+type message struct {
+	kind  websocket.MessageType
+	bytes []byte
+}
+
+func (r request) message(text []byte) message {
+	if !r.isBinary {
+		return message{websocket.MessageText, text}
+	}
+	head := appendField(make([]byte, 8), text)
+	return message{websocket.MessageBinary, bytes.Join(append([][]byte{head}, r.attachment...), nil)}
 }
 
 type pendingCall struct {
-	lost   Kind
-	done   chan struct{}
-	result json.RawMessage
-	stream *stream
-	err    error
+	lost     Kind
+	done     chan struct{}
+	result   json.RawMessage
+	attached []byte
+	stream   *stream
+	err      error
 }
 
 type connection struct {
@@ -51,7 +69,7 @@ type connection struct {
 	timeout     time.Duration
 	ctx         context.Context // Ends when the connection closes, with the reason as its cause.
 	close       context.CancelCauseFunc
-	outbox      chan []byte
+	outbox      chan message
 	lastID      atomic.Uint64
 	silentTicks atomic.Int32
 
@@ -75,7 +93,7 @@ func dial(ctx context.Context, url string, options *websocket.DialOptions, confi
 	c := &connection{
 		socket:  socket,
 		timeout: config.Timeout,
-		outbox:  make(chan []byte, outboxMessagesMax),
+		outbox:  make(chan message, outboxMessagesMax),
 		calls:   map[uint64]*pendingCall{},
 		streams: map[uint64]*stream{},
 	}
@@ -92,17 +110,13 @@ func (c *connection) call(ctx context.Context, r request) (*stream, error) {
 	lost := cmp.Or(r.lost, Unavailable)
 	id := c.lastID.Add(1)
 	text, err := json.Marshal(object{"jsonrpc": "2.0", "id": id, "method": r.method, "params": r.params})
-	limit := requestBytesMax
-	if r.method == "producer.send" {
-		limit = sendBytesMax
-	}
 	switch {
 	case err != nil:
 		return nil, errorf(Invalid, "%w", err)
 	case contains(reflect.ValueOf(r.params), isInvalidText, nestingMax):
 		return nil, errorf(Invalid, "a string is not valid UTF-8")
-	case len(text) > limit:
-		return nil, errorf(Invalid, "the request has more than %d bytes", limit)
+	case len(text) > requestBytesMax:
+		return nil, errorf(Invalid, "the request has more than %d bytes", requestBytesMax)
 	case ctx.Err() != nil:
 		return nil, errorf(Unavailable, "%w", ctx.Err())
 	case c.ctx.Err() != nil && lost == UnknownOutcome:
@@ -112,10 +126,13 @@ func (c *connection) call(ctx context.Context, r request) (*stream, error) {
 	c.mutex.Lock()
 	c.calls[id] = call
 	c.mutex.Unlock()
-	if err := c.await(ctx, call, text); err != nil && take(c, c.calls, id) != nil {
+	if err := c.await(ctx, call, r.message(text)); err != nil && take(c, c.calls, id) != nil {
 		return nil, err
 	}
 	<-call.done // The reader has taken the call, so its response has arrived.
+	if r.attached != nil {
+		r.attached.rest = call.attached
+	}
 	if call.err == nil && r.result != nil {
 		if err := json.Unmarshal(call.result, r.result); err != nil {
 			return nil, errorf(Failed, "invalid response: %w", err)
@@ -124,11 +141,11 @@ func (c *connection) call(ctx context.Context, r request) (*stream, error) {
 	return call.stream, call.err
 }
 
-func (c *connection) await(ctx context.Context, call *pendingCall, text []byte) error {
+func (c *connection) await(ctx context.Context, call *pendingCall, sent message) error {
 	timeout := time.After(c.timeout)
 	for outbox := c.outbox; ; outbox = nil {
 		select {
-		case outbox <- text:
+		case outbox <- sent:
 		case <-call.done:
 			return nil
 		case <-ctx.Done():
@@ -148,7 +165,7 @@ func (c *connection) failure(kind Kind) error {
 func (c *connection) notify(method string, params object) {
 	text, _ := json.Marshal(object{"jsonrpc": "2.0", "method": method, "params": params}) // It has only ids and counts.
 	select {
-	case c.outbox <- text:
+	case c.outbox <- request{}.message(text):
 	case <-c.ctx.Done():
 	}
 }
@@ -156,8 +173,8 @@ func (c *connection) notify(method string, params object) {
 func (c *connection) write() error {
 	for {
 		select {
-		case text := <-c.outbox:
-			if err := c.socket.Write(c.ctx, websocket.MessageText, text); err != nil {
+		case sent := <-c.outbox:
+			if err := c.socket.Write(c.ctx, sent.kind, sent.bytes); err != nil {
 				return err
 			}
 		case <-c.ctx.Done():
@@ -188,11 +205,9 @@ func (c *connection) read() error {
 		switch {
 		case err != nil:
 		case kind == websocket.MessageText:
-			err = c.receive(data)
-		case len(data) < 8:
-			err = errors.New("a binary message has no stream id")
+			err = c.receive(data, nil)
 		default:
-			err = c.push(binary.LittleEndian.Uint64(data), data[8:])
+			err = c.receiveBinary(decoder{rest: data})
 		}
 		if err != nil {
 			return err
@@ -200,7 +215,15 @@ func (c *connection) read() error {
 	}
 }
 
-func (c *connection) receive(data []byte) error {
+func (c *connection) receiveBinary(d decoder) error {
+	if id := d.uint64(); id != 0 {
+		return c.push(id, d.rest)
+	}
+	text := d.field()
+	return cmp.Or(d.err(), c.receive(text, d.rest))
+}
+
+func (c *connection) receive(data, attached []byte) error {
 	var message struct {
 		ID     uint64
 		Result json.RawMessage
@@ -217,9 +240,7 @@ func (c *connection) receive(data []byte) error {
 	}
 	switch message.Method {
 	case "":
-		c.respond(message.ID, message.Result, message.Error)
-	case "stream.records":
-		return c.push(message.Params.StreamID, data)
+		c.respond(message.ID, message.Result, attached, message.Error)
 	case "stream.end":
 		if s := take(c, c.streams, message.Params.StreamID); s != nil {
 			s.end(message.Params.Error, message.Params.Warnings)
@@ -228,7 +249,7 @@ func (c *connection) receive(data []byte) error {
 	return nil
 }
 
-func (c *connection) respond(id uint64, result json.RawMessage, failure *wireError) {
+func (c *connection) respond(id uint64, result json.RawMessage, attached []byte, failure *wireError) {
 	var created struct {
 		StreamID                *uint64
 		MemberID, TransactionID string
@@ -254,7 +275,7 @@ func (c *connection) respond(id uint64, result json.RawMessage, failure *wireErr
 		go c.notify("transaction.rollback", object{"transactionId": created.TransactionID})
 	}
 	if call != nil {
-		call.result = result
+		call.result, call.attached = result, attached
 		close(call.done)
 	}
 }

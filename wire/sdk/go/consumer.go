@@ -47,19 +47,26 @@ func (c *Consumer) Poll(ctx context.Context, wait time.Duration) ([]StoredRecord
 			return nil, err
 		}
 	}
-	var result struct {
-		Records    []StoredRecord
-		Assignment []struct{ Partition int }
-	}
+	var result struct{ Assignment []struct{ Partition int } }
+	var block decoder
 	params := withoutZeros(object{"waitMs": max(wait.Milliseconds(), 1), "maxRecords": c.config.MaxRecords})
-	if err := c.call(ctx, request{method: "group.poll", params: params, result: &result}); err != nil {
+	if err := c.call(ctx, request{method: "group.poll", params: params, result: &result, isBinary: true, attached: &block}); err != nil {
 		return nil, err
 	}
 	c.partitions = nil
 	for _, assigned := range result.Assignment {
 		c.partitions = append(c.partitions, assigned.Partition)
 	}
-	return result.Records, nil
+	records := []StoredRecord{}
+	if len(block.rest) > 0 {
+		for partition := block.location().Partition; len(block.rest) > 0; {
+			records = append(records, block.record(partition))
+		}
+	}
+	if err := block.err(); err != nil {
+		return nil, err
+	}
+	return records, nil
 }
 
 // Partitions returns the partitions that were assigned at the latest poll.

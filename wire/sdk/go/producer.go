@@ -4,7 +4,6 @@ package pyralog
 
 import (
 	"context"
-	"encoding/json"
 	"math"
 	"math/rand/v2"
 	"slices"
@@ -37,10 +36,12 @@ type logDescription struct {
 	Partitions int
 }
 
+type batchSize struct{ count, bytes int }
+
 // batch has consecutive records of one call that fit in one request.
 type batch struct {
-	records      []json.RawMessage
-	bytes        int
+	batchSize
+	encoded      []byte
 	partitionMax int // The highest explicit partition.
 	done         chan struct{}
 	locations    []Location
@@ -65,27 +66,15 @@ func (c *Client) Producer(ctx context.Context, log string) (*Producer, error) {
 // Send returns the location of each record once a write quorum has stored it. A call with more than 4 MiB needs
 // several requests: after an error, the locations are those of the first records, which are stored.
 func (p *Producer) Send(ctx context.Context, records ...NewRecord) ([]Location, error) {
-	var batches []*batch
 	for _, record := range records {
 		if err := record.check(); err != nil {
 			return nil, err
 		}
-		encoded, _ := json.Marshal(record) // It has only bytes, strings and integers.
-		bytes := len(encoded) + 1
-		if bytes > batchBytesMax {
-			return nil, errorf(Invalid, "a record exceeds 4 MiB in Base64")
-		}
-		if len(batches) == 0 || !batches[len(batches)-1].fits(1, bytes) {
-			batches = append(batches, &batch{done: make(chan struct{})})
-		}
-		last := batches[len(batches)-1]
-		last.add(bytes, encoded)
-		if record.Partition != nil {
-			last.partitionMax = max(last.partitionMax, *record.Partition)
-		}
 	}
 	var locations []Location
-	for _, b := range batches {
+	for len(records) > 0 {
+		b := newBatch(records)
+		records = records[b.count:]
 		if err := p.await(ctx, b); err != nil {
 			return locations, err
 		}
@@ -94,12 +83,29 @@ func (p *Producer) Send(ctx context.Context, records ...NewRecord) ([]Location, 
 	return locations, nil
 }
 
-func (b *batch) fits(records, bytes int) bool {
-	return len(b.records)+records <= batchRecordsMax && b.bytes+bytes <= batchBytesMax
+// newBatch encodes as many leading records as fit in one request.
+func newBatch(records []NewRecord) *batch {
+	b := &batch{done: make(chan struct{})}
+	for b.count < len(records) && b.add(batchSize{1, records[b.count].encodedLen()}) {
+	}
+	b.encoded = make([]byte, 0, b.bytes)
+	for _, record := range records[:b.count] {
+		b.encoded = record.appendTo(b.encoded)
+		if record.Partition != nil {
+			b.partitionMax = max(b.partitionMax, *record.Partition)
+		}
+	}
+	return b
 }
 
-func (b *batch) add(bytes int, records ...json.RawMessage) {
-	b.records, b.bytes = append(b.records, records...), b.bytes+bytes
+// add counts more records, unless the request would be too large.
+func (s *batchSize) add(more batchSize) bool {
+	sum := batchSize{s.count + more.count, s.bytes + more.bytes}
+	if sum.count > batchRecordsMax || sum.bytes > batchBytesMax {
+		return false
+	}
+	*s = sum
+	return true
 }
 
 func (p *Producer) await(ctx context.Context, b *batch) error {
@@ -129,17 +135,17 @@ func (p *Producer) await(ctx context.Context, b *batch) error {
 
 func (p *Producer) drain() {
 	for {
-		var merged batch
+		var merged batchSize
+		var encoded [][]byte
 		var parts []*batch
 		p.mutex.Lock()
 		for _, b := range p.queue {
 			// The log may have gained this partition. If not, the server rejects the request, so the batch travels alone.
 			isAlone := b.partitionMax >= p.target.Partitions
-			if !merged.fits(len(b.records), b.bytes) || isAlone && len(parts) > 0 {
+			if isAlone && len(parts) > 0 || !merged.add(b.batchSize) {
 				break
 			}
-			merged.add(b.bytes, b.records...)
-			parts = append(parts, b)
+			parts, encoded = append(parts, b), append(encoded, b.encoded)
 			if isAlone {
 				break
 			}
@@ -150,24 +156,22 @@ func (p *Producer) drain() {
 		if len(parts) == 0 {
 			return
 		}
-		locations, err := p.request(merged.records)
+		locations, err := p.request(encoded, merged.count)
 		for _, b := range parts {
 			if b.err = err; err == nil {
-				b.locations, locations = locations[:len(b.records)], locations[len(b.records):]
+				b.locations, locations = locations[:b.count], locations[b.count:]
 			}
 			close(b.done)
 		}
 	}
 }
 
-func (p *Producer) request(records []json.RawMessage) ([]Location, error) {
-	var result struct {
-		Locations  []Location
-		Partitions int
-	}
-	r := request{method: "producer.send", result: &result, params: object{
+func (p *Producer) request(encoded [][]byte, count int) ([]Location, error) {
+	var result struct{ Partitions int }
+	var attached decoder
+	r := request{method: "producer.send", result: &result, isBinary: true, attachment: encoded, attached: &attached, params: object{
 		"log": p.log, "logId": p.target.LogID, "partitions": p.target.Partitions,
-		"session": p.session, "sequence": p.sequence, "records": records,
+		"session": p.session, "sequence": p.sequence,
 	}}
 	p.sequence++
 	isInDoubt := false
@@ -181,9 +185,14 @@ func (p *Producer) request(records []json.RawMessage) ([]Location, error) {
 		return nil, errorf(UnknownOutcome, "the records may have been stored: %w", err)
 	case err != nil:
 		return nil, err
-	case len(result.Locations) != len(records):
-		return nil, errorf(UnknownOutcome, "the response has %d locations for %d records", len(result.Locations), len(records))
+	}
+	locations := make([]Location, count)
+	for index := range locations {
+		locations[index] = attached.location()
+	}
+	if err := attached.err(); err != nil {
+		return nil, errorf(UnknownOutcome, "%w", err)
 	}
 	p.target.Partitions = result.Partitions
-	return result.Locations, nil
+	return locations, nil
 }

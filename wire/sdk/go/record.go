@@ -1,4 +1,4 @@
-// This file defines records, whose JSON form is that of JSON-RPC.
+// This file defines records.
 
 package pyralog
 
@@ -31,7 +31,8 @@ type Location struct {
 	Offset    uint64 `json:"offset,string"`
 }
 
-// StoredRecord is a record that was read from a log.
+// StoredRecord is a record that was read from a log. It keeps up to 1 MiB of its neighbours in memory, so copy the
+// bytes of a record that you keep for long.
 type StoredRecord struct {
 	Location
 	ID      uint64   `json:"id,string"`     // The unique id, or 0 if the log assigns no ids.
@@ -54,8 +55,10 @@ func (r NewRecord) check() error {
 		return errorf(Invalid, "a key exceeds 64 KiB")
 	case len(r.Headers) > headersMax || headerBytes > headerBytesMax:
 		return errorf(Invalid, "a record has more than 64 headers, or they exceed 256 KiB")
-	case r.Partition != nil && *r.Partition < 0:
-		return errorf(Invalid, "a partition is negative")
+	case r.Partition != nil && (*r.Partition < 0 || int64(*r.Partition) >= none):
+		return errorf(Invalid, "a partition is negative or too large")
+	case r.encodedLen() > batchBytesMax:
+		return errorf(Invalid, "a record exceeds 4 MiB")
 	}
 	return nil
 }

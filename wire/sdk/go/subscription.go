@@ -4,7 +4,6 @@ package pyralog
 
 import (
 	"context"
-	"encoding/json"
 	"iter"
 	"slices"
 	"time"
@@ -40,13 +39,8 @@ type Subscription struct {
 	positions []uint64
 	stream    *stream // Is nil between a failure and the next read.
 	isClosed  bool
-	unread    recordsNotification
-}
-
-type recordsNotification struct {
-	Partition int
-	Next      *wireUint // Is nil once the positions include it.
-	Records   []StoredRecord
+	unread    decoder
+	next      *Location // The position after the unread records. Is nil once the positions include it.
 }
 
 // Subscribe follows a log. The start is fixed when it returns. The subscription outlives ctx, and must be closed.
@@ -72,9 +66,13 @@ func (s *Subscription) Records(ctx context.Context) iter.Seq2[StoredRecord, erro
 				yield(StoredRecord{}, err)
 				return
 			}
-			record := s.unread.Records[0]
-			s.unread.Records = s.unread.Records[1:]
-			s.positions[s.unread.Partition] = record.Offset + 1
+			record := s.unread.record(s.next.Partition)
+			if err := s.unread.err(); err != nil {
+				s.Close() // Continuing would skip records.
+				yield(StoredRecord{}, err)
+				return
+			}
+			s.positions[record.Partition] = record.Offset + 1
 			if !yield(record, nil) {
 				return
 			}
@@ -97,7 +95,7 @@ func (s *Subscription) open(ctx context.Context, start Start) error {
 	}
 	params := withoutZeros(object{"log": s.log, "from": start.from, "logId": start.logID, "credit": credit})
 	err := s.client.withConnection(ctx, func(connection *connection) (err error) {
-		s.stream, err = connection.call(ctx, request{method: "log.subscribe", params: params, result: &result})
+		s.stream, err = connection.call(ctx, request{method: "log.subscribe", params: params, result: &result, isBinary: true})
 		return err
 	})
 	if err == nil {
@@ -114,10 +112,10 @@ func (s *Subscription) fill(ctx context.Context) error {
 			return errorf(Failed, "the subscription is closed")
 		case ctx.Err() != nil:
 			return errorf(Unavailable, "%w", ctx.Err())
-		case len(s.unread.Records) > 0:
+		case len(s.unread.rest) > 0:
 			return nil
-		case s.unread.Next != nil:
-			s.positions[s.unread.Partition], s.unread.Next = uint64(*s.unread.Next), nil
+		case s.next != nil:
+			s.positions[s.next.Partition], s.next = s.next.Offset, nil
 		case s.stream == nil:
 			if err := s.open(ctx, Resume(s.logID, s.positions)); err != nil {
 				return err
@@ -139,13 +137,13 @@ func (s *Subscription) receive(ctx context.Context) error {
 	} else if err != nil {
 		return err
 	}
-	var notification struct{ Params recordsNotification }
-	if err := json.Unmarshal(message, &notification); err != nil {
-		s.Close() // Continuing would skip records.
-		return errorf(Failed, "invalid records: %w", err)
+	s.unread = decoder{rest: message}
+	s.next = new(s.unread.location())
+	if err := s.unread.err(); err != nil {
+		s.Close()
+		return err
 	}
-	s.unread = notification.Params
-	for len(s.positions) <= s.unread.Partition {
+	for len(s.positions) <= s.next.Partition {
 		s.positions = append(s.positions, 0)
 	}
 	return nil

@@ -113,9 +113,9 @@ def check_limits(adapter: Adapter, url: str) -> None:
     fails(adapter, "invalid", op="connect", urls=["127.0.0.1:1"])
     adapter.call(op="connect", urls=[url])
     adapter.call(op="createLog", log="large", partitions=1)
-    fails(adapter, "invalid", op="produce", log="large", records=records(1, 3_200_000))
+    fails(adapter, "invalid", op="produce", log="large", records=records(1, 4_200_000))
     fails(adapter, "invalid", op="query", language="sql", text="SELECT 1" + " " * (9 << 20), readOnly=False)
-    sent = records(2, 3_000_000) + records(1, 1)
+    sent = records(2, 4_000_000) + records(1, 1)
     assert [it["offset"] for it in adapter.call(op="produce", log="large", records=sent)] == ["0", "1", "2"]
     adapter.call(op="subscribe", name="large", log="large", **{"from": "earliest"})
     assert [it["value"] for it in adapter.call(op="read", name="large", count=3)["records"]] == [

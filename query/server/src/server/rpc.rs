@@ -3,6 +3,7 @@
 //! One actor reads the requests, and writes the messages that its children send to its mailbox. A stream has a credit, which is the
 //! number of messages that may be sent before the client acknowledges them. Closing the connection cancels all children.
 
+mod binary;
 mod encoding;
 mod fault;
 mod groups;
@@ -25,6 +26,7 @@ use axum::extract::ws::rejection::WebSocketUpgradeRejection;
 use axum::extract::ws::{Message, WebSocket, WebSocketUpgrade};
 use axum::http::StatusCode;
 use axum::response::Response;
+use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, iter};
 use futures_util::{FutureExt as _, StreamExt as _};
@@ -42,6 +44,7 @@ use super::user::User;
 use crate::limits::{
     REQUESTS_MAX, SILENCE_MAX, STREAMS_MAX, WEBSOCKET_BYTES_MAX, WEBSOCKET_READ_BYTES,
 };
+use binary::Attachments;
 use fault::{Fault, FaultKind};
 use groups::Member;
 use handles::Handles;
@@ -56,6 +59,8 @@ type Outcome = Result<String, Fault>;
 struct Request {
     method: String,
     params: Box<RawValue>,
+    /// The attachments, if the request is a binary message.
+    binary: Option<Attachments>,
 }
 
 /// The state that the requests of a connection share.
@@ -137,8 +142,11 @@ impl Dispatcher {
                 message = socket.recv(), if may_read => {
                     is_ping_pending = false;
                     match message {
-                        Some(Ok(Message::Text(text))) => self.dispatch(&text),
-                        Some(Ok(Message::Binary(_))) => Some(rejection(-32600, "a request must be a text message")),
+                        Some(Ok(Message::Text(text))) => self.dispatch(&text, None),
+                        Some(Ok(Message::Binary(bytes))) => match binary::split(&bytes) {
+                            Some((text, attachment)) => self.dispatch(text, Some(attachment)),
+                            None => Some(rejection(-32600, "a binary request must have 8 zero bytes, a length and a text")),
+                        },
                         Some(Ok(Message::Ping(_) | Message::Pong(_))) => None,
                         Some(Ok(Message::Close(_)) | Err(_)) | None => return,
                     }.map(|response| Message::Text(response.into()))
@@ -162,7 +170,7 @@ impl Dispatcher {
     }
 
     /// Starts the request or batch in a message. Returns the response if it is available immediately.
-    fn dispatch(&mut self, text: &str) -> Option<String> {
+    fn dispatch(&mut self, text: &str, attachment: Option<Bytes>) -> Option<String> {
         while let Some(Some(())) = self.requests.next().now_or_never() {}
         while let Some(Some(number)) = self.stream_exits.next().now_or_never() {
             self.streams.remove(&number);
@@ -176,16 +184,19 @@ impl Dispatcher {
         if objects.is_empty() {
             return Some(rejection(-32600, "a batch must contain at least one request"));
         }
+        if is_batch && attachment.is_some() {
+            return Some(rejection(-32600, "a batch must be a text message"));
+        }
+        let message_bytes = text.len() + attachment.as_ref().map_or(0, Bytes::len);
+        let (of_response, mut attached) = mpsc::channel(1);
+        let mut binary = attachment.map(|of_request| Attachments { of_request, of_response });
         let (responded, stream_gate) = watch::channel(());
         let (mut responses, mut pending, mut pending_ids) = (Vec::new(), Vec::new(), Vec::new());
         for object in objects {
             let (id, request) = parse_request(object);
             let started = request.and_then(|request| {
-                let bytes_max = methods::message_bytes_max(&request.method);
-                if text.len() > bytes_max {
-                    let text = format!("a message can have at most {} MiB", bytes_max >> 20);
-                    return Err(Fault::new(-32600, text));
-                }
+                let request = Request { binary: binary.take(), ..request };
+                methods::check_message(&request, message_bytes)?;
                 self.start(request, id.is_some(), &stream_gate)
             });
             match started {
@@ -209,9 +220,12 @@ impl Dispatcher {
         let actor = Actor::current().spawn("request", async move {
             let finished = iter(pending).buffered(REQUESTS_MAX).filter_map(ready);
             responses.extend(finished.collect::<Vec<_>>().await);
-            if let Some(text) = join(responses) {
-                send(&outgoing, text).await;
-            }
+            let Some(text) = join(responses) else { return };
+            let message = match attached.try_recv() {
+                Ok(attachment) => Message::binary(binary::join(&text, &attachment)),
+                Err(_) => Message::text(text),
+            };
+            outgoing.send(message).await.ok(); // It fails only if the connection has closed.
         });
         let outgoing = self.outgoing.clone();
         self.requests.push(Box::pin(async move {
@@ -359,7 +373,7 @@ fn parse_request(object: &RawValue) -> (Option<String>, Result<Request, Fault>) 
         Some(method) => {
             let params = params.map_or("{}", |params| params.get()).to_owned();
             let params = RawValue::from_string(params).expect("the text is valid JSON");
-            return (id, Ok(Request { method, params }));
+            return (id, Ok(Request { method, params, binary: None }));
         }
     };
     (id.filter(is_valid_id).or(Some("null".to_owned())), Err(Fault::new(-32600, problem)))

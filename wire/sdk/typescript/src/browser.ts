@@ -12,7 +12,7 @@ export function openSocket(url: string, { authorization, ca }: SocketSecurity, e
   socket.onmessage = ({ data }: MessageEvent<string | ArrayBuffer>) =>
     events.received(typeof data === "string" ? data : new Uint8Array(data));
   socket.onclose = () => events.closed("the connection was refused or closed");
-  return { send: (text) => socket.send(text), abort: () => socket.close() };
+  return { send: (data) => socket.send(data), abort: () => socket.close() };
 }
 
 export function toBase64(bytes: Uint8Array): string {

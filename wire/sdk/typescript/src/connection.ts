@@ -1,5 +1,6 @@
 // Exchanges JSON-RPC messages with one query server, and detects when that server stops responding.
 import { openSocket } from "#platform";
+import { Reader, Writer } from "./binary.js";
 import { decodeError, PyralogError, type ErrorKind, type WireError } from "./error.js";
 import type { Socket, SocketSecurity } from "./socket.js";
 import { Stream } from "./stream.js";
@@ -16,6 +17,8 @@ const RELEASES = { streamId: "stream.cancel", memberId: "group.leave", transacti
 export interface Request {
   method: string;
   params: object;
+  /** The bytes after the text, which make the request a binary message. */
+  attachment?: Uint8Array;
   /** The kind of error if no response arrives. The default, `unavailable`, allows a retry. */
   lost?: ErrorKind;
   signal?: AbortSignal;
@@ -28,7 +31,13 @@ export interface ConnectionSettings extends SocketSecurity {
 
 interface Message {
   id?: number;
-  result?: { streamId?: number; memberId?: string; transactionId?: string; stream?: Stream } | null;
+  result?: {
+    streamId?: number;
+    memberId?: string;
+    transactionId?: string;
+    stream?: Stream;
+    attachment?: Reader;
+  } | null;
   error?: WireError;
   method?: string;
   params?: { streamId: number; error?: WireError; warnings?: string[] };
@@ -82,21 +91,19 @@ export class Connection {
     );
   }
 
-  /** Sends a request once. A result with `streamId` gains the member `stream`. */
-  async call<T>({ method, params, lost = "unavailable", signal }: Request): Promise<T> {
+  /** Sends a request once. A result with `streamId` gains `stream`, and a binary one gains `attachment`. */
+  async call<T>({ method, params, attachment, lost = "unavailable", signal }: Request): Promise<T> {
     signal?.throwIfAborted();
     if (this.failure) throw new PyralogError(lost === "unknownOutcome" ? "unavailable" : lost, this.failure);
     const id = ++this.#lastId;
     const text = JSON.stringify({ jsonrpc: "2.0", id, method, params });
-    const limit = method === "producer.send" ? SEND_BYTES_MAX : REQUEST_BYTES_MAX;
-    if (new TextEncoder().encode(text).length > limit) {
-      throw new PyralogError("invalid", `the request has more than ${limit} bytes`);
-    }
+    const encoded = new TextEncoder().encode(text);
+    if (encoded.length > REQUEST_BYTES_MAX) throw new PyralogError("invalid", "the request has more than 1 MiB");
     const response = new Promise((resolve, reject) => this.#calls.set(id, { lost, resolve, reject }));
     const expire = () => this.#calls.get(id)?.reject(new PyralogError(lost, `${this.url}: ${method} timed out`));
     const timer = setTimeout(expire, this.settings.timeoutMs);
     try {
-      this.#socket.send(text);
+      this.#socket.send(attachment ? new Writer().put([0, 0, encoded]).append(attachment).bytes : text);
       return (await abortable(response, signal)) as T;
     } finally {
       clearTimeout(timer);
@@ -125,16 +132,21 @@ export class Connection {
 
   #receive(data: string | Uint8Array): void {
     if (typeof data !== "string") {
-      const streamId = new DataView(data.buffer, data.byteOffset, data.length).getBigUint64(0, true);
-      this.#streams.get(Number(streamId))?.push(data.subarray(8));
+      const reader = new Reader(data);
+      const streamId = Number(reader.uint64());
+      if (streamId === 0) {
+        const response = JSON.parse(reader.text()) as Message;
+        if (response.result) response.result.attachment = reader;
+        this.#respond(response);
+      } else {
+        this.#streams.get(streamId)?.push(reader.bytes());
+      }
       return;
     }
     const message = JSON.parse(data) as Message;
     const { method, params } = message;
     if (!params) {
       this.#respond(message);
-    } else if (method === "stream.records") {
-      this.#streams.get(params.streamId)?.push(params);
     } else if (method === "stream.end") {
       const stream = this.#streams.get(params.streamId);
       this.#streams.delete(params.streamId);

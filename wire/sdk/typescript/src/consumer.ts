@@ -1,7 +1,8 @@
 // Reads a log as a member of a consumer group.
+import type { Reader } from "./binary.js";
 import type { Connection } from "./connection.js";
 import { hasKind, PyralogError } from "./error.js";
-import { decodeRecord, type StoredRecord, type WireRecord } from "./record.js";
+import { decodeLocation, decodeRecord, type StoredRecord } from "./record.js";
 import type { Transport } from "./transport.js";
 
 /** A member of a consumer group. Await each call before the next one. */
@@ -36,10 +37,14 @@ export class Consumer {
     signal?.throwIfAborted();
     if (this.#isClosed) throw new PyralogError("failed", "the consumer is closed");
     if (!this.#member) await this.join(signal);
-    type Polled = { records: WireRecord[]; assignment: { partition: number }[] };
-    const { records, assignment } = await this.#call<Polled>("group.poll", { waitMs, maxRecords });
+    type Polled = { attachment?: Reader; assignment: { partition: number }[] };
+    const { attachment, assignment } = await this.#call<Polled>("group.poll", { waitMs, maxRecords }, new Uint8Array());
     this.partitions = assignment.map(({ partition }) => partition);
-    return records.map(decodeRecord);
+    if (!attachment) return [];
+    const records = [];
+    const { partition } = decodeLocation(attachment);
+    while (attachment.remaining > 0) records.push(decodeRecord(partition, attachment));
+    return records;
   }
 
   /** Commits the offsets after all polled records. */
@@ -60,12 +65,12 @@ export class Consumer {
     this.#member = undefined;
   }
 
-  async #call<T>(method: string, params: object): Promise<T> {
+  async #call<T>(method: string, params: object, attachment?: Uint8Array): Promise<T> {
     if (!this.#member) throw new PyralogError("fenced", "the consumer is not a member of its group");
     const { connection, memberId } = this.#member;
     try {
       return await this.transport.retry(() =>
-        connection.call<T>({ method, params: { memberId, ...params }, lost: "fenced" }),
+        connection.call<T>({ method, params: { memberId, ...params }, attachment, lost: "fenced" }),
       );
     } catch (error) {
       if (hasKind(error, "fenced")) {

@@ -2,7 +2,7 @@
 import WebSocket from "ws";
 import type { Socket, SocketEvents, SocketSecurity } from "./socket.js";
 
-/** Leaves room for a record of 16 MiB in Base64, and for a GraphQL result. */
+/** Leaves room for a record of 16 MiB, and for a GraphQL result. */
 const RESPONSE_BYTES_MAX = 64 << 20;
 
 export function openSocket(url: string, { authorization, ca }: SocketSecurity, events: SocketEvents): Socket {
@@ -13,7 +13,7 @@ export function openSocket(url: string, { authorization, ca }: SocketSecurity, e
   socket.on("unexpected-response", (_, { statusCode = 0 }) => events.closed(`HTTP status ${statusCode}`, statusCode));
   socket.on("error", (error) => events.closed(error.message || String(error)));
   socket.on("close", () => events.closed("the connection was closed"));
-  return { send: (text) => socket.send(text), abort: () => socket.terminate() };
+  return { send: (data) => socket.send(data), abort: () => socket.terminate() };
 }
 
 export function toBase64(bytes: Uint8Array): string {

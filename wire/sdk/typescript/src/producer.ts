@@ -1,7 +1,8 @@
 // Batches records, and sends them in a producer session that makes retries safe.
+import { NONE, sizeOf, Writer, type Reader } from "./binary.js";
 import { SEND_BYTES_MAX } from "./connection.js";
 import { PyralogError } from "./error.js";
-import { encodeRecord, type EncodedRecord, type Location, type NewRecord } from "./record.js";
+import { decodeLocation, encodeRecord, type Location, type NewRecord } from "./record.js";
 import type { Transport } from "./transport.js";
 
 /** The encoded records of one request. The rest of the server's limit is for the other parameters. */
@@ -11,22 +12,27 @@ const BATCH_RECORDS_MAX = 65_536;
 /** The encoded records that await a response: eight full requests. */
 const BUFFER_BYTES_MAX = 32 << 20;
 
-interface PendingRecord {
-  record: EncodedRecord;
-  bytes: number;
-  resolve(location: Location): void;
-  reject(error: unknown): void;
+/** The records of one request. */
+interface Batch {
+  encoded: Writer;
+  waiting: { resolve(location: Location): void; reject(error: unknown): void }[];
+  /** Whether it takes no more records. */
+  isAlone: boolean;
 }
 
 interface SendResult {
-  locations: { partition: number; offset: string }[];
+  attachment: Reader;
   partitions: number;
+}
+
+function hasRoom({ encoded, waiting, isAlone }: Batch, bytes: number): boolean {
+  return !isAlone && waiting.length < BATCH_RECORDS_MAX && encoded.length + bytes <= BATCH_BYTES_MAX;
 }
 
 /** Appends records to one log, in order within each partition and without duplicates. */
 export class Producer {
   readonly #session = (crypto.getRandomValues(new BigUint64Array(1))[0] >> 1n) | 1n;
-  readonly #queue: PendingRecord[] = [];
+  readonly #queue: Batch[] = [];
   #sequence = 0;
   #bufferedBytes = 0;
   #sending?: Promise<void>;
@@ -40,14 +46,21 @@ export class Producer {
   /** Resolves once a write quorum has stored the record. Fails with `unavailable` if 32 MiB are already waiting. */
   send(record: NewRecord): Promise<Location> {
     return new Promise((resolve, reject) => {
-      const encoded = encodeRecord(record);
-      const bytes = new TextEncoder().encode(JSON.stringify(encoded)).length + 1;
-      if (bytes > BATCH_BYTES_MAX) throw new PyralogError("invalid", "the record exceeds 4 MiB in Base64");
+      const values = encodeRecord(record);
+      const bytes = sizeOf(values);
+      if (bytes > BATCH_BYTES_MAX) throw new PyralogError("invalid", "the record exceeds 4 MiB");
       if (this.#bufferedBytes + bytes > BUFFER_BYTES_MAX) {
         throw new PyralogError("unavailable", "the producer's buffer is full: await earlier records first");
       }
       this.#bufferedBytes += bytes;
-      this.#queue.push({ record: encoded, bytes, resolve, reject });
+      // The log may have gained this partition. If not, the server rejects the request, so the record travels alone.
+      const isAlone = values[0] !== NONE && values[0] >= this.target.partitions;
+      let batch = this.#queue.at(-1);
+      if (!batch || isAlone || !hasRoom(batch, bytes)) {
+        this.#queue.push((batch = { encoded: new Writer(), waiting: [], isAlone }));
+      }
+      batch.encoded.put(values);
+      batch.waiting.push({ resolve, reject });
       // Starting in a microtask puts the records of one loop into one request.
       this.#sending ??= Promise.resolve().then(() => this.#drain());
     });
@@ -59,40 +72,27 @@ export class Producer {
   }
 
   async #drain(): Promise<void> {
-    while (this.#queue.length > 0) {
-      let count = 0;
-      let bytes = 0;
-      const available = Math.min(this.#queue.length, BATCH_RECORDS_MAX);
-      while (count < available && bytes + this.#queue[count].bytes <= BATCH_BYTES_MAX) {
-        // The log may have gained this partition. If not, the server rejects the request, so the record travels alone.
-        const isAlone = (this.#queue[count].record.partition ?? 0) >= this.target.partitions;
-        if (isAlone && count > 0) break;
-        bytes += this.#queue[count++].bytes;
-        if (isAlone) break;
-      }
-      const batch = this.#queue.splice(0, count);
+    for (let batch; (batch = this.#queue.shift());) {
       try {
-        const { locations, partitions } = await this.#sendBatch(batch.map(({ record }) => record));
+        const { attachment, partitions } = await this.#sendBatch(batch.encoded.bytes);
         this.target.partitions = partitions;
-        batch.forEach((pending, index) => {
-          pending.resolve({ partition: locations[index].partition, offset: BigInt(locations[index].offset) });
-        });
+        for (const pending of batch.waiting) pending.resolve(decodeLocation(attachment));
       } catch (error) {
-        for (const pending of batch) pending.reject(error);
+        for (const pending of batch.waiting) pending.reject(error);
       }
-      this.#bufferedBytes -= bytes;
+      this.#bufferedBytes -= batch.encoded.length;
     }
     this.#sending = undefined;
   }
 
-  async #sendBatch(records: object[]): Promise<SendResult> {
-    const params = { ...this.target, session: String(this.#session), sequence: String(this.#sequence++), records };
+  async #sendBatch(attachment: Uint8Array): Promise<SendResult> {
+    const params = { ...this.target, session: String(this.#session), sequence: String(this.#sequence++) };
     let attempts = 0;
     let isRejected = false as boolean;
     try {
       return await this.transport.withConnection(async (connection) => {
         attempts++;
-        return connection.call<SendResult>({ method: "producer.send", params }).catch((error: unknown) => {
+        return connection.call<SendResult>({ method: "producer.send", params, attachment }).catch((error: unknown) => {
           isRejected = attempts === 1 && error instanceof PyralogError && error.kind !== "unavailable";
           throw error;
         });

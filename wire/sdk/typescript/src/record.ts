@@ -1,5 +1,5 @@
-// Converts records between their public form and JSON-RPC.
-import { fromBase64, toBase64 } from "#platform";
+// Converts records between their public form and binary messages.
+import { NONE, type Field, type Reader } from "./binary.js";
 import { PyralogError } from "./error.js";
 
 /** The server's limits for one record. The server would reject the whole request, including other records. */
@@ -41,39 +41,19 @@ export interface StoredRecord extends Location {
   headers: Header[];
 }
 
-export interface EncodedRecord {
-  key: string | null;
-  value: string | null;
-  headers?: object[];
-  partition?: number;
-}
-
-export interface WireRecord {
-  partition: number;
-  offset: string;
-  id: string | null;
-  timeUs: string;
-  key: string | null;
-  value: string | null;
-  headers: { name: string; value: string | null }[];
-}
-
-/** Checks the types too, because JavaScript callers have no compiler that does. */
-export function encodeRecord(record: NewRecord): EncodedRecord {
+/** Returns the values to encode. Checks the types too, because JavaScript callers have no compiler that does. */
+export function encodeRecord(record: NewRecord): [partition: number, ...rest: (number | Field)[]] {
   const { key, value, headers, partition } = Object(record) as Record<keyof NewRecord, unknown>;
   check(value !== undefined, "a record must be an object with a value, which is null for a tombstone");
   const keyBytes = toBytes(key ?? null, "the key");
   check((keyBytes?.length ?? 0) <= KEY_BYTES_MAX, "the key exceeds 64 KiB");
   check(
-    partition == null || (typeof partition === "number" && Number.isInteger(partition) && partition >= 0),
-    "the partition must be an integer of at least 0",
+    partition == null ||
+      (typeof partition === "number" && Number.isInteger(partition) && partition >= 0 && partition < NONE),
+    "the partition must be an integer from 0 to 2^32 - 2",
   );
-  return {
-    key: encode(keyBytes),
-    value: encode(toBytes(value, "the value")),
-    headers: headers == null ? undefined : encodeHeaders(headers),
-    partition: partition ?? undefined,
-  };
+  const fields = headers == null ? [] : encodeHeaders(headers);
+  return [partition ?? NONE, keyBytes, toBytes(value, "the value"), fields.length / 2, ...fields];
 }
 
 /** Returns whether UTF-8 can represent the text. `TextEncoder` silently replaces half of a surrogate pair. */
@@ -81,29 +61,35 @@ export function isWellFormed(text: string): boolean {
   return !/\p{Surrogate}/u.test(text);
 }
 
-export function decodeRecord(record: WireRecord): StoredRecord {
-  const decode = (text: string | null) => (text === null ? null : fromBase64(text));
-  return {
-    partition: record.partition,
-    offset: BigInt(record.offset),
-    id: record.id === null ? null : BigInt(record.id),
-    timeUs: BigInt(record.timeUs),
-    key: decode(record.key),
-    value: decode(record.value),
-    headers: record.headers.map(({ name, value }) => ({ name, value: decode(value) })),
-  };
+export function decodeLocation(message: Reader): Location {
+  return { partition: message.uint32(), offset: message.uint64() };
 }
 
-function encodeHeaders(headers: unknown): object[] {
+export function decodeRecord(partition: number, block: Reader): StoredRecord {
+  const record: StoredRecord = {
+    partition,
+    offset: block.uint64(),
+    id: block.uint64() || null,
+    timeUs: block.int64(),
+    key: block.field(),
+    value: block.field(),
+    headers: [],
+  };
+  for (let count = block.uint32(); count > 0; count--)
+    record.headers.push({ name: block.text(), value: block.field() });
+  return record;
+}
+
+function encodeHeaders(headers: unknown): Field[] {
   check(Array.isArray(headers) && headers.length <= HEADERS_MAX, "the headers must be an array of at most 64");
   let bytes = 0;
-  return Array.from(headers, (header) => {
+  return Array.from(headers).flatMap((header) => {
     const { name, value } = Object(header) as Record<keyof Header, unknown>;
     check(typeof name === "string", "a header name must be a string");
-    const valueBytes = toBytes(value, "a header value");
-    bytes += (toBytes(name, "a header name")?.length ?? 0) + (valueBytes?.length ?? 0);
+    const fields = [toBytes(name, "a header name"), toBytes(value, "a header value")];
+    for (const field of fields) bytes += field?.length ?? 0;
     check(bytes <= HEADER_BYTES_MAX, "the headers exceed 256 KiB");
-    return { name, value: encode(valueBytes) };
+    return fields;
   });
 }
 
@@ -113,10 +99,6 @@ function toBytes(data: unknown, subject: string): Uint8Array | null {
   check(typeof data === "string", `${subject} must be a string, a Uint8Array or null`);
   check(isWellFormed(data), `${subject} contains half of a surrogate pair`);
   return new TextEncoder().encode(data);
-}
-
-function encode(bytes: Uint8Array | null): string | null {
-  return bytes && toBase64(bytes);
 }
 
 function check(condition: boolean, problem: string): asserts condition {

@@ -1,7 +1,7 @@
 // Declares the part of a WebSocket that is the same in Node.js and browsers.
 
 export interface Socket {
-  send(text: string): void;
+  send(data: string | Uint8Array<ArrayBuffer>): void;
   /** Drops the connection without waiting for the server. */
   abort(): void;
 }

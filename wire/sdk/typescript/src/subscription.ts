@@ -1,6 +1,7 @@
 // Follows a log, and resumes at the same positions after a failover.
+import { Reader } from "./binary.js";
 import { hasKind } from "./error.js";
-import { decodeRecord, type StoredRecord, type WireRecord } from "./record.js";
+import { decodeLocation, decodeRecord, type StoredRecord } from "./record.js";
 import { CREDIT, type Stream } from "./stream.js";
 import { BACKOFF_MS_MIN, type Transport } from "./transport.js";
 import { sleep } from "./wait.js";
@@ -16,7 +17,7 @@ export interface SubscribeOptions {
 }
 
 interface Opened {
-  stream: Stream<{ partition: number; next: string; records: WireRecord[] }>;
+  stream: Stream<Uint8Array>;
   logId: string;
   positions: string[];
 }
@@ -63,15 +64,18 @@ export class Subscription implements AsyncIterable<StoredRecord> {
 
   async *#read(): AsyncGenerator<StoredRecord, void> {
     try {
-      for (let batch; (batch = await this.#nextBatch());) {
-        while (this.#positions.length <= batch.partition) this.#positions.push(0n);
-        for (const record of batch.records.map(decodeRecord)) {
+      for (let bytes; (bytes = await this.#nextBatch());) {
+        const block = new Reader(bytes);
+        const next = decodeLocation(block);
+        while (this.#positions.length <= next.partition) this.#positions.push(0n);
+        while (block.remaining > 0) {
+          const record = decodeRecord(next.partition, block);
           this.signal?.throwIfAborted();
           if (this.#isClosed) return;
-          this.#positions[batch.partition] = record.offset + 1n;
+          this.#positions[next.partition] = record.offset + 1n;
           yield record;
         }
-        this.#positions[batch.partition] = BigInt(batch.next);
+        this.#positions[next.partition] = next.offset;
       }
     } catch (error) {
       if (!this.#isClosed) throw error;
@@ -99,5 +103,6 @@ function subscribe(transport: Transport, log: string, options: SubscribeOptions)
   const { from: start = "latest", logId, signal } = options;
   const from =
     typeof start === "string" ? start : start instanceof Date ? `time:${start.toISOString()}` : start.map(String);
-  return transport.call({ method: "log.subscribe", params: { log, from, logId, credit: CREDIT }, signal });
+  const params = { log, from, logId, credit: CREDIT };
+  return transport.call({ method: "log.subscribe", params, attachment: new Uint8Array(), signal });
 }

@@ -8,6 +8,7 @@ use pyralog_client::{FetchedBatch, FetchedRecord, Offset};
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+use super::binary::{LOCATION_BYTES, put_location, put_record};
 use crate::limits::CONSUME_BYTES;
 
 /// An unsigned 64-bit integer as a decimal string, because JavaScript rounds large JSON numbers.
@@ -62,15 +63,32 @@ struct SentHeader<'a> {
     value: Option<Base64<&'a [u8]>>,
 }
 
-/// Encodes the next records of a batch as a JSON array: at most `count`, and none after [`CONSUME_BYTES`]. Also returns the offset
-/// at which the rest begins.
+/// Appends the next records of a batch with `encode`: at most `count`, and none after [`CONSUME_BYTES`]. Returns the offset at
+/// which the rest begins.
+fn encode_some<'a>(
+    batch: &FetchedBatch,
+    records: &mut Peekable<impl Iterator<Item = FetchedRecord<'a>>>,
+    count: usize,
+    bytes: &mut Vec<u8>,
+    encode: impl Fn(&mut Vec<u8>, &FetchedRecord<'a>),
+) -> Offset {
+    for record in records.by_ref().take(count) {
+        encode(bytes, &record);
+        if bytes.len() >= CONSUME_BYTES {
+            break;
+        }
+    }
+    records.peek().map_or(batch.offsets().end, |record| record.offset)
+}
+
+/// Encodes the next records of a batch as a JSON array. Also returns the offset at which the rest begins.
 pub(super) fn encode_records<'a>(
     batch: &FetchedBatch,
     records: &mut Peekable<impl Iterator<Item = FetchedRecord<'a>>>,
     count: usize,
 ) -> (String, Offset) {
     let mut list = Vec::new();
-    for record in records.by_ref().take(count) {
+    let next = encode_some(batch, records, count, &mut list, |list, record| {
         let headers = record.headers.iter();
         let sent = SentRecord {
             partition: batch.partition().get(),
@@ -84,11 +102,20 @@ pub(super) fn encode_records<'a>(
         if !list.is_empty() {
             list.push(b',');
         }
-        serde_json::to_writer(&mut list, &sent).expect("a record serializes");
-        if list.len() >= CONSUME_BYTES {
-            break;
-        }
-    }
-    let next = records.peek().map_or(batch.offsets().end, |record| record.offset);
+        serde_json::to_writer(list, &sent).expect("a record serializes");
+    });
     (format!("[{}]", String::from_utf8(list).expect("JSON is UTF-8")), next)
+}
+
+/// Works like [`encode_records`], for a binary message. The records follow their partition and the returned offset.
+pub(super) fn encode_block<'a>(
+    batch: &FetchedBatch,
+    records: &mut Peekable<impl Iterator<Item = FetchedRecord<'a>>>,
+    count: usize,
+) -> (Vec<u8>, Offset) {
+    let (mut block, mut head) = (vec![0; LOCATION_BYTES], Vec::new());
+    let next = encode_some(batch, records, count, &mut block, put_record);
+    put_location(&mut head, batch.partition(), next);
+    block[..LOCATION_BYTES].copy_from_slice(&head);
+    (block, next)
 }

@@ -11,7 +11,8 @@ use serde_json::{Value, json};
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::timeout;
 
-use super::encoding::{Digits, encode_records};
+use super::binary::Attachments;
+use super::encoding::{Digits, encode_block, encode_records};
 use super::fault::{Fault, FaultKind};
 use super::{Connection, Outcome};
 use crate::limits::{POLL_WAIT_DEFAULT, SILENCE_MAX};
@@ -102,7 +103,11 @@ pub(super) struct PollParams {
 }
 
 /// `group.poll`: marks the earlier records as processed, and returns the next ones.
-pub(super) async fn poll(of: &Connection, params: PollParams) -> Outcome {
+pub(super) async fn poll(
+    of: &Connection,
+    params: PollParams,
+    attachments: Option<Attachments>,
+) -> Outcome {
     let wait = params.wait_ms.map_or(POLL_WAIT_DEFAULT, Duration::from_millis).min(SILENCE_MAX);
     let count = params.max_records.map_or(usize::MAX, NonZeroUsize::get);
     let mut borrowed = BorrowedMember::take(of, &params.member_id).await?;
@@ -111,7 +116,14 @@ pub(super) async fn poll(of: &Connection, params: PollParams) -> Outcome {
         Err(_) => "[]".to_owned(),
         Ok(Err(error)) => return borrowed.finish(Err(error)).await,
         Ok(Ok(batch)) => {
-            let (records, next) = encode_records(&batch, &mut batch.records().peekable(), count);
+            let rest = &mut batch.records().peekable();
+            let (records, next) = if let Some(attachments) = &attachments {
+                let (block, next) = encode_block(&batch, rest, count);
+                attachments.respond(block);
+                ("[]".to_owned(), next)
+            } else {
+                encode_records(&batch, rest, count)
+            };
             if next < batch.offsets().end {
                 // The next commit must not cover the rest of the batch. If this fails, the member is dropped.
                 let rewound = consumer.seek(batch.partition(), StartFrom::Offset(next)).await;

@@ -3,14 +3,14 @@
 use std::num::NonZeroU64;
 
 use pyralog_client::{
-    AppendNumber, ClientError, Consumer, Offset, Permission, PinnedLog, Record, Scope, StartFrom,
-    Timestamp,
+    AppendNumber, ClientError, Consumer, Offset, Permission, PinnedLog, Scope, StartFrom, Timestamp,
 };
 use pyralog_http::start::Start;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::encoding::{Base64, Digits, encode_records};
+use super::binary::{self, Attachments, NewRecord};
+use super::encoding::{Base64, Digits, encode_block, encode_records};
 use super::fault::{Fault, FaultKind};
 use super::stream::StreamSender;
 use crate::limits::SEND_RECORDS_MAX;
@@ -38,6 +38,7 @@ pub(super) struct SendParams {
     partitions: u32,
     session: Digits,
     sequence: Digits,
+    #[serde(default)]
     records: Vec<ProducedRecord>,
 }
 
@@ -57,34 +58,46 @@ struct ProducedHeader {
     value: Option<Base64>,
 }
 
+impl ProducedRecord {
+    fn borrowed(&self) -> NewRecord<'_> {
+        let headers = self.headers.iter().flatten().map(|it| (&*it.name, bytes(it.value.as_ref())));
+        NewRecord {
+            partition: self.partition,
+            key: bytes(self.key.as_ref()),
+            value: bytes(self.value.as_ref()),
+            headers: headers.collect(),
+        }
+    }
+}
+
 fn bytes(field: Option<&Base64>) -> Option<&[u8]> {
     field.map(|it| &it.0[..])
 }
 
 /// `producer.send`: appends the records of a numbered request, unless an earlier attempt has appended them.
-pub(super) async fn send(user: &User, params: SendParams) -> Result<Value, Fault> {
+pub(super) async fn send(
+    user: &User,
+    params: SendParams,
+    attachments: Option<Attachments>,
+) -> Result<Value, Fault> {
     let SendParams { log, log_id, partitions, session, sequence, records } = params;
     let session = NonZeroU64::new(session.0).filter(|it| i64::try_from(it.get()).is_ok());
     let session = session.ok_or_else(|| Fault::invalid("session must be from 1 to 2^63 - 1"))?;
+    let records = match &attachments {
+        None => records.iter().map(ProducedRecord::borrowed).collect(),
+        Some(it) if records.is_empty() => {
+            binary::decode_records(&it.of_request, SEND_RECORDS_MAX + 1)?
+        }
+        Some(_) => return Err(Fault::invalid("a binary request has its records after its text")),
+    };
     if !(1..=SEND_RECORDS_MAX).contains(&records.len()) {
         return Err(Fault::invalid(format!("a request must have 1 to {SEND_RECORDS_MAX} records")));
     }
     user.rights.require(Permission::Write, Scope::Log, &log).map_err(ClientError::Server)?;
     let log = user.client().pin_log(&log, Some(&log_id)).await;
     let log = log.map_err(|error| Fault::from(error).idempotent())?;
-    let headers = records.iter().map(|record| {
-        let headers = record.headers.iter().flatten();
-        headers.map(|it| (it.name.as_str(), bytes(it.value.as_ref()))).collect()
-    });
-    let headers: Vec<Vec<_>> = headers.collect();
-    let records = records.iter().zip(&headers).map(|(record, headers)| Record {
-        key: bytes(record.key.as_ref()),
-        value: bytes(record.value.as_ref()),
-        headers,
-        create_time: None,
-        partition: record.partition.map(Into::into),
-    });
-    let (records, sequence) = (records.collect::<Vec<_>>(), sequence.0);
+    let records: Vec<_> = records.iter().map(NewRecord::as_record).collect();
+    let sequence = sequence.0;
     let appended = log.append(AppendNumber { session, sequence, partitions }, &records).await;
     let locations = appended.map_err(|failure| {
         let is_temporary = failure.error.is_retryable();
@@ -94,6 +107,14 @@ pub(super) async fn send(user: &User, params: SendParams) -> Result<Value, Fault
             fault => fault,
         }
     })?;
+    if let Some(attachments) = &attachments {
+        let mut bytes = Vec::new();
+        for (partition, offset) in locations {
+            binary::put_location(&mut bytes, partition, offset);
+        }
+        attachments.respond(bytes);
+        return Ok(json!({ "partitions": log.partitions() }));
+    }
     let locations = locations.into_iter().map(
         |(partition, offset)| json!({ "partition": partition.get(), "offset": Digits(offset.get()) }),
     );
@@ -147,6 +168,7 @@ pub(super) async fn subscribe(
     user: &User,
     sender: &StreamSender,
     SubscribeParams { log, log_id, from, credit }: SubscribeParams,
+    is_binary: bool,
 ) -> Result<(), Fault> {
     // The log server would refuse only the first fetch, when the subscription has begun already.
     user.rights.require(Permission::Read, Scope::Log, &log).map_err(ClientError::Server)?;
@@ -157,17 +179,25 @@ pub(super) async fn subscribe(
     let result = json!({ "streamId": sender.number, "logId": log.id(), "positions": positions });
     sender.begin(credit, result).await;
     let fault = tokio::select! {
-        sent = forward(consumer, sender) => sent.err().map(|error| Fault::from(error).idempotent()),
+        sent = forward(consumer, sender, is_binary) => sent.err().map(|error| Fault::from(error).idempotent()),
         failure = user.revoked() => Some(failure.into()),
     };
     sender.end(fault).await
 }
 
-async fn forward(mut consumer: Consumer, sender: &StreamSender) -> Result<(), ClientError> {
+async fn forward(
+    mut consumer: Consumer,
+    sender: &StreamSender,
+    is_binary: bool,
+) -> Result<(), ClientError> {
     while let Some(batch) = consumer.next().await? {
         let (number, partition) = (sender.number, batch.partition().get());
         let mut rest = batch.records().peekable();
         while rest.peek().is_some() {
+            if is_binary {
+                sender.send_bytes(&encode_block(&batch, &mut rest, usize::MAX).0).await;
+                continue;
+            }
             let (records, next) = encode_records(&batch, &mut rest, usize::MAX);
             let params = format!(
                 r#"{{"streamId":{number},"partition":{partition},"next":"{next}","records":{records}}}"#

@@ -26,16 +26,27 @@ pub(super) fn is_release(method: &str) -> bool {
     matches!(method, "transaction.commit" | "transaction.rollback" | "group.leave")
 }
 
-/// Returns the maximum size of a message with this method, in bytes.
-pub(super) fn message_bytes_max(method: &str) -> usize {
-    if method == "producer.send" { SEND_BYTES_MAX } else { SQL_BYTES_MAX }
+/// Checks that a request's method accepts a message of this size and kind.
+pub(super) fn check_message(
+    Request { method, binary, .. }: &Request,
+    bytes: usize,
+) -> Result<(), Fault> {
+    let bytes_max = if method == "producer.send" { SEND_BYTES_MAX } else { SQL_BYTES_MAX };
+    let problem = match (&**method, binary) {
+        _ if bytes > bytes_max => format!("a message can have at most {} MiB", bytes_max >> 20),
+        ("producer.send", _) | (_, None) => return Ok(()),
+        ("log.subscribe" | "group.poll", Some(it)) if it.of_request.is_empty() => return Ok(()),
+        ("log.subscribe" | "group.poll", _) => format!("{method} takes no bytes after its text"),
+        _ => format!("{method} must be a text message"),
+    };
+    Err(Fault::new(-32600, problem))
 }
 
 /// Runs a stream. An error is the response to its request.
 pub(super) async fn stream(
     connection: &Connection,
     sender: &StreamSender,
-    Request { method, params }: Request,
+    Request { method, params, binary }: Request,
 ) -> Result<(), Fault> {
     let connection = &connection.again().await?;
     let user = &connection.user;
@@ -43,7 +54,8 @@ pub(super) async fn stream(
         "query.stream" => queries::stream_rows(connection, sender, parameters(&params)?).await,
         "query.arrow" => queries::stream_arrow(connection, sender, parameters(&params)?).await,
         "log.subscribe" => {
-            logs::subscribe(user, sender, parameters(&params)?).await.map_err(Fault::idempotent)
+            let params = parameters(&params)?;
+            logs::subscribe(user, sender, params, binary.is_some()).await.map_err(Fault::idempotent)
         }
         "subscribe.events" => {
             records::subscribe(user, sender, parameters(&params)?).await.map_err(Fault::idempotent)
@@ -53,7 +65,10 @@ pub(super) async fn stream(
 }
 
 /// Executes a request that has a single response.
-pub(super) async fn execute(of: &Connection, Request { method, params }: Request) -> Outcome {
+pub(super) async fn execute(
+    of: &Connection,
+    Request { method, params, binary }: Request,
+) -> Outcome {
     let (method, params) = (&*method, &*params);
     if method == "ping" {
         // It must respond even while the log server cannot confirm the user's rights.
@@ -74,10 +89,10 @@ pub(super) async fn execute(of: &Connection, Request { method, params }: Request
         "prql.execute" => return queries::execute_prql(of, parameters(params)?).await,
         "graphql.execute" => return queries::execute_graphql(&of.user, params).await,
         "consume" => return records::consume(&of.user, params).await.map_err(Fault::idempotent),
-        "group.poll" => return groups::poll(of, parameters(params)?).await,
+        "group.poll" => return groups::poll(of, parameters(params)?, binary).await,
         "produce" => records::produce(of, params).await,
         "produce.batch" => records::produce_batch(of, params).await,
-        "producer.send" => logs::send(&of.user, parameters(params)?).await,
+        "producer.send" => logs::send(&of.user, parameters(params)?, binary).await,
         "log.create" => records::create(&of.user, params).await,
         "counter.take" => sequencers::take(&of.user, parameters(params)?).await,
         _ => Box::pin(execute_idempotent(of, method, params)).await.map_err(Fault::idempotent),

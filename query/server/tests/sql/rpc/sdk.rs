@@ -313,3 +313,49 @@ fn each_method_needs_its_permission() {
     world.grant(&["read:query", "read:log:orders"]);
     assert_eq!(rpc.kind("group.join", &join), "access");
 }
+
+/// Returns a binary request.
+fn binary(method: &str, params: &Value, attachment: &[u8]) -> Message {
+    let text = json!({ "jsonrpc": "2.0", "id": 1, "method": method, "params": params }).to_string();
+    let len = u32::try_from(text.len()).unwrap().to_le_bytes();
+    Message::binary([&[0; 8], &len[..], text.as_bytes(), attachment].concat())
+}
+
+#[test]
+fn binary_and_text_messages_carry_the_same_records() {
+    let (_folder, served, _program, mut rpc) = start();
+    served.fill("events", 2, []);
+    let request = rpc.request("events", &[]);
+    // The partition 1, no key, the value `v`, and the header `h` with an empty value.
+    let fields = b"\xff\xff\xff\xff\x01\0\0\0v\x01\0\0\0\x01\0\0\0h\0\0\0\0";
+    let record = [&[1, 0, 0, 0], &fields[..]].concat();
+    let mut invalid: Vec<_> =
+        (0..record.len()).map(|len| binary("producer.send", &request, &record[..len])).collect();
+    invalid.extend([
+        binary("producer.send", &with(&request, &json!({ "records": [{}] })), &record),
+        binary("producer.send", &request, &record.repeat(65_537)),
+        binary("log.subscribe", &json!({ "log": "events" }), &record),
+        binary("ping", &json!({}), &[]),
+        Message::binary(vec![0; 11]),
+    ]);
+    for message in invalid {
+        rpc.0.send(message).unwrap();
+        assert_eq!(rpc.next()["error"]["data"]["kind"], "invalid");
+    }
+    let location = |offset: u64| [&[1, 0, 0, 0], &offset.to_le_bytes()[..]].concat();
+    rpc.0.send(binary("producer.send", &request, &record)).unwrap();
+    assert!(rpc.0.read().unwrap().into_data().ends_with(&location(0)));
+
+    let subscription = json!({ "log": "events", "from": "earliest" });
+    rpc.ok("log.subscribe", &subscription);
+    let text = rpc.next()["params"]["records"][0].take();
+    let expected =
+        json!({ "key": null, "value": "dg==", "headers": [{ "name": "h", "value": "" }] });
+    assert_eq!(with(&text, &expected), text);
+    rpc.0.send(binary("log.subscribe", &subscription, &[])).unwrap();
+    let stream = rpc.next()["result"]["streamId"].as_u64().unwrap().to_le_bytes();
+    let numbers = ["offset", "id", "timeUs"]
+        .map(|it| text[it].as_str().unwrap().parse::<u64>().unwrap().to_le_bytes());
+    let block = [&stream[..], &location(1), &numbers.concat(), fields].concat();
+    assert_eq!(rpc.0.read().unwrap().into_data(), block);
+}

@@ -2,17 +2,17 @@
 
 package pyralog;
 
+import static java.nio.charset.StandardCharsets.UTF_8;
 import static java.util.concurrent.TimeUnit.MILLISECONDS;
 
 import com.fasterxml.jackson.databind.JsonNode;
 import com.fasterxml.jackson.databind.node.ObjectNode;
-import java.io.ByteArrayOutputStream;
 import java.io.IOException;
 import java.net.http.WebSocket;
 import java.nio.ByteBuffer;
-import java.nio.ByteOrder;
 import java.time.Duration;
-import java.util.Arrays;
+import java.util.ArrayList;
+import java.util.List;
 import java.util.Map;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CompletionStage;
@@ -22,13 +22,14 @@ import java.util.concurrent.TimeoutException;
 import java.util.concurrent.atomic.AtomicInteger;
 import java.util.concurrent.atomic.AtomicLong;
 import java.util.concurrent.locks.LockSupport;
+import java.util.function.Function;
 import pyralog.PyralogException.Kind;
 
 final class Connection implements WebSocket.Listener {
   /** The server's limit for {@code producer.send}. */
   static final int SEND_BYTES_MAX = 4 << 20;
 
-  /** Leaves room for a record of 16 MiB in Base64, and for a GraphQL result. */
+  /** Leaves room for a record of 16 MiB, and for a GraphQL result. */
   static final int RESPONSE_BYTES_MAX = 64 << 20;
 
   /** The server's limit for other requests. */
@@ -47,8 +48,10 @@ final class Connection implements WebSocket.Listener {
           "transactionId",
           "transaction.rollback");
 
-  /** The result of a request, and the stream that it has opened, if any. */
-  record Response(JsonNode result, MessageStream stream) {}
+  /**
+   * The result of a request, the bytes that follow it, and the stream that it has opened, if any.
+   */
+  record Response(JsonNode result, ByteBuffer attachment, MessageStream stream) {}
 
   private record PendingCall(Kind lost, CompletableFuture<Response> response) {}
 
@@ -62,7 +65,8 @@ final class Connection implements WebSocket.Listener {
   private final CompletableFuture<String> failure = new CompletableFuture<>();
   private CompletableFuture<WebSocket> lastSend = socket;
   private StringBuilder textParts = new StringBuilder();
-  private final ByteArrayOutputStream binaryParts = new ByteArrayOutputStream();
+  private final List<ByteBuffer> binaryParts = new ArrayList<>();
+  private int binaryLength;
 
   Connection(Duration timeout, Duration heartbeatTimeout) {
     this.timeout = timeout;
@@ -71,11 +75,16 @@ final class Connection implements WebSocket.Listener {
 
   /** Sends a request once. {@code lost} is the kind of error if no response arrives. */
   Response call(String method, ObjectNode params, Kind lost) {
+    return call(method, params, null, lost);
+  }
+
+  /** Sends a binary request, whose text is followed by {@code attachment}, unless that is null. */
+  Response call(String method, ObjectNode params, List<byte[]> attachment, Kind lost) {
     long id = lastId.incrementAndGet();
     String text = message(method, params).put("id", id).toString();
-    int limit = method.equals("producer.send") ? SEND_BYTES_MAX : REQUEST_BYTES_MAX;
-    if (Json.utf8(text).length > limit) {
-      throw new PyralogException(Kind.INVALID, "the request has more than " + limit + " bytes");
+    byte[] encoded = Json.utf8(text);
+    if (encoded.length > REQUEST_BYTES_MAX) {
+      throw new PyralogException(Kind.INVALID, "the request has more than 1 MiB");
     }
     var response = new CompletableFuture<Response>();
     calls.put(id, new PendingCall(lost, response));
@@ -83,7 +92,14 @@ final class Connection implements WebSocket.Listener {
       calls.remove(id);
       throw lostConnection(lost == Kind.UNKNOWN_OUTCOME ? Kind.UNAVAILABLE : lost);
     }
-    send(text);
+    if (attachment == null) {
+      send(text);
+    } else {
+      int length = attachment.stream().mapToInt(part -> part.length).sum();
+      ByteBuffer bytes = Binary.allocate(12 + encoded.length + length).putLong(0);
+      attachment.forEach(Binary.putField(bytes, encoded)::put);
+      send(ready -> ready.sendBinary(bytes.flip(), true));
+    }
     try {
       return response.get(timeout.toMillis(), MILLISECONDS);
     } catch (ExecutionException error) {
@@ -136,11 +152,7 @@ final class Connection implements WebSocket.Listener {
   public CompletionStage<?> onText(WebSocket from, CharSequence part, boolean isLast) {
     countPart(textParts.append(part).length());
     if (isLast) {
-      try {
-        receive(Json.MAPPER.readTree(textParts.toString()));
-      } catch (IOException error) {
-        close("invalid message: " + error.getMessage());
-      }
+      receive(textParts.toString(), Binary.allocate(0));
       textParts = new StringBuilder();
     }
     return null;
@@ -148,15 +160,20 @@ final class Connection implements WebSocket.Listener {
 
   @Override
   public CompletionStage<?> onBinary(WebSocket from, ByteBuffer part, boolean isLast) {
-    byte[] bytes = new byte[part.remaining()];
-    part.get(bytes);
-    binaryParts.writeBytes(bytes);
-    countPart(binaryParts.size());
+    binaryLength += part.remaining();
+    countPart(binaryLength);
+    binaryParts.add(ByteBuffer.allocate(part.remaining()).put(part).flip());
     if (isLast) {
-      byte[] whole = binaryParts.toByteArray();
-      binaryParts.reset();
-      long streamId = ByteBuffer.wrap(whole).order(ByteOrder.LITTLE_ENDIAN).getLong();
-      push(streamId, Json.object().binaryNode(Arrays.copyOfRange(whole, 8, whole.length)));
+      ByteBuffer whole = Binary.allocate(binaryLength);
+      binaryParts.forEach(whole::put);
+      binaryParts.clear();
+      binaryLength = 0;
+      long streamId = whole.flip().getLong();
+      if (streamId == 0) {
+        receive(new String(Binary.getField(whole), UTF_8), whole);
+      } else {
+        push(streamId, whole);
+      }
     }
     return null;
   }
@@ -178,9 +195,13 @@ final class Connection implements WebSocket.Listener {
     return Json.object().put("jsonrpc", "2.0").put("method", method).set("params", params);
   }
 
+  private void send(String text) {
+    send(ready -> ready.sendText(text, true));
+  }
+
   /** Queues a message, because a WebSocket accepts only one at a time. */
-  private synchronized void send(String text) {
-    lastSend = lastSend.thenCompose(ready -> ready.sendText(text, true));
+  private synchronized void send(Function<WebSocket, CompletableFuture<WebSocket>> message) {
+    lastSend = lastSend.thenCompose(message);
     lastSend.exceptionally(error -> {
       close(error.toString());
       return null;
@@ -207,14 +228,19 @@ final class Connection implements WebSocket.Listener {
     }
   }
 
-  private void receive(JsonNode message) {
+  private void receive(String text, ByteBuffer attachment) {
+    JsonNode message;
+    try {
+      message = Json.MAPPER.readTree(text);
+    } catch (IOException error) {
+      close("invalid message: " + error.getMessage());
+      return;
+    }
     JsonNode params = message.path("params");
     long streamId = params.path("streamId").asLong();
     String method = message.path("method").asText();
     if (method.isEmpty()) {
-      respond(message);
-    } else if (method.equals("stream.records")) {
-      push(streamId, params);
+      respond(message, attachment);
     } else if (method.equals("stream.end")) {
       MessageStream stream = streams.remove(streamId);
       if (stream != null) {
@@ -223,14 +249,14 @@ final class Connection implements WebSocket.Listener {
     }
   }
 
-  private void push(long streamId, JsonNode message) {
+  private void push(long streamId, ByteBuffer message) {
     MessageStream stream = streams.get(streamId);
     if (stream != null) {
       stream.push(message);
     }
   }
 
-  private void respond(JsonNode message) {
+  private void respond(JsonNode message, ByteBuffer attachment) {
     PendingCall call = calls.get(message.path("id").asLong());
     JsonNode result = message.path("result");
     if (call != null && message.hasNonNull("error")) {
@@ -247,7 +273,7 @@ final class Connection implements WebSocket.Listener {
         stream.lose();
       }
     }
-    if (call == null || !call.response.complete(new Response(result, stream))) {
+    if (call == null || !call.response.complete(new Response(result, attachment, stream))) {
       RELEASES.forEach((name, method) -> {
         if (result.has(name)) {
           sendNotification(method, Json.object().set(name, result.get(name)));

@@ -2,8 +2,8 @@
 
 package pyralog;
 
-import com.fasterxml.jackson.databind.JsonNode;
 import com.fasterxml.jackson.databind.node.ObjectNode;
+import java.nio.ByteBuffer;
 import java.time.Duration;
 import java.util.List;
 import pyralog.PyralogException.Kind;
@@ -38,10 +38,13 @@ public final class GroupConsumer implements AutoCloseable {
       throw new PyralogException(Kind.FAILED, "the consumer is closed");
     }
     member = member == null ? join() : member;
-    JsonNode result = call("group.poll", Json.object().put("waitMs", wait.toMillis()));
+    Connection.Response response = call("group.poll", Json.object().put("waitMs", wait.toMillis()));
     partitions =
-        Json.list(result.path("assignment"), assigned -> assigned.path("partition").asInt());
-    return Json.list(result.path("records"), StoredRecord::decode);
+        Json.list(response.result().path("assignment"), it -> it.path("partition").asInt());
+    ByteBuffer block = response.attachment();
+    return block.hasRemaining()
+        ? StoredRecord.decodeAll(Location.decode(block).partition(), block)
+        : List.of();
   }
 
   /** Returns the partitions that were assigned at the latest poll. */
@@ -89,14 +92,15 @@ public final class GroupConsumer implements AutoCloseable {
                 .asText()));
   }
 
-  private JsonNode call(String method, ObjectNode params) {
+  private Connection.Response call(String method, ObjectNode params) {
     if (member == null) {
       throw new PyralogException(Kind.FENCED, "the consumer is not a member of its group");
     }
     params.setAll(member.params());
+    List<byte[]> attachment = method.equals("group.poll") ? List.of() : null;
     try {
       return transport.retry(
-          Kind.UNAVAILABLE, () -> member.connection.call(method, params, Kind.FENCED).result());
+          Kind.UNAVAILABLE, () -> member.connection.call(method, params, attachment, Kind.FENCED));
     } catch (PyralogException error) {
       if (error.kind() == Kind.FENCED) {
         // After a timeout or an interruption the member still exists, and must not commit records

@@ -11,7 +11,6 @@ import com.fasterxml.jackson.databind.JsonNode;
 import com.fasterxml.jackson.databind.ObjectMapper;
 import com.fasterxml.jackson.databind.node.ObjectNode;
 import java.util.ArrayList;
-import java.util.Base64;
 import java.util.Collections;
 import java.util.List;
 import java.util.function.Function;
@@ -53,9 +52,5 @@ final class Json {
 
   static long unsigned(JsonNode text) {
     return Long.parseUnsignedLong(text.asText());
-  }
-
-  static byte[] bytes(JsonNode base64) {
-    return base64.isTextual() ? Base64.getDecoder().decode(base64.textValue()) : null;
   }
 }

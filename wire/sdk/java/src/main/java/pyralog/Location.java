@@ -2,11 +2,11 @@
 
 package pyralog;
 
-import com.fasterxml.jackson.databind.JsonNode;
+import java.nio.ByteBuffer;
 
 /** The place of a record in its log. */
 public record Location(int partition, long offset) {
-  static Location decode(JsonNode json) {
-    return new Location(json.path("partition").asInt(), Json.unsigned(json.path("offset")));
+  static Location decode(ByteBuffer bytes) {
+    return new Location(bytes.getInt(), bytes.getLong());
   }
 }

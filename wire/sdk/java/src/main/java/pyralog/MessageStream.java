@@ -3,6 +3,7 @@
 package pyralog;
 
 import com.fasterxml.jackson.databind.JsonNode;
+import java.nio.ByteBuffer;
 import java.util.ArrayDeque;
 import java.util.List;
 import java.util.concurrent.TimeUnit;
@@ -15,7 +16,7 @@ final class MessageStream {
   private final Connection connection;
   private final long id;
   private final Kind lost;
-  private final ArrayDeque<JsonNode> messages = new ArrayDeque<>();
+  private final ArrayDeque<ByteBuffer> messages = new ArrayDeque<>();
   private boolean hasEnded;
   private PyralogException error;
   private volatile List<String> warnings = List.of();
@@ -26,7 +27,7 @@ final class MessageStream {
     this.lost = lost;
   }
 
-  synchronized void push(JsonNode message) {
+  synchronized void push(ByteBuffer message) {
     if (messages.size() == CREDIT) {
       throw new IllegalStateException("the server exceeded a stream's credit");
     }
@@ -57,15 +58,15 @@ final class MessageStream {
    * Returns the next message, or null at the end or after the wait. Throws the stream's error after
    * its last message.
    */
-  JsonNode next(long waitNs) {
-    JsonNode message = take(waitNs);
+  ByteBuffer next(long waitNs) {
+    ByteBuffer message = take(waitNs);
     if (message != null) {
       connection.sendNotification("stream.ack", Json.object().put("streamId", id).put("credit", 1));
     }
     return message;
   }
 
-  private synchronized JsonNode take(long waitNs) {
+  private synchronized ByteBuffer take(long waitNs) {
     long start = System.nanoTime();
     try {
       for (long left = waitNs;

@@ -2,8 +2,7 @@
 
 package pyralog;
 
-import com.fasterxml.jackson.databind.node.ArrayNode;
-import com.fasterxml.jackson.databind.node.ObjectNode;
+import java.nio.ByteBuffer;
 import java.util.List;
 import pyralog.PyralogException.Kind;
 
@@ -36,21 +35,27 @@ public record NewRecord(byte[] key, byte[] value, List<Header> headers, Integer 
     return of(key == null ? null : Json.utf8(key), value == null ? null : Json.utf8(value));
   }
 
-  String encode() {
+  byte[] encode() {
     check(key == null || key.length <= KEY_BYTES_MAX, "the key exceeds 64 KiB");
+    check(value == null || value.length <= Producer.BATCH_BYTES_MAX, "the record exceeds 4 MiB");
     check(headers.size() <= HEADERS_MAX, "the record has more than 64 headers");
     check(partition == null || partition >= 0, "the partition is negative");
-    ObjectNode json = Json.object().put("key", key).put("value", value);
-    ArrayNode list = json.putArray("headers");
-    long bytes = 0;
+    long headerBytes = 0;
     for (Header header : headers) {
       check(header != null && header.name() != null, "a header or its name is null");
-      bytes +=
+      headerBytes +=
           Json.utf8(header.name()).length + (header.value() == null ? 0L : header.value().length);
-      check(bytes <= HEADER_BYTES_MAX, "the headers exceed 256 KiB");
-      list.addObject().put("name", header.name()).put("value", header.value());
+      check(headerBytes <= HEADER_BYTES_MAX, "the headers exceed 256 KiB");
     }
-    return (partition == null ? json : json.put("partition", partition)).toString();
+    int length = 8 + 8 * headers.size() + (int) headerBytes;
+    length += Binary.fieldLength(key) + Binary.fieldLength(value);
+    check(length <= Producer.BATCH_BYTES_MAX, "the record exceeds 4 MiB");
+    ByteBuffer bytes = Binary.allocate(length).putInt(partition == null ? Binary.NONE : partition);
+    Binary.putField(Binary.putField(bytes, key), value).putInt(headers.size());
+    for (Header header : headers) {
+      Binary.putField(Binary.putField(bytes, Json.utf8(header.name())), header.value());
+    }
+    return bytes.array();
   }
 
   private static void check(boolean condition, String problem) {

@@ -2,13 +2,10 @@
 
 package pyralog;
 
-import static java.nio.charset.StandardCharsets.UTF_8;
 import static java.util.concurrent.TimeUnit.MILLISECONDS;
 
 import com.fasterxml.jackson.databind.JsonNode;
-import com.fasterxml.jackson.databind.node.ArrayNode;
 import com.fasterxml.jackson.databind.node.ObjectNode;
-import com.fasterxml.jackson.databind.util.RawValue;
 import java.security.SecureRandom;
 import java.util.ArrayDeque;
 import java.util.ArrayList;
@@ -26,7 +23,7 @@ public final class Producer implements AutoCloseable {
   /**
    * The encoded records of one request. The rest of the server's limit is for the other parameters.
    */
-  private static final int BATCH_BYTES_MAX = Connection.SEND_BYTES_MAX - 4096;
+  static final int BATCH_BYTES_MAX = Connection.SEND_BYTES_MAX - 4096;
 
   /** The server's limit for one request. */
   private static final int BATCH_RECORDS_MAX = 65_536;
@@ -35,7 +32,7 @@ public final class Producer implements AutoCloseable {
   private static final int BUFFER_BYTES_MAX = 32 << 20;
 
   private record PendingRecord(
-      String json, int bytes, Integer partition, CompletableFuture<Location> location) {}
+      byte[] encoded, Integer partition, CompletableFuture<Location> location) {}
 
   private final Transport transport;
   private final Semaphore freeBytes = new Semaphore(BUFFER_BYTES_MAX, true);
@@ -65,15 +62,10 @@ public final class Producer implements AutoCloseable {
    * has stored the record. Its callbacks run on the producer's thread, and must not block.
    */
   public CompletableFuture<Location> send(NewRecord record) {
-    String json = record.encode();
-    var pending =
-        new PendingRecord(
-            json, json.getBytes(UTF_8).length + 1, record.partition(), new CompletableFuture<>());
-    if (pending.bytes > BATCH_BYTES_MAX) {
-      throw new PyralogException(Kind.INVALID, "the record exceeds 4 MiB in Base64");
-    }
+    var pending = new PendingRecord(record.encode(), record.partition(), new CompletableFuture<>());
     try {
-      if (!freeBytes.tryAcquire(pending.bytes, transport.timeout.toMillis(), MILLISECONDS)) {
+      if (!freeBytes.tryAcquire(
+          pending.encoded.length, transport.timeout.toMillis(), MILLISECONDS)) {
         throw new PyralogException(Kind.UNAVAILABLE, "the producer's buffer is full");
       }
     } catch (InterruptedException error) {
@@ -81,11 +73,13 @@ public final class Producer implements AutoCloseable {
     }
     synchronized (queue) {
       if (isClosed) {
-        freeBytes.release(pending.bytes);
+        freeBytes.release(pending.encoded.length);
         throw new PyralogException(Kind.FAILED, "the producer is closed");
       }
       queue.add(pending);
-      queue.notifyAll();
+      if (queue.size() == 1) {
+        queue.notifyAll();
+      }
     }
     return pending.location;
   }
@@ -116,7 +110,7 @@ public final class Producer implements AutoCloseable {
       } catch (RuntimeException error) {
         batch.forEach(pending -> pending.location.completeExceptionally(error));
       }
-      freeBytes.release(batch.stream().mapToInt(PendingRecord::bytes).sum());
+      freeBytes.release(batch.stream().mapToInt(pending -> pending.encoded.length).sum());
     }
   }
 
@@ -134,13 +128,13 @@ public final class Producer implements AutoCloseable {
       int bytes = 0;
       while (!queue.isEmpty()
           && batch.size() < BATCH_RECORDS_MAX
-          && bytes + queue.peek().bytes <= BATCH_BYTES_MAX) {
+          && bytes + queue.peek().encoded.length <= BATCH_BYTES_MAX) {
         // The log may have gained this partition. If not, the server rejects the request, so the
         // record travels alone.
         Integer partition = queue.peek().partition;
         boolean isAlone = partition != null && partition >= params.path("partitions").asInt();
         if (batch.isEmpty() || !isAlone) {
-          bytes += queue.peek().bytes;
+          bytes += queue.peek().encoded.length;
           batch.add(queue.poll());
         }
         if (isAlone) {
@@ -152,21 +146,21 @@ public final class Producer implements AutoCloseable {
   }
 
   private List<Location> request(List<PendingRecord> batch) {
-    ArrayNode records = params.put("sequence", Long.toString(sequence++)).putArray("records");
-    batch.forEach(pending -> records.addRawValue(new RawValue(pending.json)));
+    params.put("sequence", Long.toString(sequence++));
+    List<byte[]> records = batch.stream().map(PendingRecord::encoded).toList();
     var isInDoubt = new AtomicBoolean();
     try {
-      JsonNode result =
+      Connection.Response response =
           transport.withConnection(connection -> {
             try {
-              return connection.call("producer.send", params, Kind.UNAVAILABLE).result();
+              return connection.call("producer.send", params, records, Kind.UNAVAILABLE);
             } catch (PyralogException error) {
               isInDoubt.compareAndSet(false, error.kind() == Kind.UNAVAILABLE);
               throw error;
             }
           });
-      params.put("partitions", result.path("partitions").asInt());
-      return Json.list(result.path("locations"), Location::decode);
+      params.put("partitions", response.result().path("partitions").asInt());
+      return batch.stream().map(pending -> Location.decode(response.attachment())).toList();
     } catch (PyralogException error) {
       throw isInDoubt.get()
           ? new PyralogException(

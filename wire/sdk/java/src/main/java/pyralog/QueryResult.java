@@ -2,7 +2,6 @@
 
 package pyralog;
 
-import com.fasterxml.jackson.databind.JsonNode;
 import java.io.IOException;
 import java.nio.ByteBuffer;
 import java.nio.channels.ReadableByteChannel;
@@ -121,11 +120,11 @@ public final class QueryResult implements AutoCloseable {
 
     boolean fill() throws IOException {
       while (!unread.hasRemaining()) {
-        JsonNode chunk = stream.next(Long.MAX_VALUE);
+        ByteBuffer chunk = stream.next(Long.MAX_VALUE);
         if (chunk == null) {
           return false;
         }
-        unread = ByteBuffer.wrap(chunk.binaryValue());
+        unread = chunk;
       }
       return true;
     }

@@ -2,8 +2,13 @@
 
 package pyralog;
 
-import com.fasterxml.jackson.databind.JsonNode;
+import static java.nio.charset.StandardCharsets.UTF_8;
+
+import java.nio.ByteBuffer;
+import java.util.ArrayList;
+import java.util.Collections;
 import java.util.List;
+import java.util.stream.Stream;
 
 /**
  * A record that was read from a log.
@@ -17,15 +22,30 @@ import java.util.List;
  */
 public record StoredRecord(
     Location location, long id, long timeUs, byte[] key, byte[] value, List<Header> headers) {
-  static StoredRecord decode(JsonNode json) {
-    return new StoredRecord(
-        Location.decode(json),
-        json.hasNonNull("id") ? Json.unsigned(json.get("id")) : 0,
-        Long.parseLong(json.path("timeUs").asText()),
-        Json.bytes(json.path("key")),
-        Json.bytes(json.path("value")),
-        Json.list(
-            json.path("headers"),
-            header -> new Header(header.path("name").asText(), Json.bytes(header.path("value")))));
+  /** Decodes the rest of a block, whose records belong to one partition. */
+  static List<StoredRecord> decodeAll(int partition, ByteBuffer block) {
+    var records = new ArrayList<StoredRecord>();
+    while (block.hasRemaining()) {
+      records.add(
+          new StoredRecord(
+              new Location(partition, block.getLong()),
+              block.getLong(),
+              block.getLong(),
+              Binary.getField(block),
+              Binary.getField(block),
+              decodeHeaders(block)));
+    }
+    return Collections.unmodifiableList(records);
+  }
+
+  private static List<Header> decodeHeaders(ByteBuffer block) {
+    int count = block.getInt();
+    if (count == 0) {
+      return List.of();
+    }
+    return Stream.generate(
+            () -> new Header(new String(Binary.getField(block), UTF_8), Binary.getField(block)))
+        .limit(count)
+        .toList();
   }
 }

@@ -2,8 +2,8 @@
 
 package pyralog;
 
-import com.fasterxml.jackson.databind.JsonNode;
 import com.fasterxml.jackson.databind.node.ObjectNode;
+import java.nio.ByteBuffer;
 import java.time.Duration;
 import java.util.ArrayDeque;
 import java.util.ArrayList;
@@ -78,7 +78,7 @@ public final class Subscription implements AutoCloseable {
             .set("from", start.from);
     Connection.Response response =
         transport.withConnection(
-            connection -> connection.call("log.subscribe", params, Kind.UNAVAILABLE));
+            connection -> connection.call("log.subscribe", params, List.of(), Kind.UNAVAILABLE));
     stream = response.stream();
     logId = response.result().path("logId").asText();
     positions = new ArrayList<>(Json.list(response.result().path("positions"), Json::unsigned));
@@ -89,7 +89,7 @@ public final class Subscription implements AutoCloseable {
     if (stream == null) {
       open(Start.resume(logId, positions));
     }
-    JsonNode message;
+    ByteBuffer message;
     try {
       message = stream.next(waitNs);
     } catch (PyralogException error) {
@@ -103,9 +103,8 @@ public final class Subscription implements AutoCloseable {
     if (message == null) {
       return false;
     }
-    unread.addAll(Json.list(message.path("records"), StoredRecord::decode));
-    afterUnread =
-        new Location(message.path("partition").asInt(), Json.unsigned(message.path("next")));
+    afterUnread = Location.decode(message);
+    unread.addAll(StoredRecord.decodeAll(afterUnread.partition(), message));
     while (positions.size() <= afterUnread.partition()) {
       positions.add(0L);
     }
