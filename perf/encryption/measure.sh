@@ -36,4 +36,4 @@ for round in $(seq "$rounds"); do
     done
 done
 
-python3 "$(dirname "$0")/../tls/compare.py" "$folder" encrypted
+python3 "$(dirname "$0")/compare.py" "$folder" encrypted

@@ -1,4 +1,4 @@
-"""The measurements of `run`. Keys have 16 bytes and values 100."""
+"""The measurements of `tools/task bench.redis`. Keys have 16 bytes and values 100."""
 
 import itertools
 import json
@@ -18,12 +18,7 @@ from typing import Any
 
 import redis
 
-PROGRAM, PEER, ROUNDS, VALUE = sys.argv[1], os.environ.get("PEER", "redis-server"), 3, "v" * 100
-LEVELS = {
-    "memory": ["no"],
-    "written": ["yes", "--appendfsync", "everysec"],
-    "synced": ["yes", "--appendfsync", "always"],
-}
+PROGRAM, PEER, ROUNDS, VALUE = sys.argv[1], sys.argv[2], 3, "v" * 100
 
 
 @dataclass
@@ -50,7 +45,7 @@ class Server:
 
 @contextmanager
 def start(
-    is_ours: bool, level: str = "memory", evict: str = "lru", memory: int = 2**32, layout: tuple[int, int] = (1, 1)
+    is_ours: bool, evict: str = "lru", memory: int = 2**32, layout: tuple[int, int] = (1, 1)
 ) -> Iterator[Server]:
     """`memory` is the limit for the keys alone. `layout` has the numbers of shards and of partitions."""
     shards, partitions = layout
@@ -61,7 +56,7 @@ def start(
         ours += ["--listen", "127.0.0.1:0", "--http", "off", "--kafka", "off", "--redis", f"127.0.0.1:{port}"]
         ours += ["--set", "server.spin=0s"]
         theirs = [PEER, "--bind", "127.0.0.1", "--port", str(port), "--dir", home, "--logfile", "log", "--save", ""]
-        theirs += ["--appendonly", *LEVELS[level], "--maxmemory-policy", f"allkeys-{evict}"]
+        theirs += ["--maxmemory-policy", f"allkeys-{evict}"]
         with subprocess.Popen(
             ["taskset", "-c", f"0-{shards - 1}", *(ours if is_ours else theirs)], stdout=subprocess.PIPE
         ) as process:
@@ -69,7 +64,7 @@ def start(
                 client: Any = redis.Redis(port=port, protocol=2)
                 if is_ours and process.stdout:
                     create = [PROGRAM, "kv", "create", "s", "--server", json.loads(process.stdout.readline())["listen"]]
-                    create += ["--database", "0", "--durability", level, "--evict", evict, "--memory", f"{memory}B"]
+                    create += ["--database", "0", "--durability", "memory", "--evict", evict, "--memory", f"{memory}B"]
                     create += ["--partitions", str(partitions)]
                     subprocess.run(create, check=True, stdout=subprocess.DEVNULL)
                 while not is_ours and process.poll() is None:
@@ -108,18 +103,6 @@ def load(what: str, first: Server, second: Server, command: str, depth: int) -> 
         lambda is_first: benchmark(first if is_first else second, command, depth, count),
         rounds=7,
     )
-
-
-def rates() -> None:
-    for depth, command in itertools.product([1, 16], ["set", "get"]):
-        with start(True) as ours, start(False) as theirs:
-            load("memory", ours, theirs, command, depth)
-
-
-def durable() -> None:
-    for level, depth in itertools.product(["written", "synced"], [1, 16]):
-        with start(True, level) as ours, start(False, level) as theirs:
-            load(level, ours, theirs, "set", depth)
 
 
 def shards() -> None:
@@ -233,22 +216,7 @@ def steps() -> None:
         longest("flushing", lambda: client.flushdb() and until_empty())
 
 
-def jobs() -> None:
-    """BullMQ adds 150,000 jobs in pipelines of scripts, and one script removes them."""
-
-    def measure(is_ours: bool) -> list[float]:
-        with start(is_ours) as server:
-            server.client.config_set("maxmemory-policy", "noeviction")
-            used = [server.cpu_us()]
-            for step in ("add", "drain"):
-                subprocess.run(["node", os.environ["BULLMQ"], str(server.port), step, "150000"], check=True)
-                used.append(server.cpu_us())
-            return [(after - before) / 150_000 for before, after in itertools.pairwise(used)]
-
-    compare("BullMQ, us of CPU per job", ["addBulk", "drain"], measure)
-
-
 print(f"{'':<49} {'pyralog':>11} {Path(PEER).name[:11]:>11}  ratio")
-for part in (rates, durable, shards, latency, memory, budget, hits, steps, jobs):
-    if part.__name__ in sys.argv[2:] or (not sys.argv[2:] and part != latency):
+for part in (shards, latency, memory, budget, hits, steps):
+    if part.__name__ in sys.argv[3:] or (not sys.argv[3:] and part != latency):
         part()

@@ -1,13 +1,14 @@
 """Benchmarks that need more than `pyralog bench`: a peer, several servers, or alternating runs."""
 
+import shutil
 import sys
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from .commands import ROOT, cargo, output, release_program, run
-from .installs import TOOLS, node, require
+from .commands import ROOT, Word, cargo, output, quoted, release_program, run
+from .installs import TOOLS, conda, node, require
 from .registry import declare, task
 from .suites import clients, network, queries, server
 from .tests import targets
@@ -18,13 +19,10 @@ def script(name: str, path: str, summary: str) -> None:
     declare(f"bench.{name}", summary, lambda *arguments: run(path, release_program(), *arguments))
 
 
-script("ceilings", "perf/ceilings/measure.py", "[ROUNDS [SCENARIO...]] Ingest and latency against their ceilings.")
 script("startup", "perf/startup/measure.sh", "[THOUSANDS] The time to start and to stop with many idle partitions.")
 script("memory", "perf/memory/measure.py", "[MIB] The start and the peak memory of a memory-only server. Needs kcat.")
 script("quota", "perf/quota/measure.sh", "[DURATION] The latency of an account beside one that exceeds its quota.")
-script("tls", "perf/tls/measure.sh", "[ROUNDS [SECONDS]] The cost of TLS.")
 script("encryption", "perf/encryption/measure.sh", "[ROUNDS [SECONDS]] The cost of encryption at rest.")
-script("replicas", "perf/replicas/measure.sh", "[RATE] The CPU time of three replicas against one node. Needs perf.")
 script("modes", "perf/replicas/modes.py", "[NODES] The replication modes and quorums. Needs ss.")
 script("transforms", "perf/batuta/transform.py", "[RECORDS] A Batuta transform between two logs.")
 
@@ -69,28 +67,59 @@ def edit(goal: str = "test", *packages: str) -> None:
             print(f"{package:<20}", " + ".join(seconds_of(*step) for step in steps), flush=True)
 
 
-@task("bench.kafka")
-def kafka(records: str = "2000000") -> None:
-    """[RECORDS] Rates, latency and CPU time against Apache Kafka, with the client franz-go. Needs two cores."""
-    program, client = release_program(), TOOLS / "kafka-benchmark"
-    broker = server.kafka_tools().home / "jars"
-    run("go", "-C", "perf/kafka", "vet", ".")
-    run("go", "-C", "perf/kafka", "build", "-o", client, ".")
-    run("taskset", "-c", "1", client, program, f"{broker}/*", records)
+def valkey() -> Path:
+    return conda(TOOLS / "valkey", "valkey-server=9.1") / "valkey-server"
+
+
+def table_clients() -> dict[str, Word]:
+    """Builds the programs that load the servers, and returns their commands and the peers for the table."""
+    home, kafka = TOOLS / "table", server.kafka_tools().home
+    (home / "node_modules").mkdir(parents=True, exist_ok=True)
+    run("go", "-C", "perf/table", "vet", ".")
+    run("go", "-C", "perf/table", "build", "-o", home / "go", ".")
+    libraries = f"{clients.sdk('java')}/application/*:{kafka}/jars/*"
+    run(
+        "javac",
+        "-Xlint:all,-classfile,-path",
+        "-Werror",
+        "-proc:none",
+        "-cp",
+        libraries,
+        "-d",
+        home,
+        "perf/table/Load.java",
+    )
+    for project, name in (
+        (clients.sdk("typescript") / "application", "pyralog"),
+        (node(kafka / "node", "wire/kafka/test"), "kafkajs"),
+    ):
+        run("ln", "-sfn", project / "node_modules" / name, home / "node_modules" / name)
+    return {
+        "LOAD_GO": quoted(home / "go"),
+        "LOAD_JAVA": quoted("java", "-Dslf4j.internal.verbosity=error", "-cp", f"{home}:{libraries}", "Load"),
+        "LOAD_NODE": quoted("node", shutil.copy("perf/table/load.mjs", home)),
+        "LOAD_PYTHON": "python perf/table/load.py",
+        "BULLMQ": node(TOOLS / "redis-node", "wire/resp/test") / "bulk.js",
+        "KAFKA_JARS": kafka / "jars/*",
+        "VALKEY": valkey(),
+    }
+
+
+@task("bench.table")
+def table(*arguments: str) -> None:
+    """[ROUNDS [PATTERN]] Every interface against Apache Kafka, Valkey or the machine's ceiling. Needs two CPUs."""
+    require("kcat", "redis-benchmark")
+    env = {"PYRALOG": release_program(), **table_clients()}
+    python = clients.wheel("release")
+    python.check_types("perf/table")
+    run("taskset", "-c", "1", python.home / "bin/python", "perf/table/table.py", *arguments, env=python.env() | env)
 
 
 @task("bench.redis")
 def redis(*parts: str) -> None:
-    """[rates durable shards latency memory budget hits steps jobs] A space against redis-server, or against PEER."""
+    """[shards latency memory budget hits steps] The memory, hit rate and pauses of a space against Valkey."""
     python = server.redis_tools().home / "bin/python"
-    env = {"BULLMQ": node(TOOLS / "redis-node", "wire/resp/test") / "bulk.js"}
-    run("taskset", "-c", "1", python, "perf/kv/measure.py", release_program(), *parts, env=env)
-
-
-@task("bench.python")
-def python(*arguments: str) -> None:
-    """[RECORDS [ROUNDS]] The Python client against confluent-kafka."""
-    clients.wheel("release").run("perf/python/produce.py", release_program(), *arguments)
+    run("taskset", "-c", "1", python, "perf/kv/measure.py", release_program(), valkey(), *parts)
 
 
 @task("bench.batuta")

@@ -19,6 +19,7 @@ DEBIAN_PACKAGES = {
     "mkfs.ext4": "e2fsprogs",
     "pg_createcluster": "postgresql",
     "psql": "postgresql-client",
+    "redis-benchmark": "redis-tools",
     "redis-cli": "redis-tools",
     "tclsh": "tcl",
 }

@@ -2,6 +2,7 @@
 
 import shutil
 from functools import cache
+from pathlib import Path
 
 from ..commands import ROOT, Word, cargo, debug_program, limit, quoted, run
 from ..installs import TOOLS, Python, linters, python, require
@@ -23,7 +24,7 @@ def wheel(profile: str = "dev") -> Python:
     tools = python("python", f"confluent-kafka==2.16.2 maturin==1.17.3 websockets==17.4 {frames} {checkers}")
     programs_, wheels, config = tools.home / "bin", tools.home / "wheels", PACKAGE / "pyproject.toml"
     env = cargo("wire/python") | {"PATH": tools.env()["PATH"], "MYPY_CACHE_DIR": tools.home / "mypy"}
-    run(programs_ / "mypy", "pyralog", "test", ROOT / "perf/python", cwd=PACKAGE, env=env)
+    run(programs_ / "mypy", "pyralog", "test", cwd=PACKAGE, env=env)
     run("cargo", "clippy", "--quiet", "--locked", "--", "-D", "warnings", cwd=PACKAGE, env=env)
     shutil.rmtree(wheels, ignore_errors=True)
     run(programs_ / "maturin", "build", "--quiet", "--profile", profile, "--out", wheels, cwd=PACKAGE, env=env)
@@ -57,11 +58,17 @@ def scenarios(adapter: list[Word], *arguments: str) -> None:
     linters().run("wire/sdk/test/harness.py", *arguments, quoted(*adapter), env=programs())
 
 
+def sdk(language: str) -> Path:
+    """Lints an SDK, and returns the directory in which it is installed."""
+    directory = TOOLS / "sdk" / language
+    directory.mkdir(parents=True, exist_ok=True)
+    run(ROOT / "wire/sdk" / language / "test/prepare", cwd=directory)
+    return directory
+
+
 def declare_sdk(language: str, gate: str | None = None) -> None:
     def action(*arguments: str) -> None:
-        directory = TOOLS / "sdk" / language
-        directory.mkdir(parents=True, exist_ok=True)
-        run(ROOT / "wire/sdk" / language / "test/prepare", cwd=directory)
+        directory = sdk(language)
         scenarios([directory / "adapter"], *arguments)
         if not arguments:
             require("chromium")

@@ -1,4 +1,4 @@
-<!-- What Kafka's own programs need and `tools/task bench.kafka` have Maven fetch it. -->
+<!-- The libraries of Apache Kafka, for the suites and benchmarks. -->
 <project xmlns="http://maven.apache.org/POM/4.0.0">
   <modelVersion>4.0.0</modelVersion>
   <groupId>pyralog</groupId>
