@@ -53,12 +53,14 @@ impl Descriptors {
         // Make two passes, because the first visit to a recently used file only clears its used flag.
         for _ in 0..2 * candidates.len() {
             let Some(slot) = candidates.pop_front()?.upgrade() else { continue };
+            slot.is_candidate.set(false);
             if !slot.is_open() {
                 continue;
             }
             if let Some(opened) = slot.take_if_idle() {
                 return Some(opened);
             }
+            slot.is_candidate.set(true);
             candidates.push_back(Rc::downgrade(&slot));
         }
         None
@@ -135,12 +137,17 @@ impl DescriptorRetry {
 
 /// Registers an open file that may be closed while idle.
 pub(super) fn add(slot: &Rc<DirectFileState>) {
+    if slot.is_candidate.replace(true) {
+        return;
+    }
     let descriptors = &core_context::current().descriptors;
     let mut candidates = descriptors.candidates.borrow_mut();
-    if candidates.len() > 2 * descriptors.open.get() {
-        // At this length, most entries refer to files that were dropped. Remove them here, because nothing else does so
-        // unless the core reaches its limit of open files.
+    if candidates.len() == candidates.capacity() {
+        // Nothing else removes dropped files, unless the core reaches its limit of open files. Leaving as much room as
+        // is used keeps the cost of these scans proportional to the number of additions.
         candidates.retain(|slot| slot.strong_count() > 0);
+        let len = candidates.len();
+        candidates.reserve(len);
     }
     candidates.push_back(Rc::downgrade(slot));
 }
@@ -162,7 +169,7 @@ mod tests {
     use crate::sim::Simulation;
 
     #[test]
-    fn files_that_are_gone_take_no_memory() {
+    fn files_that_are_gone_or_reopened_take_no_memory() {
         // With this seed, a core keeps up to 32 files open.
         let world = Simulation::new(5);
         let node = world.add_node("node");
@@ -171,7 +178,11 @@ mod tests {
         world.boot(node, &MachineConfig::default(), move |_core| {
             let told = Rc::clone(&told);
             async move {
+                let kept = DirectFile::create_new("/kept", 4096).await.unwrap();
+                kept.permit_descriptor_release();
                 for number in 0..100 {
+                    kept.release_descriptors().await;
+                    kept.read(0, 4096).await.unwrap();
                     let file = DirectFile::create_new(format!("/{number}"), 4096).await.unwrap();
                     file.permit_descriptor_release();
                     file.close().await.unwrap();
@@ -180,6 +191,6 @@ mod tests {
             }
         });
         assert!(world.run_until(Duration::from_mins(1), || !world.is_running(node)));
-        assert!(left.get() < 5, "{} of 100 files", left.get());
+        assert!(left.get() < 10, "{} of 100 files", left.get());
     }
 }

@@ -60,6 +60,8 @@ pub(super) struct DirectFileState {
     identity: (u64, u64),
     opened: RefCell<Option<Rc<OpenedDirectFile>>>,
     may_close: Cell<bool>,
+    /// Whether the core's list of files that may be closed has this one.
+    pub(super) is_candidate: Cell<bool>,
     /// Whether the file was used since the core last searched for a file to close.
     is_used: Cell<bool>,
     /// Number of writes and syncs that are in flight, were dropped midway, or failed with an unknown result. Once a
@@ -153,6 +155,7 @@ impl DirectFile {
             identity,
             opened: RefCell::new(Some(Rc::new(OpenedDirectFile { body, _counted: counted }))),
             may_close: Cell::new(false),
+            is_candidate: Cell::new(false),
             is_used: Cell::new(true),
             unsettled: Cell::new(0),
             plain_writes: Cell::new(0),
