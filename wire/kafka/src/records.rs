@@ -10,7 +10,7 @@ use bytes::Bytes;
 use pyralog_formats::batch::kafka::{
     ATTRIBUTES_AT, CRC_AT, FORMAT, FORMAT_AT, HEADER_BYTES, KafkaBatch, PREFIX_BYTES,
 };
-use pyralog_formats::batch::{Batch, BatchError, BodyKind, Decoder, Flags, Items, Rows};
+use pyralog_formats::batch::{Batch, BatchError, BodyKind, Decoder, Flags, Headers, Items, Rows};
 use pyralog_formats::ids::{Offset, Timestamp};
 
 use crate::codec::{COPY_BYTES_MAX, Pieces};
@@ -144,25 +144,17 @@ fn write_marker(delta: i64, out: &mut Vec<u8>) {
 }
 
 fn write_rows(rows: &Rows<'_>, base_offset: u64, first_time: i64, out: &mut Vec<u8>) {
+    let mut headers = Vec::new();
     for row in rows.iter() {
         let time = row.create_time.get().div_euclid(1000) - first_time;
         let delta = (row.offset.get() - base_offset).cast_signed();
-        let sized = |bytes: Option<&[u8]>| {
-            bytes.map_or(1, |bytes| number_len(signed(bytes.len())) + bytes.len())
-        };
-        let headers: usize = row
-            .headers
-            .iter()
-            .map(|(name, value)| sized(Some(name.as_bytes())) + sized(value))
-            .sum();
         let count = signed(row.headers.len());
-        let len = 1
-            + number_len(time)
-            + number_len(delta)
-            + number_len(count)
-            + headers
-            + sized(row.key)
-            + sized(row.value);
+        headers.clear();
+        if count > 0 {
+            write_headers(row.headers, &mut headers);
+        }
+        let numbers = number_len(time) + number_len(delta) + number_len(count);
+        let len = 1 + numbers + bytes_len(row.key) + bytes_len(row.value) + headers.len();
         put_number(signed(len), out);
         out.push(0);
         put_number(time, out);
@@ -170,10 +162,16 @@ fn write_rows(rows: &Rows<'_>, base_offset: u64, first_time: i64, out: &mut Vec<
         put_bytes(row.key, out);
         put_bytes(row.value, out);
         put_number(count, out);
-        for (name, value) in row.headers.iter() {
-            put_bytes(Some(name.as_bytes()), out);
-            put_bytes(value, out);
+        if count > 0 {
+            out.extend_from_slice(&headers);
         }
+    }
+}
+
+fn write_headers(headers: Headers<'_>, out: &mut Vec<u8>) {
+    for (name, value) in headers.iter() {
+        put_bytes(Some(name.as_bytes()), out);
+        put_bytes(value, out);
     }
 }
 
@@ -190,20 +188,19 @@ fn number_len(number: i64) -> usize {
     bits.div_ceil(7) as usize
 }
 
-/// Appends a zigzag varint. Nearly all have one or two bytes, which are written without a loop.
+fn bytes_len(bytes: Option<&[u8]>) -> usize {
+    bytes.map_or(1, |bytes| number_len(signed(bytes.len())) + bytes.len())
+}
+
+/// Appends a zigzag varint.
 #[inline]
 fn put_number(number: i64, out: &mut Vec<u8>) {
     let mut value = zigzag(number);
-    let low_byte = |value: u64| value.to_le_bytes()[0];
-    while value >= 1 << 14 {
-        out.push(low_byte(value) | 0x80);
+    while value >= 0x80 {
+        out.push(value.to_le_bytes()[0] | 0x80);
         value >>= 7;
     }
-    if value < 0x80 {
-        out.push(low_byte(value));
-    } else {
-        out.extend_from_slice(&[low_byte(value) | 0x80, low_byte(value >> 7)]);
-    }
+    out.push(value.to_le_bytes()[0]);
 }
 
 #[inline]
