@@ -5,10 +5,23 @@ package pyralog
 import (
 	"encoding/binary"
 	"math"
+	"slices"
+	"sync"
 )
 
 // none is the length of an absent field, and the partition of a record that names none.
 const none = math.MaxUint32
+
+// spareBuffers saves most of a producer's garbage collection.
+var spareBuffers = sync.Pool{New: func() any { return new([]byte) }}
+
+// takeBuffer returns an empty buffer with room for length bytes.
+func takeBuffer(length int) []byte {
+	return slices.Grow((*spareBuffers.Get().(*[]byte))[:0], length)
+}
+
+// releaseBuffer takes a buffer to which nothing else refers.
+func releaseBuffer(bytes []byte) { spareBuffers.Put(&bytes) }
 
 func appendField(bytes, field []byte) []byte {
 	if field == nil {

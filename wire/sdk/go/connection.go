@@ -3,9 +3,9 @@
 package pyralog
 
 import (
-	"bytes"
 	"cmp"
 	"context"
+	"encoding/binary"
 	"encoding/json"
 	"errors"
 	"net/http"
@@ -51,8 +51,11 @@ func (r request) message(text []byte) message {
 	if !r.isBinary {
 		return message{websocket.MessageText, text}
 	}
-	head := appendField(make([]byte, 8), text)
-	return message{websocket.MessageBinary, bytes.Join(append([][]byte{head}, r.attachment...), nil)}
+	bytes := appendField(binary.LittleEndian.AppendUint64(takeBuffer(0), 0), text)
+	for _, part := range r.attachment {
+		bytes = append(bytes, part...)
+	}
+	return message{websocket.MessageBinary, bytes}
 }
 
 type pendingCall struct {
@@ -176,6 +179,9 @@ func (c *connection) write() error {
 		case sent := <-c.outbox:
 			if err := c.socket.Write(c.ctx, sent.kind, sent.bytes); err != nil {
 				return err
+			}
+			if sent.kind == websocket.MessageBinary {
+				releaseBuffer(sent.bytes)
 			}
 		case <-c.ctx.Done():
 			return nil

@@ -88,7 +88,7 @@ func newBatch(records []NewRecord) *batch {
 	b := &batch{done: make(chan struct{})}
 	for b.count < len(records) && b.add(batchSize{1, records[b.count].encodedLen()}) {
 	}
-	b.encoded = make([]byte, 0, b.bytes)
+	b.encoded = takeBuffer(b.bytes)
 	for _, record := range records[:b.count] {
 		b.encoded = record.appendTo(b.encoded)
 		if record.Partition != nil {
@@ -161,6 +161,7 @@ func (p *Producer) drain() {
 			if b.err = err; err == nil {
 				b.locations, locations = locations[:b.count], locations[b.count:]
 			}
+			releaseBuffer(b.encoded)
 			close(b.done)
 		}
 	}
