@@ -4,6 +4,10 @@
 //! want more approach equal shares, and the next holder always finds room. A holder that must not lose data leaves the evicting
 //! holders out of that calculation, so it displaces them.
 //!
+//! What the others leave can be almost nothing, so the rule has two floors. The holders that retain stay out of the last 1/16 of the
+//! budget, half of which is a reserve for the appends that let users go on. And a holder that evicts may always use half of an equal
+//! share, so it keeps its data while larger ones are still shrinking.
+//!
 //! One partition may fill a server, so the budget cannot be divided among the cores. The totals are therefore atomic counters,
 //! which a holder writes only when its size crosses a multiple of [`MEMORY_BUDGET_STEP_BYTES`]. No core waits for another.
 
@@ -23,6 +27,8 @@ struct Totals {
     all: AtomicU64,
     /// The part of `all` that is never evicted.
     retained: AtomicU64,
+    /// The number of holders that evict and are not empty.
+    evicting: AtomicU64,
     /// The sum of all increases.
     growth: AtomicU64,
 }
@@ -80,13 +86,26 @@ impl MemoryShare {
     /// Returns the bytes that the holder may use now.
     #[must_use]
     pub fn bytes_max(&self) -> u64 {
-        let totals = &*self.budget.0;
-        let total = match self.retention {
-            MemoryRetention::Evicts => &totals.all,
-            MemoryRetention::Retains => &totals.retained,
+        let Totals { bytes_max, all, retained, evicting, .. } = &*self.budget.0;
+        let of_rest = |bytes_max: u64, total: &AtomicU64| {
+            let left = bytes_max.saturating_sub(total.load(Relaxed) - self.bytes);
+            left - left / 16
         };
-        let left = totals.bytes_max.saturating_sub(total.load(Relaxed) - self.bytes);
-        left - left / 16
+        match self.retention {
+            MemoryRetention::Retains => of_rest(bytes_max - bytes_max / 16, retained),
+            MemoryRetention::Evicts => {
+                let holders = evicting.load(Relaxed) + u64::from(self.bytes == 0);
+                let equal = bytes_max.saturating_sub(retained.load(Relaxed)) / holders;
+                of_rest(*bytes_max, all).max(equal / 2)
+            }
+        }
+    }
+
+    /// Returns the bytes that a holder which retains may still add if it uses the reserve.
+    #[must_use]
+    pub fn bytes_left_with_reserve(&self) -> u64 {
+        let Totals { bytes_max, retained, .. } = &*self.budget.0;
+        (bytes_max - bytes_max / 32).saturating_sub(retained.load(Relaxed))
     }
 
     /// Returns whether the holder should wait before it grows, because others have yet to evict what it has displaced.
@@ -110,6 +129,10 @@ impl MemoryShare {
         totals.all.fetch_add(change, Relaxed);
         if self.retention == MemoryRetention::Retains {
             totals.retained.fetch_add(change, Relaxed);
+        } else if self.bytes == 0 {
+            totals.evicting.fetch_add(1, Relaxed);
+        } else if bytes == 0 {
+            totals.evicting.fetch_sub(1, Relaxed);
         }
         totals.growth.fetch_add(bytes.saturating_sub(self.bytes), Relaxed);
         self.bytes = bytes;
@@ -163,10 +186,33 @@ mod tests {
     fn a_holder_that_retains_displaces_those_that_evict_and_leaves_room_for_the_next() {
         let budget = MemoryBudget::new(256 * MIB);
         let [mut log, mut table] = [Evicts, Retains].map(|it| budget.share(it));
-        assert_eq!(settle([&mut log, &mut table]), [15, 240]);
-        assert_eq!(budget.share(Retains).bytes_max(), 15 * MIB);
+        assert_eq!(settle([&mut log, &mut table]), [30, 225]);
+        assert_eq!(budget.share(Retains).bytes_max(), 15 * MIB / 16 * 15);
         table.set_retention(Evicts);
-        assert_eq!(budget.used_bytes(), 255 * MIB);
-        assert_eq!(budget.share(Retains).bytes_max(), 240 * MIB);
+        assert_eq!(budget.used_bytes().div_ceil(MIB), 255);
+        assert_eq!(budget.share(Retains).bytes_max(), 225 * MIB);
+    }
+
+    #[test]
+    fn holders_that_retain_leave_a_reserve_and_room_for_the_others() {
+        let budget = MemoryBudget::new(256 * MIB);
+        let mut tables = [Retains; 5].map(|it| budget.share(it));
+        for table in &mut tables {
+            table.resize(table.bytes_max());
+        }
+        assert_eq!(tables[0].bytes_left_with_reserve() / MIB, 8);
+        assert_eq!(budget.share(Evicts).bytes_max() / MIB, 15);
+    }
+
+    #[test]
+    fn a_small_holder_keeps_its_data_while_a_large_one_has_yet_to_shrink() {
+        let budget = MemoryBudget::new(256 * MIB);
+        let [mut cache, mut log] = [Evicts; 2].map(|it| budget.share(it));
+        cache.resize(256 * MIB);
+        assert_eq!(log.bytes_max(), 64 * MIB);
+        log.resize(MIB);
+        assert_eq!(log.bytes_max(), 64 * MIB);
+        drop(log);
+        assert_eq!(budget.share(Evicts).bytes_max(), 64 * MIB);
     }
 }

@@ -157,7 +157,7 @@ impl PartitionStateMachine {
             self.is_memory() && self.queue.back().is_none_or(|it| it.remaining() < batches.len());
         // A transaction marker is exempt, because readers and compaction wait for it.
         if takes_memory && first.header().outcome().is_none() {
-            self.admit_to_memory(batches.len())?;
+            self.admit_to_memory(batches)?;
         }
         self.make_room(batches.len(), level)?;
         self.append_time = self.append_time.max(now.wall);

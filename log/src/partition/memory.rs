@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use super::group::WriteGroup;
 use super::{AppendError, ClockReadings, PartitionStateMachine};
+use crate::batch::{Decoder, Items};
 use crate::memory_budget::{MemoryBudget, MemoryRetention, MemoryShare};
 use crate::tail::{GroupSpan, Tail};
 
@@ -22,6 +23,8 @@ pub enum MemoryOverflow {
 pub(super) struct SharedMemory {
     share: MemoryShare,
     pub(super) overflow: MemoryOverflow,
+    /// Whether the server itself writes the log, which may then use the reserve.
+    is_internal: bool,
     /// The bytes that had been appended when the last completed compaction run began.
     pub(super) examined_bytes: u64,
 }
@@ -49,35 +52,50 @@ impl PartitionStateMachine {
     }
 
     /// Makes the partition share `budget` with the rest of the server, or changes what it does when its share is full.
-    pub(crate) fn share_memory(&mut self, budget: &MemoryBudget, overflow: MemoryOverflow) {
+    pub(crate) fn share_memory(
+        &mut self,
+        budget: &MemoryBudget,
+        overflow: MemoryOverflow,
+        is_internal: bool,
+    ) {
         let share = budget.share(match overflow {
             MemoryOverflow::Evict => MemoryRetention::Evicts,
             MemoryOverflow::Compact | MemoryOverflow::Refuse => MemoryRetention::Retains,
         });
-        self.shared_memory = Some(SharedMemory { share, overflow, examined_bytes: 0 });
+        self.shared_memory = Some(SharedMemory { share, overflow, is_internal, examined_bytes: 0 });
         self.evict_over_budget();
     }
 
     /// Returns the bytes that the buffers of an in-memory log may use now.
     pub(super) fn memory_bytes_max(&self) -> u64 {
-        let own = self.settings.memory.map_or(u64::MAX, |(bytes_max, _)| bytes_max);
+        let own = self.own_bytes_max();
         let Some(shared) = &self.shared_memory else { return own };
         own.min(shared.share.bytes_max().saturating_sub(self.tail.list_bytes()))
+    }
+
+    fn own_bytes_max(&self) -> u64 {
+        self.settings.memory.map_or(u64::MAX, |(bytes_max, _)| bytes_max)
     }
 
     fn retains_records(&self) -> bool {
         self.shared_memory.as_ref().is_some_and(|it| it.overflow != MemoryOverflow::Evict)
     }
 
-    /// Checks that a log which never evicts has room for `len` more bytes. If compaction or the evictions of others may
-    /// make room, the append waits.
-    pub(super) fn admit_to_memory(&self, len: usize) -> Result<(), AppendError> {
+    /// Checks that a log which never evicts has room for `batches`. If compaction or the evictions of others may make
+    /// room, the append waits. Tombstones may use the reserve, because they are the way to free memory.
+    pub(super) fn admit_to_memory(&self, batches: &[u8]) -> Result<(), AppendError> {
         let Some(shared) = self.shared_memory.as_ref().filter(|_| self.retains_records()) else {
             return Ok(());
         };
-        let fits = self.memory_bytes() + len as u64 <= self.memory_bytes_max();
+        let (len, own) = (batches.len() as u64, self.own_bytes_max());
+        let fits = self.memory_bytes() + len <= self.memory_bytes_max();
+        let fits_reserve = || {
+            len <= shared.share.bytes_left_with_reserve()
+                && self.memory_bytes() + len <= own.saturating_add(own / 8)
+                && (shared.is_internal || has_only_tombstones(batches))
+        };
         let must_wait = if fits { shared.share.awaits_eviction() } else { self.needs_compaction() };
-        match (must_wait, fits) {
+        match (must_wait, fits || fits_reserve()) {
             (true, _) => Err(AppendError::Busy),
             (false, true) => Ok(()),
             (false, false) => Err(AppendError::MemoryFull),
@@ -153,4 +171,11 @@ impl PartitionStateMachine {
         // The low watermark may already be inside the oldest write group: see `truncate_memory`.
         self.low = self.low.max(low);
     }
+}
+
+fn has_only_tombstones(batches: &[u8]) -> bool {
+    let mut decoder = Decoder::new();
+    Items::new(batches).batches().flatten().all(|batch| {
+        decoder.rows(&batch).is_ok_and(|rows| rows.iter().all(|row| row.value.is_none()))
+    })
 }

@@ -19,8 +19,8 @@ use crate::segment_file::{self, SegmentFile, lacks_space};
 
 impl Partition {
     /// Makes an in-memory partition share `budget` with the rest of the server, or changes what it does when its share is full.
-    pub fn share_memory(&self, budget: &MemoryBudget, overflow: MemoryOverflow) {
-        self.shell.machine.borrow_mut().share_memory(budget, overflow);
+    pub fn share_memory(&self, budget: &MemoryBudget, overflow: MemoryOverflow, is_internal: bool) {
+        self.shell.machine.borrow_mut().share_memory(budget, overflow, is_internal);
     }
 
     /// Evicts the records that no longer fit, because others have taken more of the server's memory.

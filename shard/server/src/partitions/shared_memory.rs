@@ -18,14 +18,15 @@ impl Partitions {
     /// Makes a partition take its memory from the server's budget, if the server has one.
     pub(super) fn share_memory(&self, entry: &LogEntry, partition: &Partition) {
         let Some(budget) = &self.core.memory_budget else { return };
+        let is_internal = name::is_internal(&entry.name);
         let overflow = if entry.config.compaction.is_on {
             MemoryOverflow::Compact
-        } else if name::is_internal(&entry.name) {
+        } else if is_internal {
             MemoryOverflow::Refuse
         } else {
             MemoryOverflow::Evict
         };
-        partition.share_memory(budget, overflow);
+        partition.share_memory(budget, overflow, is_internal);
     }
 
     /// Starts the task that makes idle partitions give up memory while others grow. A partition checks its own share at
@@ -66,11 +67,13 @@ async fn release_freed_memory(core: Rc<CoreContext>) {
     else {
         return;
     };
-    let mut growth_bytes = 0;
+    let (mut growth_bytes, mut checked) = (0, time::now());
     while core.phase() < Phase::Quiesced {
         next_check(budget).await;
-        if budget.growth_bytes() - growth_bytes > max_memory / 256 {
-            growth_bytes = budget.growth_bytes();
+        // Compaction and closed connections free memory without any growth.
+        let is_due = time::now().since(checked) > 100 * MEMORY_SHARE_CHECK;
+        if is_due || budget.growth_bytes() - growth_bytes > max_memory / 256 {
+            (growth_bytes, checked) = (budget.growth_bytes(), time::now());
             process::trim_heap_above(max_memory).await;
         }
     }

@@ -42,11 +42,18 @@ impl Fixture {
     fn append(&mut self, log: LogId, key: u64, number: u64) -> Result<(), ErrorReply> {
         let mut value = number.to_le_bytes().to_vec();
         value.resize(VALUE_BYTES, 0);
+        self.append_value(log, key, Some(&value))
+    }
+
+    fn append_value(
+        &mut self,
+        log: LogId,
+        key: u64,
+        value: Option<&[u8]>,
+    ) -> Result<(), ErrorReply> {
         let key = key.to_le_bytes();
         let mut builder = RowsBuilder::new(BuilderConfig::default());
-        builder
-            .push(&Record { key: Some(&key), value: Some(&value), ..Record::default() })
-            .unwrap();
+        builder.push(&Record { key: Some(&key), value, ..Record::default() }).unwrap();
         let batch = builder.finish(None).unwrap();
         loop {
             match self.peer.append(log, 0, &batch) {
@@ -128,6 +135,9 @@ fn one_log_may_fill_the_server_and_gives_way_to_a_compacted_one() {
     assert_eq!(fixture.newest(table), (0..keys).map(|key| (key, key)).collect());
     fixture.await_eviction("events", VALUES_MAX - keys);
     fixture.append(events, 0, 0).unwrap();
+    for key in 0..keys {
+        fixture.append_value(table, key, None).unwrap();
+    }
 }
 
 #[test]
@@ -166,5 +176,12 @@ fn spaces_share_the_memory_with_logs_and_with_each_other() {
     let keys = [fill(&first), fill(&second)];
     assert!(keys[0] > VALUES_MAX * 3 / 4 && keys[1] > 0, "{keys:?}");
     assert!(keys[0] + keys[1] < VALUES_MAX, "{keys:?}");
-    assert_eq!(first.get(&0_u64.to_le_bytes()).unwrap(), Some(value));
+    assert_eq!(first.get(&0_u64.to_le_bytes()).unwrap(), Some(value.clone()));
+
+    fill(&fixture.space("third", Eviction::Refuse));
+    let late = fixture.create("late", false);
+    for number in 0..10 {
+        fixture.append(late, number, number).unwrap();
+    }
+    assert_eq!(fixture.newest(late).len(), 10, "full spaces leave room for logs");
 }
