@@ -4,9 +4,9 @@
 //! want more approach equal shares, and the next holder always finds room. A holder that must not lose data leaves the evicting
 //! holders out of that calculation, so it displaces them.
 //!
-//! What the others leave can be almost nothing, so the rule has two floors. The holders that retain stay out of the last 1/16 of the
-//! budget, half of which is a reserve for the appends that let users go on. And a holder that evicts may always use half of an equal
-//! share, so it keeps its data while larger ones are still shrinking.
+//! The others may leave almost nothing, so the rule has two floors. The holders that retain stay out of the last 1/16 of the budget,
+//! half of which is a reserve for tombstones and internal logs. And a holder that evicts may always use half of an equal share, so it
+//! keeps its data while larger ones are still shrinking.
 //!
 //! One partition may fill a server, so the budget cannot be divided among the cores. The totals are therefore atomic counters,
 //! which a holder writes only when its size crosses a multiple of [`MEMORY_BUDGET_STEP_BYTES`]. No core waits for another.
