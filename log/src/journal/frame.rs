@@ -166,7 +166,7 @@ mod tests {
 
     #[test]
     fn a_frame_takes_only_the_extents_that_fit() {
-        let extents = vec![extent(&[1; 30_000]); 100];
+        let extents = vec![extent(&vec![1; 30_000]); 100];
         let (frame, count) = encode(7, extents.iter());
         assert_eq!(count, JOURNAL_FRAME_BYTES_MAX / 30_100);
         assert_eq!(decode(7, &frame.slice(0..frame.len())).unwrap().len(), count);

@@ -200,9 +200,9 @@ impl Store {
         self.change_object(number, |object| {
             let Value::Text(text) = &mut object.value else { return false };
             if text.len() == new.len() {
-                text.copy_from_slice(new)
+                text.copy_from_slice(new);
             } else {
-                *text = new.into()
+                *text = new.into();
             }
             true
         })

@@ -139,7 +139,7 @@ impl Columns {
             FieldType::Text => self.write_text(value)?,
             FieldType::Bool => self.write(value.boolean()?),
             FieldType::Unsigned | FieldType::Fixed64 => {
-                json_number(value.unsigned()?, &mut self.text)
+                json_number(value.unsigned()?, &mut self.text);
             }
             FieldType::Signed => self.write(value.signed()?),
             FieldType::ZigZag => self.write(value.zigzag()?),

@@ -511,7 +511,7 @@ impl<'s> Reader<'s> {
                 yield_now().await;
             }
             at = at.max(fetched.next_offset);
-            if payload.iter().all(|piece| piece.is_empty()) || at >= fetched.high {
+            if payload.iter().all(axum::body::Bytes::is_empty) || at >= fetched.high {
                 return Ok(at);
             }
         }

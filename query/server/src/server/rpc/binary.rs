@@ -1,7 +1,7 @@
 //! Binary messages, which carry records after their JSON text instead of as Base64 inside it.
 
 use bytes::{Buf as _, BufMut as _, Bytes};
-use pyralog_client::{FetchedRecord, Offset, PartitionId, Record};
+use pyralog_client::{FetchedRecord, Offset, PartitionId, Record, ScarabId};
 use tokio::sync::mpsc;
 
 use super::fault::Fault;
@@ -110,7 +110,7 @@ pub(super) fn put_location(bytes: &mut Vec<u8>, partition: PartitionId, offset: 
 
 pub(super) fn put_record(bytes: &mut Vec<u8>, record: &FetchedRecord<'_>) {
     bytes.put_u64_le(record.offset.get());
-    bytes.put_u64_le(record.scarab().map_or(0, |id| id.get()));
+    bytes.put_u64_le(record.scarab().map_or(0, ScarabId::get));
     bytes.put_i64_le(record.create_time.get());
     put_field(bytes, record.key);
     put_field(bytes, record.value);
