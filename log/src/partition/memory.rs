@@ -5,7 +5,9 @@ use std::time::Duration;
 use super::group::WriteGroup;
 use super::{AppendError, ClockReadings, PartitionStateMachine};
 use crate::batch::{Decoder, Items};
+use crate::limits::GATHER_SMALL_BYTES;
 use crate::memory_budget::{MemoryBudget, MemoryRetention, MemoryShare};
+use crate::segment::BLOCK_BYTES;
 use crate::tail::{GroupSpan, Tail};
 
 /// The action that a partition of a memory-only server takes when its share of the memory is full.
@@ -23,7 +25,7 @@ pub enum MemoryOverflow {
 pub(super) struct SharedMemory {
     share: MemoryShare,
     pub(super) overflow: MemoryOverflow,
-    /// Whether the server itself writes the log, which may then use the reserve.
+    /// Whether the server itself writes the log, which is then rejected less readily.
     is_internal: bool,
     /// The bytes that had been appended when the last completed compaction run began.
     pub(super) examined_bytes: u64,
@@ -81,12 +83,23 @@ impl PartitionStateMachine {
         self.shared_memory.as_ref().is_some_and(|it| it.overflow != MemoryOverflow::Evict)
     }
 
-    /// Checks that a log which never evicts has room for `batches`. If compaction or the evictions of others may make
-    /// room, the append waits. Tombstones may use the reserve, because they are the way to free memory.
+    /// Checks that the log can keep `batches`. A log that evicts must not need to evict them to make room for them.
+    ///
+    /// In any other log, the append waits if compaction or the evictions of others may make room. Tombstones may use the
+    /// reserve, because they are the way to free memory.
     pub(super) fn admit_to_memory(&self, batches: &[u8]) -> Result<(), AppendError> {
-        let Some(shared) = self.shared_memory.as_ref().filter(|_| self.retains_records()) else {
-            return Ok(());
-        };
+        let Some(shared) = &self.shared_memory else { return Ok(()) };
+        if !self.retains_records() {
+            let needed = batches.len().max(GATHER_SMALL_BYTES).next_multiple_of(BLOCK_BYTES) as u64;
+            let share = self.memory_bytes_max();
+            // The readers of a space's changes notice an eviction, but would not notice a rejected append.
+            let is_admitted = needed <= share || shared.is_internal;
+            return if is_admitted {
+                Ok(())
+            } else {
+                Err(AppendError::AboveShare { needed, share })
+            };
+        }
         let (len, own) = (batches.len() as u64, self.own_bytes_max());
         let fits = self.memory_bytes() + len <= self.memory_bytes_max();
         let fits_reserve = || {

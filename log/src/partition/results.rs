@@ -178,6 +178,17 @@ pub enum AppendError {
          the log's --max-bytes"
     )]
     MemoryFull,
+    /// A log that evicts has too small a share of a memory-only server to keep the append. Nothing was appended.
+    #[error(
+        "the append needs {needed} bytes, but the partition's share of the memory is {share}: send smaller batches, use fewer \
+         partitions, or raise --max-memory"
+    )]
+    AboveShare {
+        /// The size of the append's buffer in bytes.
+        needed: u64,
+        /// The bytes that the partition may use.
+        share: u64,
+    },
     /// A write or sync failed, so the state on disk is unknown. Nothing is acknowledged until the partition is
     /// reopened. The reopened log may or may not contain the append.
     #[error("the partition stopped after a disk error: {0}")]

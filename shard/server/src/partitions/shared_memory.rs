@@ -26,7 +26,8 @@ impl Partitions {
         } else {
             MemoryOverflow::Evict
         };
-        partition.share_memory(budget, overflow, is_internal);
+        let is_of_space = self.core.catalog.borrow().space(entry.id).is_some();
+        partition.share_memory(budget, overflow, is_internal || is_of_space);
     }
 
     /// Starts the task that makes idle partitions give up memory while others grow. A partition checks its own share at

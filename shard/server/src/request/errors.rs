@@ -30,7 +30,9 @@ pub(crate) fn append_error(error: &AppendError) -> ErrorReply {
         AppendError::SessionFenced { .. } => reply(ErrorCode::SessionFenced),
         AppendError::DuplicateTooOld { .. } => reply(ErrorCode::DuplicateTooOld),
         AppendError::Busy => busy("the partition's buffers are full"),
-        AppendError::NoSpace(_) | AppendError::MemoryFull => reply(ErrorCode::NoSpace),
+        AppendError::NoSpace(_) | AppendError::MemoryFull | AppendError::AboveShare { .. } => {
+            reply(ErrorCode::NoSpace)
+        }
         AppendError::Poisoned(_) => reply(ErrorCode::StorageFailed),
         AppendError::Closed => ErrorCode::ShuttingDown.into(),
         // The append may have taken effect.

@@ -184,4 +184,8 @@ fn spaces_share_the_memory_with_logs_and_with_each_other() {
         fixture.append(late, number, number).unwrap();
     }
     assert_eq!(fixture.newest(late).len(), 10, "full spaces leave room for logs");
+
+    let error = fixture.append_value(late, 10, Some(&vec![0; 3 << 20])).unwrap_err();
+    assert_eq!(error.code(), Some(ErrorCode::NoSpace), "{error}");
+    assert_eq!(fixture.newest(late).len(), 10, "an append above the share evicts nothing");
 }
