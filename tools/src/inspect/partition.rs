@@ -395,6 +395,12 @@ impl PartitionReport {
         first.max(self.manifest.valid_content().map(|manifest| manifest.low))
     }
 
+    /// Returns whether no record can follow [`Self::end`].
+    pub(super) fn has_exact_end(&self) -> bool {
+        self.segments.last().is_none_or(|segment| segment.scan.is_some())
+            || self.checkpoint.valid_content().is_some_and(|checkpoint| checkpoint.clean)
+    }
+
     /// Returns the offset after the last record that is known to exist.
     pub(super) fn end(&self) -> Option<Offset> {
         let read = self.segments.last().and_then(|segment| segment.scan.as_ref());

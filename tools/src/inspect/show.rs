@@ -445,7 +445,7 @@ fn partition_row(name: &str, id: &str, partition: &str, found: &PartitionReport)
         id.to_owned(),
         partition.to_owned(),
         offset(found.low()),
-        offset(found.end()),
+        if found.has_exact_end() { offset(found.end()) } else { "?".to_owned() },
         found.segments.len().to_string(),
         bytes_human(found.bytes()),
         state(found),

@@ -88,6 +88,19 @@ fn a_data_directory_a_partition_and_a_segment_are_shown_and_nothing_is_written()
 }
 
 #[test]
+fn the_end_of_an_open_partition_is_shown_only_after_a_scan() {
+    let data = tempfile::tempdir().unwrap();
+    let served = RunningTestServer::start(data.path(), &[]);
+    served.run(&["log", "create", "events", "--partitions", "1"]).text();
+    served.run_with(&["produce", "events"], b"a\nb\n").text();
+    for (flags, next) in [(&[][..], "?"), (&["--verify"], "2")] {
+        let text = inspect(data.path(), flags).text();
+        let row = text.lines().find(|line| line.starts_with("events")).unwrap();
+        assert_eq!(row.split_whitespace().nth(4), Some(next), "{text}");
+    }
+}
+
+#[test]
 fn a_flipped_byte_under_a_running_server_is_found_by_a_scrub_and_readers_are_told() {
     let data = tempfile::tempdir().unwrap();
     data_with_segments(data.path());
