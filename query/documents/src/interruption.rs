@@ -4,20 +4,13 @@ use std::sync::OnceLock;
 
 use crate::error::{DocumentError, Result};
 
-pub(crate) type Check = fn() -> datafusion::common::Result<()>;
+static HAS_ENDED: OnceLock<fn() -> bool> = OnceLock::new();
 
-static CHECK: OnceLock<Check> = OnceLock::new();
-
-/// Makes all functions call `check` regularly, and fail with its error. Only the first call has an effect.
-pub fn interrupt_with(check: Check) {
-    CHECK.get_or_init(|| check);
-}
-
-/// Returns the error with which the current query has ended.
-pub(crate) fn interruption() -> Option<datafusion::common::DataFusionError> {
-    CHECK.get()?().err()
+/// Makes all functions fail with [`DocumentError::Interrupted`] once `has_ended` holds. Only the first call has an effect.
+pub fn interrupt_with(has_ended: fn() -> bool) {
+    HAS_ENDED.get_or_init(|| has_ended);
 }
 
 pub(crate) fn check_interruption() -> Result<()> {
-    interruption().map_or(Ok(()), |_| Err(DocumentError::Interrupted))
+    if HAS_ENDED.get().is_some_and(|it| it()) { Err(DocumentError::Interrupted) } else { Ok(()) }
 }

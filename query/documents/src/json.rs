@@ -1,5 +1,6 @@
 //! A JSON tree that keeps the order of keys and the text of scalars, which `serde_json::Value` does not.
 
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 
 use indexmap::IndexMap;
@@ -155,16 +156,25 @@ pub fn member<'a>(json: &'a str, step: &str) -> Option<&'a str> {
     if let Some(items) = elements(json) {
         return Some(items[crate::jsonb::position(step.parse().ok()?, items.len())?]);
     }
-    let (mut rest, mut found) = (json.trim_ascii_start().strip_prefix('{')?, None);
-    while let Some(key) = next_value(&mut rest) {
-        let is_wanted = if key.contains('\\') {
-            serde_json::from_str::<String>(key).is_ok_and(|it| it == step)
-        } else {
-            key.get(1..key.len() - 1) == Some(step)
-        };
-        found = next_value(&mut rest).filter(|_| is_wanted).or(found);
+    Some(members(json)?.filter(|it| unquote(it.0).is_some_and(|key| key == step)).last()?.1)
+}
+
+/// Returns the texts of the keys, with their quotes, and of the values of a valid JSON object, or `None` for another value.
+#[must_use]
+pub fn members(json: &str) -> Option<impl Iterator<Item = (&str, &str)>> {
+    let mut rest = json.trim_ascii_start().strip_prefix('{')?;
+    Some(std::iter::from_fn(move || Some((next_value(&mut rest)?, next_value(&mut rest)?))))
+}
+
+/// Returns the content of a JSON string, or `None` for another text.
+#[must_use]
+pub fn unquote(json: &str) -> Option<Cow<'_, str>> {
+    let content = json.strip_prefix('"')?.strip_suffix('"')?;
+    if content.contains('\\') {
+        serde_json::from_str(json).ok().map(Cow::Owned)
+    } else {
+        Some(content.into())
     }
-    found
 }
 
 /// Returns the text of the next key or value, or `None` at the end of its parent.
@@ -212,7 +222,7 @@ fn consume_end(rest: &mut &str) -> bool {
 }
 
 /// Returns the next bracket or scalar of valid JSON, or an empty string at the end.
-fn next_token<'a>(rest: &mut &'a str) -> &'a str {
+pub fn next_token<'a>(rest: &mut &'a str) -> &'a str {
     let is_separator = |byte: u8| byte <= b' ' || byte == b',' || byte == b':';
     let text = &rest[rest.bytes().take_while(|byte| is_separator(*byte)).count()..];
     let bytes = text.as_bytes();

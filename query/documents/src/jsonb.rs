@@ -42,6 +42,10 @@ pub enum Edit {
     Replace(Jsonb),
     /// Replaces or adds the value.
     Set(Jsonb),
+    /// Adds an element before the one at the path, or a new member.
+    InsertBefore(Jsonb),
+    /// Adds an element after the one at the path, or a new member.
+    InsertAfter(Jsonb),
     /// Removes the value.
     Remove,
 }
@@ -284,8 +288,13 @@ impl Jsonb {
             Self::Object(members) => match (members.get_mut(&member_key(step)), edit) {
                 (Some(child), edit) if !rest.is_empty() => child.edit(rest, edit)?,
                 (Some(child), Edit::Set(value) | Edit::Replace(value)) => *child = value,
+                (Some(_), Edit::InsertBefore(_) | Edit::InsertAfter(_)) => {
+                    return Err(invalid("operand", "cannot replace existing key"));
+                }
                 (Some(_), Edit::Remove) => drop(members.remove(&member_key(step))),
-                (None, Edit::Set(value)) if rest.is_empty() => {
+                (None, Edit::Set(value) | Edit::InsertBefore(value) | Edit::InsertAfter(value))
+                    if rest.is_empty() =>
+                {
                     drop(members.insert(member_key(step), value));
                 }
                 (None, _) => {}
@@ -296,8 +305,13 @@ impl Jsonb {
                 match (position(index.into(), items.len()), edit) {
                     (Some(at), edit) if !rest.is_empty() => items[at].edit(rest, edit)?,
                     (Some(at), Edit::Set(value) | Edit::Replace(value)) => items[at] = value,
+                    (Some(at), Edit::InsertBefore(value)) => items.insert(at, value),
+                    (Some(at), Edit::InsertAfter(value)) => items.insert(at + 1, value),
                     (Some(at), Edit::Remove) => drop(items.remove(at)),
-                    (None, Edit::Set(value)) if rest.is_empty() => {
+                    (
+                        None,
+                        Edit::Set(value) | Edit::InsertBefore(value) | Edit::InsertAfter(value),
+                    ) if rest.is_empty() => {
                         items.insert(if index < 0 { 0 } else { items.len() }, value);
                     }
                     (None, _) => {}
@@ -306,18 +320,6 @@ impl Jsonb {
             _ => {}
         }
         Ok(())
-    }
-
-    /// Removes the members whose value is null, at every level.
-    pub fn strip_nulls(&mut self) {
-        match self {
-            Self::Array(items) => items.iter_mut().for_each(Self::strip_nulls),
-            Self::Object(members) => {
-                members.retain(|_, value| !matches!(value, Self::Null));
-                members.values_mut().for_each(Self::strip_nulls);
-            }
-            _ => {}
-        }
     }
 }
 

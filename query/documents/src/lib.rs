@@ -1,4 +1,4 @@
-//! SQL functions for documents: `JSONPath`, JSON Patch, JSON Schema and `XPath`.
+//! Functions for documents: `JSONPath`, JSON Patch, JSON Schema and `XPath`.
 #![forbid(unsafe_code)]
 
 pub mod limits;
@@ -15,8 +15,8 @@ mod xml;
 mod xpath_work;
 
 pub use error::DocumentError;
-pub use functions::functions;
+pub use functions::{Compiled, FUNCTIONS, Function, Output};
 pub use interruption::interrupt_with;
-pub use json::{check_json, elements, member};
+pub use json::{check_json, elements, member, members, next_token, unquote};
 pub use jsonb::{Decimal, Edit, Jsonb};
 pub use xml::check_xml;

@@ -1,28 +1,18 @@
 //! Tests the document functions. `PYRALOG_SUITES` names the directory with the unpacked public suites.
 #![cfg(test)]
 
-use std::sync::Arc;
-
-use datafusion::arrow::datatypes::{DataType, Field};
-use datafusion::common::ScalarValue;
-use datafusion::logical_expr::{ColumnarValue, ScalarFunctionArgs};
-use pyralog_documents::{check_json, check_xml, functions};
+use pyralog_documents::limits::STACK_BYTES;
+use pyralog_documents::{FUNCTIONS, Output, check_json, check_xml};
 use serde_json::Value;
 
 fn call(name: &str, arguments: &[&str]) -> Result<String, String> {
-    let function = functions().into_iter().find(|it| it.name() == name).unwrap();
-    let field = |data_type| Arc::new(Field::new("", data_type, true));
-    let result = function.inner().invoke_with_args(ScalarFunctionArgs {
-        args: arguments.iter().map(|it| ScalarValue::from(*it).into()).collect(),
-        arg_fields: arguments.iter().map(|_| field(DataType::Utf8)).collect(),
-        number_rows: 1,
-        return_field: field(function.return_type(&[]).unwrap()),
-        config_options: Arc::default(),
-    });
-    let ColumnarValue::Scalar(value) = result.map_err(|it| it.to_string())? else {
-        panic!("not a scalar")
-    };
-    Ok(value.to_string())
+    let function = FUNCTIONS.into_iter().find(|it| it.name == name).unwrap();
+    let run = || (function.compile)(arguments[function.program])?(arguments);
+    Ok(match stacker::grow(STACK_BYTES, run).map_err(|it| it.to_string())? {
+        Output::Text(text) => text.unwrap_or_else(|| "NULL".to_owned()),
+        Output::Boolean(value) => value.to_string(),
+        Output::List(items) => format!("[{}]", items.join(", ")),
+    })
 }
 
 fn call_json(name: &str, arguments: &[&str]) -> Option<Value> {

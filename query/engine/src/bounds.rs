@@ -3,8 +3,11 @@
 
 use std::ops::Range;
 
+use datafusion::arrow::datatypes::DataType;
 use datafusion::common::ScalarValue;
 use datafusion::logical_expr::{Between, BinaryExpr, Expr, Operator};
+use pyralog_sql::functions::Call;
+use pyralog_values::{Type, mixed};
 use serde::{Deserialize, Serialize};
 
 use crate::records::Record;
@@ -49,15 +52,17 @@ impl ScanBounds {
     /// Records the string that a condition requires of a field, or of the key of a log record. This is only a
     /// prefilter: the caller must still evaluate the condition.
     pub(crate) fn note(&mut self, condition: &Expr, is_log: bool) {
-        let Some((column, text)) = text_of(condition) else { return };
-        if is_log && matches!(column, Expr::Column(column) if column.name == "_key") {
+        let Some((column, text)) = text_of(condition).or_else(|| pattern_of(condition)) else {
+            return;
+        };
+        if is_log
+            && matches!((condition, column), (Expr::BinaryExpr(_), Expr::Column(it)) if it.name == "_key")
+        {
             self.key = Some(text.as_bytes().to_owned());
         }
         // The replacement character may stand for bytes that are not UTF-8.
-        let appears_verbatim =
-            text.starts_with(char::is_alphabetic) && !text.contains(char::REPLACEMENT_CHARACTER);
-        if appears_verbatim && is_field(column) {
-            self.words.push(text.to_owned());
+        if is_field(column) && !text.contains(char::REPLACEMENT_CHARACTER) {
+            self.words.push(mixed::text(text).to_owned());
         }
     }
 
@@ -69,17 +74,46 @@ impl ScanBounds {
     }
 }
 
-/// Returns the operands of a condition of the form `expression = 'string'`.
+/// Returns the operands of `expression = 'string'`. A field may also be compared with both mixed values that have one text.
 fn text_of(condition: &Expr) -> Option<(&Expr, &str)> {
-    let Expr::BinaryExpr(BinaryExpr { left, op: Operator::Eq, right }) = condition else {
-        return None;
-    };
-    match (&**left, &**right) {
-        (column, Expr::Literal(text, _)) | (Expr::Literal(text, _), column) => {
-            Some((column, text.try_as_str()??))
-        }
-        _ => None,
+    fn string(expr: &Expr) -> Option<&str> {
+        expr.as_literal()?.try_as_str()?
     }
+    let [first, second] = match condition {
+        Expr::BinaryExpr(BinaryExpr { left, op: Operator::Eq, right }) => {
+            return string(right)
+                .map(|it| (&**left, it))
+                .or_else(|| Some((&**right, string(left)?)));
+        }
+        Expr::BinaryExpr(BinaryExpr { left, op: Operator::Or, right }) => {
+            [text_of(left)?, text_of(right)?]
+        }
+        Expr::InList(it) if let ([a, b], false) = (&it.list[..], it.negated) => {
+            [(&*it.expr, string(a)?), (&*it.expr, string(b)?)]
+        }
+        _ => return None,
+    };
+    (is_field(first.0) && first.0 == second.0 && mixed::text(first.1) == mixed::text(second.1))
+        .then_some(first)
+}
+
+/// Returns the operand of a `LIKE`, and the longest part of its pattern that has no special characters.
+fn pattern_of(condition: &Expr) -> Option<(&Expr, &str)> {
+    let Expr::Like(like) = condition else { return None };
+    let is_plain =
+        !like.negated && !like.case_insensitive && like.escape_char.is_none_or(|it| it == '\\');
+    let pattern = like.pattern.as_literal().filter(|_| is_plain)?.try_as_str()??;
+    let operand = match Call::of(&like.expr) {
+        Some((call, [value]))
+            if call.declaration.signature.name == "cast"
+                && call.types == [Type::Mixed]
+                && call.result == Type::Text =>
+        {
+            value
+        }
+        _ => &like.expr,
+    };
+    Some((operand, pattern.split(['%', '_', '\\']).max_by_key(|it| it.len())?))
 }
 
 /// Returns whether an expression is a top-level or nested JSON field.
@@ -95,23 +129,20 @@ fn is_field(field: &Expr) -> bool {
 
 /// Returns the column that a condition compares, and the range of values that satisfy the condition.
 fn range_of(condition: &Expr) -> Option<(&str, Range<i64>)> {
+    fn column(expr: &Expr) -> Option<&str> {
+        match expr {
+            Expr::Cast(cast) if *cast.field.data_type() == DataType::Int64 => column(&cast.expr),
+            _ => Some(&expr.try_as_col()?.name),
+        }
+    }
+    let number = |expr: &Expr| number(expr.as_literal()?);
     match condition {
-        Expr::BinaryExpr(BinaryExpr { left, op, right }) => match (&**left, &**right) {
-            (Expr::Column(column), Expr::Literal(value, _)) => {
-                Some((&column.name, holds(*op, number(value)?)?))
-            }
-            (Expr::Literal(value, _), Expr::Column(column)) => {
-                Some((&column.name, holds(op.swap()?, number(value)?)?))
-            }
-            _ => None,
+        Expr::BinaryExpr(BinaryExpr { left, op, right }) => match column(left) {
+            Some(name) => Some((name, holds(*op, number(right)?)?)),
+            None => Some((column(right)?, holds(op.swap()?, number(left)?)?)),
         },
         Expr::Between(Between { expr, negated: false, low, high }) => {
-            match (&**expr, &**low, &**high) {
-                (Expr::Column(column), Expr::Literal(low, _), Expr::Literal(high, _)) => {
-                    Some((&column.name, number(low)?..number(high)?.saturating_add(1)))
-                }
-                _ => None,
-            }
+            Some((column(expr)?, number(low)?..number(high)?.saturating_add(1)))
         }
         _ => None,
     }

@@ -98,7 +98,7 @@ impl ColumnLocation {
         let path = match locate(&column.source, copy_columns) {
             Some(CopySource::Column(path)) => path,
             Some(CopySource::Nulls) => return Self::Nulls,
-            Some(CopySource::Partition) | None => return Self::Unknown,
+            Some(CopySource::Partition | CopySource::Strings(_)) | None => return Self::Unknown,
         };
         let mut leaves = copy.parquet_schema().columns().iter();
         leaves.position(|leaf| leaf.path().parts() == path).map_or(Self::Unknown, Self::Leaf)

@@ -26,12 +26,14 @@ use crate::bridge::SharedCell;
 use crate::condition::{Condition, groups};
 use crate::copies::{SCHEMA_KEY, copy_columns};
 use crate::derived::{DerivedFile, DerivedReader};
+use crate::file::map_texts;
 use crate::json::Kind;
 use crate::limits::FOOTERS_MAX;
 use crate::log::PartitionRange;
 use crate::scan::Output;
 use crate::schema::{RecordSchema, Source, TableColumn};
 use decoded::{ColumnCache, ColumnReader, FileVersion};
+use pyralog_values::mixed;
 
 /// The footers and the decoded columns of copies. Clones share their content.
 #[derive(Clone, Debug, Default)]
@@ -135,6 +137,8 @@ pub(crate) enum CopySource {
     Partition,
     /// The path of a column in the Parquet file.
     Column(Vec<String>),
+    /// The path of a column of strings that is read as mixed values.
+    Strings(Vec<String>),
     Nulls,
 }
 
@@ -160,7 +164,7 @@ pub(crate) fn locate(source: &Source, copied: &[TableColumn]) -> Option<CopySour
                 kind = match kind {
                     Kind::Object(fields) => fields.get(name).unwrap_or(&Kind::Null),
                     // These may contain objects.
-                    Kind::List(_) | Kind::Mixed | Kind::Ambiguous => return None,
+                    Kind::List(_) | Kind::Mixed => return None,
                     _ => return Some(CopySource::Nulls),
                 };
             }
@@ -168,6 +172,9 @@ pub(crate) fn locate(source: &Source, copied: &[TableColumn]) -> Option<CopySour
                 return Some(CopySource::Nulls);
             }
             let path = [std::slice::from_ref(column), inner].concat();
+            if matches!((kind, wanted), (Kind::Text | Kind::Time, Kind::Mixed)) {
+                return Some(CopySource::Strings(path));
+            }
             kind.casts_to(wanted).then_some(CopySource::Column(path))
         }
     }
@@ -185,7 +192,7 @@ impl CopyReader {
         let columns = columns.collect::<Option<Vec<_>>>()?;
         let is_partial = !copy.is_whole || bounds.times != ScanBounds::default().times;
         let paths = columns.iter().filter_map(|column| match column {
-            CopySource::Column(path) => Some(path.as_slice()),
+            CopySource::Column(path) | CopySource::Strings(path) => Some(path.as_slice()),
             _ => None,
         });
         let system = ["_offset".to_owned(), "_time".to_owned()];
@@ -227,6 +234,9 @@ impl CopyReader {
                     Arc::new(Int32Array::from_value(partition, count))
                 }
                 CopySource::Nulls => new_null_array(field.data_type(), count),
+                CopySource::Strings(_) => {
+                    map_texts(&arrays.next().expect("each column has an array"), mixed::of_string)
+                }
                 CopySource::Column(_) => arrays.next().expect("each column has an array"),
             };
             if column.data_type() == field.data_type() {

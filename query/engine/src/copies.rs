@@ -51,8 +51,8 @@ use crate::settings::Settings;
 use crate::table::RecordTable;
 use datafusion::parquet::basic::{Compression, Encoding, ZstdLevel};
 
-/// The key of the metadata in which a copy stores the schema of its records. It ends with the version of the rules of inference.
-pub(crate) const SCHEMA_KEY: &str = "pyralog.schema.5";
+/// The key of the metadata in which a copy stores the schema of its records. It ends with the version of its columns and of the rules of inference.
+pub(crate) const SCHEMA_KEY: &str = "pyralog.schema.6";
 
 /// The name of the directory with the copies of all logs. Its lock admits one writer, which limits the background work.
 const FOLDER: &str = "copies";
@@ -208,8 +208,7 @@ impl Session {
             if self.refresh(name).await? {
                 return Ok(());
             }
-            let missing = format!("table '{name}' not found");
-            return Err(self.explain(&DataFusionError::Plan(missing)).await);
+            return Err(self.no_log(name).await);
         };
         let Some(copies) = log.copies.clone() else {
             return Err(Failure::usage(format!("`{name}` cannot have columnar copies"))
@@ -342,7 +341,7 @@ async fn copy_chunk(
 
 /// Returns the columns of a copy whose records have `schema`.
 pub(crate) fn copy_columns(schema: &RecordSchema) -> Vec<TableColumn> {
-    let mut columns = schema.log_columns(&|_| true, "UTC");
+    let mut columns = schema.log_columns();
     columns.retain(|column| column.source != Source::Value);
     columns
 }

@@ -4,54 +4,25 @@
 //! not fit the column's type. The catalog keeps every version of a table, together with the definitions of materialized
 //! views: `"visits@1"` is the first version.
 
+use crate::materialized::migration::MARK;
+use crate::session::{Session, parse_query};
 use datafusion::sql::parser::{CreateExternalTable, Statement};
-use datafusion::sql::sqlparser::ast::{ColumnDef, ColumnOption, Ident};
-use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan};
+use pyralog_sql::ast::{ColumnDef, ColumnOption, Expr, Ident, Query};
+use pyralog_sql::functions::Functions;
+use pyralog_sql::syntax::dotted;
+use pyralog_values::{Error, Numeric, Type, text};
 
 use crate::catalog::Change;
 use crate::failure::Failure;
 use crate::failure::refused;
 use crate::materialized::definitions::{self, Definition};
 use crate::materialized::quoted;
-use crate::rules::LOSSLESS;
-use crate::session::Session;
-use crate::statement::dotted;
 
 /// The `STORED AS` format that marks a declared table in the syntax tree.
 const STORED_AS: &str = "LOG";
 
-/// Rewrites `CREATE TABLE t FROM LOG l (…)` to `CREATE EXTERNAL TABLE t (…) STORED AS LOG LOCATION 'l'`, which the
-/// parser supports.
-pub(crate) fn name_external(tokens: &[TokenWithSpan]) -> Vec<TokenWithSpan> {
-    let statements = tokens.split_inclusive(|token| token.token == Token::SemiColon);
-    statements.flat_map(|all| external(all).unwrap_or_else(|| all.to_vec())).collect()
-}
-
-fn external(tokens: &[TokenWithSpan]) -> Option<Vec<TokenWithSpan>> {
-    let is = |at: usize, expected: &str| match tokens.get(at).map(|token| &token.token) {
-        Some(Token::Word(word)) => {
-            word.quote_style.is_none() && word.value.eq_ignore_ascii_case(expected)
-        }
-        _ => false,
-    };
-    let open = tokens.iter().position(|token| token.token == Token::LParen)?;
-    let table = (1..=3).find(|at| is(0, "CREATE") && is(*at, "TABLE"))?;
-    let from = (table..open).find(|at| is(*at, "FROM") && is(at + 1, "LOG"))?;
-    let log = tokens[from + 2..open].iter().map(|token| match &token.token {
-        Token::Word(word) => word.value.clone(),
-        token => token.to_string(),
-    });
-    let location = TokenWithSpan::wrap(Token::SingleQuotedString(log.collect()));
-    let end = tokens.iter().position(|token| token.token == Token::SemiColon);
-    let end = end.unwrap_or(tokens.len());
-    let words = ["EXTERNAL", "STORED", "AS", STORED_AS, "LOCATION"];
-    let [external, stored @ ..] = words.map(|word| TokenWithSpan::wrap(Token::make_keyword(word)));
-    let (name, columns) = (&tokens[table..from], &tokens[open..end]);
-    Some(
-        [&tokens[..table], &[external], name, columns, &stored, &[location], &tokens[end..]]
-            .concat(),
-    )
-}
+/// The function that returns its first argument, unless that is a number that differs from the second.
+const LOSSLESS: &str = "$lossless";
 
 /// Returns the table that a statement declares, if any.
 pub(crate) fn declared(statement: &Statement) -> Option<&CreateExternalTable> {
@@ -62,24 +33,54 @@ pub(crate) fn declared(statement: &Statement) -> Option<&CreateExternalTable> {
 }
 
 /// Returns the expression of a computed column, or `None` if the column reads the field of the same name.
-fn computed(column: &ColumnDef) -> Option<String> {
+fn computed(column: &ColumnDef) -> Option<&Expr> {
     column.options.iter().find_map(|option| match &option.option {
-        ColumnOption::Generated { generation_expr, .. } => {
-            generation_expr.as_ref().map(ToString::to_string)
-        }
+        ColumnOption::Generated { generation_expr, .. } => generation_expr.as_ref(),
         _ => None,
     })
 }
 
-/// Returns the query that implements a declared table.
-pub(crate) fn query(table: &CreateExternalTable) -> String {
+/// Returns the query that implements a declared table. Like the fields of its log, its columns keep their letter case.
+pub(crate) fn query(table: &CreateExternalTable) -> Result<Query, Failure> {
     let columns = table.columns.iter().map(|column| {
-        let value = computed(column).unwrap_or_else(|| column.name.to_string());
+        let value = computed(column).map_or_else(|| column.name.to_string(), ToString::to_string);
         let name = Ident::with_quote('"', &column.name.value);
-        format!(", {LOSSLESS}(CAST({value} AS {}), {value}) AS {name}", column.data_type)
+        format!(", \"{LOSSLESS}\"(CAST({value} AS {}), {value}) AS {name}", column.data_type)
     });
     let (columns, log) = (columns.collect::<String>(), quoted(&table.locations.concat()));
-    format!("SELECT _partition, _offset, _time, _key, _headers{columns} FROM {log}")
+    parse_query(&format!("SELECT _partition, _offset, _time, _key, _headers{columns} FROM {log}"))
+}
+
+/// Declares [`LOSSLESS`].
+pub(crate) fn declare(all: &mut Functions) {
+    let signature = format!("{LOSSLESS}(any, any) numeric");
+    all.rewrite(&signature, |binder, mut values| {
+        let (from, to) = (values[1].sql_type.clone(), values[0].sql_type.clone());
+        let is_float = |it: &Type| matches!(it, Type::Real | Type::Double);
+        // Rounding is inherent in a conversion between floating-point types.
+        let is_exact = from.is_number() && !(is_float(&from) && is_float(&to))
+            || from == Type::Mixed && !is_float(&to);
+        if from == to || !to.is_number() || !is_exact {
+            Ok(values.swap_remove(0))
+        } else {
+            binder.call_as("$unchanged", values, to)
+        }
+    });
+    let unchanged = all.row("$unchanged(any, any) numeric", |row| {
+        let [converted, original] =
+            [0, 1].map(|at| text::to_string(&row.call.types[at], row.at(at), row.environment()));
+        let number = |it: &str| it.parse::<Numeric>().ok();
+        if number(&converted) == number(&original) {
+            return Ok(row.at(0).borrowed());
+        }
+        let error = Error::new(
+            "22003",
+            format!("the value {original} does not fit a column of the type {:#}", row.call.result),
+        );
+        Err(error
+            .hint("declare a wider type, or convert the value explicitly: n BIGINT AS (round(n))"))
+    });
+    unchanged.partial();
 }
 
 /// Returns the fields that the table reads directly. They may be absent from every record.
@@ -106,7 +107,8 @@ impl Session {
         self.check_no_log_named(&name).await?;
         let columns: Vec<String> = table.columns.iter().map(ToString::to_string).collect();
         let columns = columns.join(", ");
-        let sql = format!("CREATE TABLE {} FROM LOG {} ({columns})", quoted(&name), quoted(&log));
+        let sql =
+            format!("{MARK}CREATE TABLE {} FROM LOG {} ({columns})", quoted(&name), quoted(&log));
         let Some(definition) = Definition::of(&sql).filter(|_| !columns.is_empty()) else {
             let failure =
                 Failure::usage("a table requires at least one column, each with a name and a type");
@@ -148,9 +150,9 @@ mod tests {
         let table = declared(&statements[0]).unwrap();
         assert!(table.or_replace && statements.len() == 2);
         assert_eq!(
-            query(table),
-            "SELECT _partition, _offset, _time, _key, _headers, lossless(CAST(status AS BIGINT), status) AS \"status\", \
-             lossless(CAST(client.c AS TEXT), client.c) AS \"C\" FROM \"a\".\"b\""
+            query(table).unwrap().to_string(),
+            "SELECT _partition, _offset, _time, _key, _headers, \"$lossless\"(CAST(status AS BIGINT), status) AS \"status\", \
+             \"$lossless\"(CAST(client.c AS TEXT), client.c) AS \"C\" FROM \"a\".\"b\""
         );
         assert_eq!(fields(table), ["status"]);
         for other in

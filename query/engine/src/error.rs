@@ -16,16 +16,6 @@ pub(crate) struct TypeMismatch {
 #[error("a state file of a materialized view is missing or corrupt")]
 pub(crate) struct StateUnavailable;
 
-/// A statement needs [parts of its tables](crate::rules::TextParts) both as text and with their structure.
-#[derive(Clone, Debug, thiserror::Error)]
-#[error(
-    "{parts} has values of several types, and cannot be both text or JSON and a struct or a list \
-     in one statement"
-)]
-pub(crate) struct StructureConflict {
-    pub(crate) parts: String,
-}
-
 /// Wraps `error` so that a plan can propagate it.
 pub fn external(error: impl Error + Send + Sync + 'static) -> DataFusionError {
     DataFusionError::External(Box::new(error))

@@ -1,46 +1,41 @@
 //! `COPY … TO` and `INSERT` into an external table: writes a result to a staging directory, and changes the target only once the
 //! result is complete.
 //!
-//! `DataFusion` encodes and partitions the rows. This module then names and compresses the files, and publishes them.
+//! `DataFusion` partitions and writes the rows. This module then names and compresses the files, and publishes them.
 
 mod columns;
 mod format;
 mod quoting;
 mod safetensors;
 mod staging;
+mod statements;
 mod zarr;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use datafusion::arrow::array::{ArrayRef, RecordBatch, UInt64Array};
-use datafusion::common::{Result, plan_err};
+use datafusion::common::Result;
 use datafusion::datasource::listing::ListingTableUrl;
-use datafusion::datasource::{provider_as_source, source_as_provider};
 use datafusion::execution::SessionState;
-use datafusion::logical_expr::dml::{CopyTo, InsertOp};
-use datafusion::logical_expr::{LogicalPlan, WriteOp};
-use datafusion::prelude::SessionContext;
 use futures_util::TryStreamExt as _;
 use object_store::path::Path as ObjectPath;
 use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt as _, WriteMultipart};
 
-use crate::bridge::{blocking, run_blocking};
+use self::format::ExportFormat;
+use crate::bridge::blocking;
 use crate::error::external;
 use crate::failure::Failure;
-use crate::file::{InsertTarget, format_extension};
-use crate::found::Tables;
+use crate::file::format_extension;
 use crate::limits::{EXPORT_BLOCK_BYTES, RENAME_BYTES_MAX};
-use crate::padded::Form;
-use crate::session::{Session, Sink, Stopped};
-use crate::tensors::{Budget, SAFETENSORS, ZARR};
-pub(crate) use columns::parquet_type;
-pub use columns::with_unique_names;
+use crate::session::Session;
+pub(crate) use columns::{Encoding, cell_texts, json_objects};
+pub use columns::{intervals_as_durations, with_unique_names};
 use format::Compression;
-pub(crate) use format::ExportFormat;
+pub(crate) use format::option_map;
 pub use quoting::Quoting;
 pub(crate) use staging::STAGING_PREFIX;
 use staging::{FILE_PREFIX, LocalStaging, is_exported, staging_name};
+pub(crate) use statements::{TableFiles, copied_query};
 
 /// The name of the file in the staging directory, if the target is a single file.
 const STAGED_FILE: &str = "result.tmp";
@@ -59,7 +54,7 @@ enum Target {
 }
 
 /// A `COPY` or an `INSERT` in progress. Dropping it leaves the target unchanged.
-pub(crate) struct Export {
+struct Export {
     format: ExportFormat,
     store: Arc<dyn ObjectStore>,
     target: Target,
@@ -73,36 +68,6 @@ pub(crate) struct Export {
 }
 
 impl Export {
-    /// Redirects the files that a plan writes to a staging directory. Returns `None` if it writes none.
-    pub(crate) fn stage(
-        plan: &mut LogicalPlan,
-        format: Option<ExportFormat>,
-        context: &SessionContext,
-    ) -> Result<Option<Self>> {
-        match (plan, format) {
-            (LogicalPlan::Copy(copy), Some(format)) => {
-                Self::of_copy(format, copy, &context.state()).map(Some)
-            }
-            (LogicalPlan::Dml(insert), _) if insert.op == WriteOp::Insert(InsertOp::Append) => {
-                let table = source_as_provider(&insert.target)?;
-                let Some(table) = InsertTarget::of(&*table) else { return Ok(None) };
-                let (directory, name) = table.location()?;
-                let (export, staged) = Self::new(
-                    ExportFormat::default(),
-                    Target::Table(name),
-                    directory,
-                    &context.state(),
-                )?;
-                insert.target = provider_as_source(table.redirected(staged)?);
-                Ok(Some(export))
-            }
-            (LogicalPlan::Analyze(analyze), format) => {
-                Self::stage(Arc::make_mut(&mut analyze.input), format, context)
-            }
-            _ => Ok(None),
-        }
-    }
-
     /// Creates the staging directory. Also returns the location that `DataFusion` must write to.
     fn new(
         format: ExportFormat,
@@ -130,84 +95,8 @@ impl Export {
         Ok((export, ListingTableUrl::try_new(url, None)?))
     }
 
-    fn of_copy(format: ExportFormat, copy: &mut CopyTo, state: &SessionState) -> Result<Self> {
-        let location = ListingTableUrl::parse(&copy.output_url)?;
-        if location.get_glob().is_some() {
-            return plan_err!("the target of COPY cannot contain *, ? or [");
-        } else if copy.output_url.starts_with("~/") {
-            return plan_err!(
-                "`~` does not stand for the home directory here\nwrite the full path"
-            );
-        }
-        let is_directory = !copy.partition_by.is_empty()
-            || format.zarr.is_none()
-                && (location.is_collection() || location.file_extension().is_none());
-        let is_added = !copy.partition_by.is_empty() && !format.overwrites;
-        let target = match (is_directory, is_added) {
-            (false, _) => Target::File,
-            (true, false) => Target::Directory,
-            (true, true) => Target::Partitions,
-        };
-        let (export, staged) = Self::new(format, target, &location, state)?;
-        copy.output_url = staged.get_url().to_string();
-        columns::rename_repeated(copy)?;
-        columns::partition_by_keys(
-            copy,
-            state.config_options().execution.keep_partition_by_columns,
-        )?;
-        match &*copy.file_type.get_ext() {
-            _ if export.has_tensors() => {}
-            "csv" => {
-                columns::nested_as_json(copy)?;
-                if export.format.is_on_tables {
-                    columns::for_loading(copy)?;
-                }
-                columns::quote_texts(copy)?;
-            }
-            "json" => columns::rows_as_json(copy)?,
-            "parquet" => columns::for_parquet(copy)?,
-            _ => Form::Arrow.plan(&mut copy.input)?,
-        }
-        Ok(export)
-    }
-
-    /// Returns whether the plan must be executed by [`Self::stage_tensors`].
-    pub(crate) fn has_tensors(&self) -> bool {
-        [SAFETENSORS, ZARR].contains(&&*self.format.extension)
-    }
-
-    /// Executes a `COPY` to a Safetensors file or a Zarr store, and stages it. Returns the number of records that were read from logs.
-    pub(crate) async fn stage_tensors(
-        &self,
-        session: &Session,
-        plan: LogicalPlan,
-        sink: &mut dyn Sink,
-    ) -> Result<usize, Stopped> {
-        let (LogicalPlan::Copy(copy), Target::File) = (plan, &self.target) else {
-            let text = "COPY writes Safetensors to one file and Zarr to one store, without PARTITIONED BY or EXPLAIN ANALYZE";
-            return Err(Failure::usage(text).into());
-        };
-        let query = Arc::unwrap_or_clone(copy.input);
-        let (read, count) = if let Some(writer) = &self.format.zarr {
-            // The target is checked again when the store is published.
-            match &self.local {
-                Some(local) => run_blocking(|| local.check_store()).map_err(Failure::from)?,
-                None => self.check_vacant(None).await?,
-            }
-            let mut store = zarr::StoreSink::new(self, writer.clone(), Budget::of(session));
-            (session.execute(query, &Tables::new(), &mut store).await?, store.finish()?)
-        } else {
-            self.stage_safetensors(session, query).await?
-        };
-        let count: ArrayRef = Arc::new(UInt64Array::from(vec![count as u64]));
-        let count = RecordBatch::try_from_iter([("count", count)]).map_err(Failure::from)?;
-        sink.begin(&count.schema())?;
-        sink.write(&count)?;
-        Ok(read)
-    }
-
     /// Changes the target if the query has succeeded, and removes the staged files in any case.
-    pub(crate) async fn finish(mut self, has_succeeded: bool, session: &Session) -> Result<()> {
+    async fn finish(mut self, has_succeeded: bool, session: &Session) -> Result<()> {
         if has_succeeded
             && matches!(self.target, Target::Directory | Target::Partitions)
             && let Ok(Some(file)) = self.other_file().await

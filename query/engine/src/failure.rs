@@ -1,21 +1,33 @@
 //! Errors as users see them: an exit code, a message, a location in the SQL text, and a hint.
 
-mod hints;
 mod sqlstate;
 
 use std::fmt::Write as _;
 
-use datafusion::arrow::datatypes::DataType;
 use datafusion::arrow::error::ArrowError;
-use datafusion::common::{Column, DataFusionError, Diagnostic, SchemaError};
+use datafusion::common::DataFusionError;
 use datafusion::parquet::errors::ParquetError;
-use datafusion::sql::sqlparser::parser::ParserError;
 use pyralog_client::{ClientError, ErrorCode, ErrorReply};
 pub use pyralog_text::exit::Status;
 use serde_json::{Value, json};
 
-use crate::error::{StructureConflict, TypeMismatch, cause};
-use crate::padded;
+use crate::error::{TypeMismatch, cause};
+
+/// The parts of a message about files, in lower case, and its hint. These errors can be recognized only by their text.
+const FILE_HINTS: [(&[&str], &str); 3] = [
+    (
+        &["found mixed partition values"],
+        "move the files that are not in the directory of a partition, or query the path with a pattern",
+    ),
+    (
+        &["fail to merge schema"],
+        "the files differ in the type of a column: declare it in an external table",
+    ),
+    (
+        &[": column `"],
+        "declare the column as TEXT; in CSV, format.null_value can name the text that stands for null",
+    ),
+];
 
 /// A location in the SQL text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -185,6 +197,29 @@ impl From<DataFusionError> for Failure {
     }
 }
 
+impl From<pyralog_values::Error> for Failure {
+    fn from(error: pyralog_values::Error) -> Self {
+        if error.code == "57014"
+            && let Err(ended) = crate::bridge::check_time_limit()
+        {
+            return ended.into();
+        }
+        let status = if ["42", "0A"].iter().any(|class| error.code.starts_with(class)) {
+            Status::Usage
+        } else {
+            Status::Failure
+        };
+        let place = error.place.filter(|it| it.line > 0 && it.column > 0);
+        let place = place.map(|it| SourceSpan {
+            line: it.line as usize,
+            column: it.column as usize,
+            length: it.length as usize,
+        });
+        Self { place, hint: error.hint.map(String::from), ..Self::new(status, error.message) }
+            .with_sqlstate(error.code)
+    }
+}
+
 impl From<ClientError> for Failure {
     fn from(error: ClientError) -> Self {
         explain_client(&error)
@@ -208,6 +243,9 @@ impl From<ArrowError> for Failure {
     fn from(error: ArrowError) -> Self {
         if let Some(failure) = cause::<Self>(&error) {
             return failure.clone();
+        }
+        if let Some(error) = cause::<pyralog_values::Error>(&error) {
+            return error.clone().into();
         }
         let failure = Self::new(
             Status::Failure,
@@ -244,14 +282,13 @@ pub fn explain(error: &DataFusionError) -> Failure {
     if let Some(mismatch) = cause::<TypeMismatch>(error) {
         return Failure::new(Status::Failure, mismatch.to_string()).hint("run the query again");
     }
-    if let Some(conflict) = cause::<StructureConflict>(error) {
-        let hint = "select its parts with JSON functions, as in x ->> 'name' and x ->> 0";
-        return Failure::usage(conflict.to_string()).hint(hint);
+    if let Some(error) = cause::<pyralog_values::Error>(error) {
+        return error.clone().into();
     }
-    let place = diagnostic(error).and_then(place_of);
     let failure = match error.find_root() {
-        DataFusionError::SchemaError(error, _) => explain_schema(error),
-        DataFusionError::SQL(error, _) => return explain_parser(error),
+        DataFusionError::SQL(error, _) => {
+            return Failure::usage(error.to_string()).with_sqlstate("42601");
+        }
         DataFusionError::ResourcesExhausted(message) => {
             let first = message.lines().next().unwrap_or_default();
             let first = first.split(" with top memory consumers").next().unwrap_or(first);
@@ -266,29 +303,14 @@ pub fn explain(error: &DataFusionError) -> Failure {
             explain_text(status, &root.strip_backtrace())
         }
     };
-    Failure { place, ..failure }.with_sqlstate(sqlstate::classify(error).unwrap_or_default())
+    failure.with_sqlstate(sqlstate::classify(error).unwrap_or_default())
 }
 
 /// Converts the text of a `DataFusion` error: strips its prefix, and uses the lines after the first as the hint.
 fn explain_text(status: Status, text: &str) -> Failure {
-    // The planner reports this if the function exists but does not accept the argument types.
-    const TYPES: &str = "No function matches the given name and argument types '";
-    if let Some((call, _)) = text.split_once(TYPES).and_then(|(_, rest)| rest.split_once("'. ")) {
-        let failure = Failure::usage(format!("there is no function {}", without_metadata(call)));
-        if call.starts_with("date_") && (call.contains("Int64") || call.contains("Float64")) {
-            return failure.hint(hints::CAST_NUMBER);
-        }
-        // A literal is a `Utf8`.
-        let has_text = call.replace("List(Utf8View", "").contains("Utf8View");
-        return if has_text { failure.hint(hints::CAST_TEXT) } else { failure };
-    }
     if text.contains("does not support logical expression ScalarSubquery") {
         return Failure::usage("a subquery is not supported in this place")
             .hint("run it as a separate query, or rewrite it as a join");
-    }
-    if text.contains("QUALIFY clause requires window functions") {
-        return Failure::usage("QUALIFY uses neither a window function nor the alias of one")
-            .hint("if a column has the name of the alias, choose another alias");
     }
     if text.contains("`retract_batch` is not implemented") {
         return Failure::usage("this aggregate is not supported in a sliding frame");
@@ -305,94 +327,17 @@ fn explain_text(status: Status, text: &str) -> Failure {
         "IO error: ",
     ];
     let text = prefixes.iter().fold(text, |text, prefix| text.strip_prefix(prefix).unwrap_or(text));
-    let padded = [(padded::NUMBER, "numeric"), (DataType::Utf8, "character")];
-    let text = padded.into_iter().fold(text.to_owned(), |text, (value, name)| {
-        text.replace(&padded::padded_type(value).to_string(), name)
-    });
-    let text = without_metadata(&with_tensor_names(&text));
     let mut lines = text.lines().filter(|line| !line.trim().is_empty());
-    let message = without_debug_output(lines.next().unwrap_or("the query failed"));
-    let failure = Failure::new(status, message.trim_end_matches('.'));
-    if message.ends_with("operator: PGOverlap") {
-        return Failure::usage("`&&` is not supported").hint("write array_has_any(a, b)");
-    }
-    if message.eq_ignore_ascii_case("Field newaxis not found in struct") {
-        return Failure::usage("NEWAXIS alone is taken for a name").hint("write t[NEWAXIS, ...]");
-    }
+    let failure =
+        Failure::new(status, lines.next().unwrap_or("the query failed").trim_end_matches('.'));
     let rest: Vec<&str> = lines.map(str::trim).collect();
-    match hints::find(message) {
-        Some(hint) => failure.hint(hint),
+    match FILE_HINTS
+        .iter()
+        .find(|it| it.0.iter().all(|part| failure.message.to_lowercase().contains(part)))
+    {
+        Some((_, hint)) => failure.hint(*hint),
         None if rest.is_empty() => failure,
         None => failure.hint(rest.join(" ")),
-    }
-}
-
-/// Replaces the Arrow types that represent vectors and tensors, such as `Struct("$vector(2)": LargeBinary)`, with their SQL names.
-fn with_tensor_names(text: &str) -> String {
-    let names = text.split("Struct(\"$").skip(1).filter_map(|it| it.split('"').next());
-    names.fold(text.to_owned(), |text, name| {
-        text.replace(&format!("Struct(\"${name}\": LargeBinary)"), name)
-    })
-}
-
-/// Removes the metadata of the fields in Arrow types.
-fn without_metadata(text: &str) -> String {
-    let mut parts = text.split(", metadata: {");
-    let first = parts.next();
-    first.into_iter().chain(parts.map(|it| it.split_once('}').map_or(it, |it| it.1))).collect()
-}
-
-/// Truncates a message before a syntax tree or an expression in Rust's debug format. The node's name is kept.
-fn without_debug_output(message: &str) -> &str {
-    let message = message.split(", got Literal(").next().unwrap_or(message);
-    let is_debug = ["Ident {", "Span(", "relation: ", ": None", ": Some("];
-    if !is_debug.iter().any(|sign| message.contains(sign)) {
-        return message;
-    }
-    message.split(['{', '(', '[']).next().unwrap_or(message).trim_end_matches([' ', ':'])
-}
-
-fn explain_schema(error: &SchemaError) -> Failure {
-    if let SchemaError::AmbiguousReference { field } = error
-        && field.relation.is_some()
-    {
-        return Failure::usage(format!("two columns are named `{}`", field.name))
-            .hint("give one of them another name with AS");
-    }
-    let SchemaError::FieldNotFound { field, valid_fields } = error else {
-        return explain_text(Status::Usage, &error.to_string());
-    };
-    let failure = Failure::usage(format!("there is no column `{}`", field.name));
-    if field.relation.is_none() && field.name.eq_ignore_ascii_case("all") {
-        return failure.hint("instead of ORDER BY ALL, write the positions: ORDER BY 1, 2");
-    }
-    let alike = || valid_fields.iter().filter(|it| it.name.eq_ignore_ascii_case(&field.name));
-    if let Some((a, b)) = alike().zip(alike().skip(1)).find(|(a, b)| a.name != b.name) {
-        return failure.hint(format!(
-            "`{}` and `{}` are different columns: write one of them",
-            a.name, b.name
-        ));
-    }
-    let is_meant = |it: &&Column| {
-        it.name == field.name || field.relation.is_some() && it.relation != field.relation
-    };
-    if let Some(other) = alike().filter(is_meant).find(|it| it.relation.is_some()) {
-        return failure.hint(format!("did you mean `{}`?", other.flat_name()));
-    }
-    let names: Vec<&str> = valid_fields.iter().map(Column::name).collect();
-    // The parser splits an unquoted name at a dot, a hyphen or a space.
-    let written = field.flat_name();
-    let is_split = |name: &&&str| {
-        name.strip_prefix(&written).is_some_and(|rest| rest.starts_with(['.', '-', ' ']))
-            || name.contains('.') && (**name == written || written.ends_with(&format!(".{name}")))
-    };
-    match names.iter().find(is_split).copied().or_else(|| nearest(&field.name, &names)) {
-        Some(name) if name.contains(|it: char| !it.is_alphanumeric() && it != '_') => {
-            failure.hint(format!("did you mean \"{name}\"? This name needs double quotes"))
-        }
-        Some(name) => failure.hint(format!("did you mean `{name}`?")),
-        None if names.is_empty() => failure,
-        None => failure.hint(format!("available columns: {}", listed(&names))),
     }
 }
 
@@ -413,27 +358,6 @@ pub(crate) fn nearest<'a>(wanted: &str, names: &[&'a str]) -> Option<&'a str> {
     });
     let best = scored.zip(names).max_by(|(a, _), (b, _)| a.total_cmp(b));
     best.filter(|(score, _)| *score > 0.84).map(|(_, name)| *name)
-}
-
-fn explain_parser(error: &ParserError) -> Failure {
-    let text = match error {
-        ParserError::TokenizerError(text) | ParserError::ParserError(text) => text,
-        ParserError::RecursionLimitExceeded => "the statement is nested too deeply",
-    };
-    let Some((message, place)) = text.rsplit_once(" at Line: ") else {
-        return Failure::usage(text);
-    };
-    let numbers =
-        place.split_once(", Column: ").map(|(line, column)| (line.parse(), column.parse()));
-    let place = match numbers {
-        Some((Ok(line), Ok(column))) if line > 0 && column > 0 => {
-            let found =
-                message.rsplit_once("found: ").map_or(1, |(_, found)| found.chars().count());
-            Some(SourceSpan { line, column, length: found })
-        }
-        _ => None,
-    };
-    Failure { place, ..Failure::usage(message) }
 }
 
 fn explain_client(error: &ClientError) -> Failure {
@@ -460,24 +384,6 @@ fn explain_client(error: &ClientError) -> Failure {
     }
 }
 
-fn diagnostic(error: &DataFusionError) -> Option<&Diagnostic> {
-    match error {
-        DataFusionError::Diagnostic(diagnostic, _) => Some(diagnostic),
-        DataFusionError::Context(_, error) => diagnostic(error),
-        DataFusionError::Collection(errors) => errors.first().and_then(diagnostic),
-        DataFusionError::Shared(error) => diagnostic(error),
-        _ => None,
-    }
-}
-
-fn place_of(diagnostic: &Diagnostic) -> Option<SourceSpan> {
-    let span = diagnostic.span?;
-    let number = |number: u64| usize::try_from(number).ok().filter(|number| *number > 0);
-    let (line, column) = (number(span.start.line)?, number(span.start.column)?);
-    let end = if span.end.line == span.start.line { number(span.end.column)? } else { usize::MAX };
-    Some(SourceSpan { line, column, length: end.saturating_sub(column).max(1) })
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -501,15 +407,5 @@ mod tests {
         assert_eq!(nearest("offset", &names), Some("_offset"));
         assert_eq!(nearest("user", &names), Some("userId"));
         assert_eq!(nearest("zebra", &names), None);
-    }
-
-    #[test]
-    fn parser_errors_have_a_span() {
-        let error = ParserError::ParserError(
-            "Expected: an expression, found: FROM at Line: 1, Column: 8".into(),
-        );
-        let failure = explain_parser(&error);
-        assert_eq!(failure.message(), "Expected: an expression, found: FROM");
-        assert_eq!(failure.marked("SELECT FROM a").as_deref(), Some("SELECT FROM a\n       ^^^^"));
     }
 }

@@ -4,6 +4,7 @@
 
 mod cells;
 mod columnar;
+mod computed;
 mod dialect;
 mod external;
 pub(crate) mod intervals;
@@ -15,6 +16,7 @@ mod reference;
 mod rows;
 mod safetensors;
 mod spelling;
+mod splitter;
 mod statistics;
 mod text;
 mod values;
@@ -29,7 +31,6 @@ use datafusion::common::{Result, plan_err};
 use datafusion::datasource::TableProvider;
 use datafusion::execution::SessionState;
 use datafusion::execution::runtime_env::RuntimeEnv;
-use datafusion::sql::parser::Statement;
 use futures_util::stream::{self, BoxStream};
 use futures_util::{StreamExt as _, TryStreamExt as _};
 
@@ -40,19 +41,20 @@ use crate::limits::TEXT_ROW_BYTES;
 use crate::records::{Batch, ScanTask};
 use crate::schema::{RecordSchema, Source, TableColumn};
 use crate::table::RecordSource;
-use crate::tensors::{SAFETENSORS, zarr_store};
 pub use cells::{is_json_number, starts_like_code};
-pub(crate) use external::{ExternalTables, InsertTarget, check_files, listing_table};
+pub(crate) use computed::{computed, map_texts};
+pub(crate) use external::check_files;
 use location::{FileLocation, is_pattern};
 pub use options::Warnings;
 use options::{Needs, ReadOptions};
+use pyralog_sql::ast::ObjectName;
+use pyralog_sql::syntax::{SAFETENSORS, dotted, zarr_store};
 pub use reference::{FileReference, ReferencedFiles, check_file_root};
-pub(crate) use rows::text_field;
-pub(crate) use spelling::Spelling;
+pub use splitter::{CellSplitter, CsvRules};
 pub(crate) use statistics::RemoveUnreliableFacts;
 pub use statistics::without_float_statistics;
 use text::TextFile;
-pub use text::decompressed;
+pub use text::{decoded, decompressed};
 
 /// The files that form one table.
 #[derive(Clone, Debug)]
@@ -83,10 +85,12 @@ pub fn format_extension(name: &str) -> String {
     }
 }
 
-/// Returns whether a table name in `statement` refers to files. Log names can contain dots, but no slashes.
-pub(crate) fn is_file(name: &str, statement: &Statement) -> bool {
+/// Returns whether a table name refers to files. Log names can contain dots, but no slashes.
+pub(crate) fn is_file(table: &ObjectName) -> bool {
+    let name = &*dotted(table);
     // `access.log` is a likely name for a log too, so it means a file only in single quotes.
-    let is_quoted = || statement.to_string().contains(&format!("'{name}'"));
+    let is_quoted =
+        || table.0.iter().filter_map(|it| it.as_ident()).any(|it| it.quote_style == Some('\''));
     let is_text = TEXT.contains(&&*extension(name)) || name.contains(".log") && is_quoted();
     name.contains('/')
         || (extension(name) == SAFETENSORS || zarr_store(name).is_some()) && is_quoted()
@@ -200,11 +204,6 @@ impl Files {
         Ok(schema)
     }
 
-    /// Returns whether inference has read delimited text.
-    pub(crate) fn has_cells(&self) -> bool {
-        self.options.spellings.read(|all| !all.is_empty())
-    }
-
     fn reading(&self, needs: Needs) -> Self {
         Self { options: ReadOptions { needs, ..self.options.clone() }, ..self.clone() }
     }
@@ -214,10 +213,6 @@ impl Files {
 impl RecordSource for Files {
     fn name(&self) -> &str {
         &self.name
-    }
-
-    fn spelling(&self, column: &str) -> Option<Spelling> {
-        self.options.spelling(column)
     }
 
     fn projected(&self, columns: &[TableColumn]) -> Option<Arc<dyn RecordSource>> {

@@ -3,11 +3,13 @@
 //! Each round waits for a new record, then runs the statement on the records committed since the previous round. A
 //! streaming query therefore has the same semantics as an ordinary query.
 
+use crate::session::{Request, query_of, statement_of};
+use pyralog_values::{Category, Type};
 use std::ops::Range;
 
 use async_recursion::async_recursion as boxed;
 use datafusion::arrow::array::RecordBatch;
-use datafusion::arrow::datatypes::{DataType, Field, SchemaRef};
+use datafusion::arrow::datatypes::SchemaRef;
 use datafusion::common::tree_node::TreeNodeRecursion::{Continue, Stop};
 use datafusion::datasource::source_as_provider;
 use datafusion::logical_expr::LogicalPlan;
@@ -27,7 +29,7 @@ use crate::usage::Extent;
 #[derive(Default)]
 pub(crate) struct CollectedRows {
     schema: Option<SchemaRef>,
-    rows: Vec<RecordBatch>,
+    pub(crate) rows: Vec<RecordBatch>,
 }
 
 impl Sink for CollectedRows {
@@ -43,12 +45,12 @@ impl Sink for CollectedRows {
 }
 
 /// Rejects a plan that cannot be evaluated incrementally.
-fn check(plan: &LogicalPlan) -> Result<bool, Failure> {
+fn check(plan: &LogicalPlan) -> Result<(), Failure> {
     if has_scores(plan) {
         let failure = Failure::usage("a query with bm25 cannot be followed");
         return Err(failure.hint("each new record changes the scores of all earlier ones"));
     } else if grows(plan) {
-        return Ok(true);
+        return Ok(());
     }
     let failure = Failure::usage("only a query that filters and projects rows can be followed");
     Err(failure.hint("remove GROUP BY, ORDER BY, LIMIT, joins and subqueries on the log"))
@@ -79,11 +81,13 @@ fn has_subquery_on_log(node: &LogicalPlan) -> bool {
 /// Rejects a change of a column's type. New columns and new nested fields only start a new result.
 fn check_types(before: &SchemaRef, now: &SchemaRef) -> Result<(), Failure> {
     for field in before.fields() {
-        if let Ok(now) = now.field_with_name(field.name()).map(Field::data_type)
-            && now != field.data_type()
-            && !(now.is_nested() && field.data_type().is_nested())
+        let before = Type::of_field(field);
+        if let Ok(now) = now.field_with_name(field.name()).map(Type::of_field)
+            && now != before
+            && !(now.arrow().is_nested() && before.arrow().is_nested())
+            && !(now.category() == Category::String && before.category() == Category::String)
         {
-            let (name, before) = (field.name(), field.data_type());
+            let name = field.name();
             let text =
                 format!("a new record has changed the type of `{name}` from {before} to {now}");
             let hint = "run the query again; a CAST keeps the type of a column fixed";
@@ -91,11 +95,6 @@ fn check_types(before: &SchemaRef, now: &SchemaRef) -> Result<(), Failure> {
         }
     }
     Ok(())
-}
-
-/// Returns the names and types of the columns. Their metadata can change without any effect on the output.
-fn columns(schema: &SchemaRef) -> impl Iterator<Item = (&String, &DataType)> {
-    schema.fields().iter().map(|it| (it.name(), it.data_type()))
 }
 
 /// Waits until the log has a record at or after the end of one of these ranges.
@@ -119,7 +118,14 @@ impl Session {
         statement: &Statement,
         sink: &mut dyn Sink,
     ) -> Result<(), Failure> {
-        let statement = &self.with_views(statement)?;
+        let (query, options) = match query_of(statement) {
+            Some(query) => (query.clone(), self.options()),
+            None if self.used_views(statement).is_empty() => {
+                return Err(Failure::usage("only a query can be followed"));
+            }
+            None => self.prepared_query(statement, self.options())?,
+        };
+        let (statement, mut request) = (&statement_of(&query), Request::new(&query, options));
         let mut tables = self.find_tables(statement).await?;
         if tables.values().any(|found| matches!(found, ResolvedTable::View(_))) {
             let failure = Failure::usage("a materialized view cannot be followed");
@@ -132,7 +138,8 @@ impl Session {
         let (Some(mut log), None) = (tail.next(), tail.next()) else {
             return Err(Failure::usage("only a query of one log can be followed"));
         };
-        self.infer_schemas(statement, &mut tables, Some(&Extent::Newest)).await?;
+        self.infer_schemas((statement, &request.options), &mut tables, Some(&Extent::Newest))
+            .await?;
         let mut shown: Option<SchemaRef> = None;
         loop {
             let ends = log.snapshot.clone();
@@ -150,10 +157,13 @@ impl Session {
                 }
             }
             let mut round = CollectedRows::default();
-            self.run_on(statement, &mut tables, &mut |it| check(it), &mut round).await?;
+            request.options.environment = self.environment();
+            let (bound, _) = self.bind_on(&request, &mut tables).await?;
+            check(&bound.plan)?;
+            self.execute(&bound, &tables, &mut round).await?;
             let Some(schema) = round.schema else { return Ok(()) };
             // A record with new fields may have changed the columns.
-            if shown.as_ref().is_none_or(|shown| columns(shown).ne(columns(&schema))) {
+            if shown.as_ref().is_none_or(|shown| *shown != schema) {
                 if let Some(shown) = &shown {
                     check_types(shown, &schema)?;
                     sink.end()?;

@@ -5,12 +5,13 @@ use std::sync::Arc;
 
 use datafusion::catalog::TableProvider;
 use datafusion::common::TableReference;
+use datafusion::datasource::provider_as_source;
+use pyralog_sql::Table;
 
-use crate::file::{Files, listing_table};
+use crate::file::Files;
 use crate::log::Log;
 use crate::materialized::View;
-use crate::materialized::ViewResult;
-use crate::schema::RecordSchema;
+use crate::schema::{RecordSchema, SYSTEM};
 use crate::table::RecordTable;
 
 /// A table that a statement refers to and that was not created in the session.
@@ -26,11 +27,6 @@ pub(crate) enum ResolvedTable {
 }
 
 impl ResolvedTable {
-    /// Returns whether the table has delimited text.
-    pub(crate) fn has_cells(&self) -> bool {
-        matches!(self, Self::Files(files, _) if files.has_cells())
-    }
-
     /// Returns a warning if the fields of some records are incomplete.
     pub(crate) fn warning(&self, name: &TableReference) -> Option<String> {
         let (Self::Log(_, schema) | Self::Files(_, schema)) = self else { return None };
@@ -42,34 +38,35 @@ impl ResolvedTable {
         })
     }
 
-    /// Returns the table of a log or of text files. A field that is only sometimes an object or a list is a struct or a list in it.
-    /// A log also gets the `declared` fields that none of its records has.
-    pub(crate) fn records(&self, declared: &[String], time_zone: &str) -> Option<RecordTable> {
-        match self {
+    /// Returns the table, unless this is a view. A log also gets the `declared` fields that none of its records has.
+    pub(crate) fn table(&self, name: &str, declared: &[String]) -> Option<Table> {
+        let of = |rows: Arc<dyn TableProvider>| Table {
+            has_foreign_names: true,
+            ..Table::new(name, provider_as_source(rows))
+        };
+        Some(match self {
             Self::Log(log, schema) => {
+                let redundant = schema.fields_cover_values().then(|| "value".to_owned());
                 let mut schema = schema.clone();
                 for field in declared {
                     if !schema.fields.names().any(|name| name.eq_ignore_ascii_case(field)) {
                         schema.fields.add_null_field(field);
                     }
                 }
-                let columns = schema.log_columns(&|_| true, time_zone);
-                let table = RecordTable::new(Arc::new(log.clone()), columns);
-                Some(table.with_irregular_parts(&schema.fields))
+                let rows = RecordTable::new(Arc::new(log.clone()), schema.log_columns());
+                Table {
+                    redundant,
+                    built_in: SYSTEM.map(str::to_owned).into(),
+                    ..of(Arc::new(rows))
+                }
             }
             Self::Files(files, schema) => {
-                let columns = schema.file_columns(&|_| true);
-                let table = RecordTable::new(Arc::new(files.clone()), columns);
-                Some(table.with_irregular_parts(&schema.fields))
+                of(Arc::new(RecordTable::new(Arc::new(files.clone()), schema.file_columns())))
             }
-            Self::Binary(_) | Self::View(_) => None,
-        }
+            Self::Binary(rows) => Table { has_foreign_floats: true, ..of(Arc::clone(rows)) },
+            Self::View(_) => return None,
+        })
     }
-}
-
-/// Returns whether a table is a log, a materialized view of logs, or a file.
-pub fn is_log_or_file(table: &dyn TableProvider) -> bool {
-    table.is::<RecordTable>() || table.is::<ViewResult>() || listing_table(table).is_some()
 }
 
 /// The tables that are registered for the duration of one statement.

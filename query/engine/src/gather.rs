@@ -3,16 +3,16 @@
 use std::sync::Arc;
 
 use datafusion::arrow::array::{
-    ArrayRef, BinaryBuilder, BinaryViewBuilder, Int32Builder, Int64Builder, MapBuilder,
-    MapFieldNames, RecordBatch, RecordBatchOptions, StringBuilder, StringViewBuilder,
-    TimestampMicrosecondBuilder,
+    ArrayRef, BinaryBuilder, Int32Builder, Int64Builder, MapBuilder, MapFieldNames, RecordBatch,
+    RecordBatchOptions, StringViewBuilder, TimestampMicrosecondBuilder,
 };
 use datafusion::arrow::datatypes::{DataType, SchemaRef};
 use datafusion::arrow::error::ArrowError;
+use pyralog_values::Type;
 
 use crate::json::Reader;
 use crate::records::Record;
-use crate::schema::{Source, TableColumn, headers_type};
+use crate::schema::{Source, TableColumn};
 
 /// A builder that collects records into a batch.
 #[derive(Debug)]
@@ -32,9 +32,9 @@ enum Slot {
     Offset(Int64Builder),
     Time(TimestampMicrosecondBuilder),
     Text(Part, StringViewBuilder),
-    Binary(Part, BinaryViewBuilder),
-    TextHeaders(MapBuilder<StringBuilder, StringBuilder>),
-    BinaryHeaders(MapBuilder<StringBuilder, BinaryBuilder>),
+    Binary(Part, BinaryBuilder),
+    TextHeaders(MapBuilder<StringViewBuilder, StringViewBuilder>),
+    BinaryHeaders(MapBuilder<StringViewBuilder, BinaryBuilder>),
     /// The index of a column of the JSON reader.
     Field(usize),
 }
@@ -73,17 +73,19 @@ impl BatchBuilder {
             }
             Source::Key => bytes(Part::Key, column.field.data_type()),
             Source::Value => bytes(Part::Value, column.field.data_type()),
-            Source::Headers if *column.field.data_type() == headers_type(true) => {
+            Source::Headers
+                if *column.field.data_type() == Type::Map(Arc::new(Type::Bytea)).arrow() =>
+            {
                 Slot::BinaryHeaders(MapBuilder::new(
                     Some(entry_names()),
-                    StringBuilder::new(),
+                    StringViewBuilder::new(),
                     BinaryBuilder::new(),
                 ))
             }
             Source::Headers => Slot::TextHeaders(MapBuilder::new(
                 Some(entry_names()),
-                StringBuilder::new(),
-                StringBuilder::new(),
+                StringViewBuilder::new(),
+                StringViewBuilder::new(),
             )),
             Source::Field(path, kind) => {
                 let known = fields.iter().position(|it: &(_, _)| (&it.0, &it.1) == (path, kind));
@@ -127,7 +129,7 @@ impl BatchBuilder {
 
 fn bytes(part: Part, data_type: &DataType) -> Slot {
     match data_type {
-        DataType::BinaryView => Slot::Binary(part, BinaryViewBuilder::new()),
+        DataType::Binary => Slot::Binary(part, BinaryBuilder::new()),
         _ => Slot::Text(part, StringViewBuilder::new()),
     }
 }

@@ -10,24 +10,17 @@
 mod column;
 mod cursor;
 mod digits;
-pub(crate) mod functions;
 mod kind;
 mod layouts;
-mod literal;
 mod observed;
 mod reader;
 #[cfg(test)]
 mod tests;
-mod writer;
 
 pub(crate) use cursor::Cursor;
 pub use digits::is_double;
-pub(crate) use digits::{Digits, shortest_text};
-pub(crate) use kind::{Fields, Kind, OTHER, Selector, free_name};
+pub(crate) use digits::{Digits, fraction_digits};
+pub(crate) use kind::{Fields, Kind, free_name};
 pub(crate) use layouts::Layouts;
-pub(crate) use literal::as_json;
-pub use literal::mixed_document;
-pub(crate) use observed::{IrregularPart, ObservedFields, is_malformed_object, is_readable};
+pub(crate) use observed::{ObservedFields, is_malformed_object, is_readable};
 pub(crate) use reader::Reader;
-pub(crate) use writer::encode;
-pub use writer::{JSONB, JsonEncoders, is_json, json_of_text, nested_json};

@@ -49,21 +49,12 @@ pub const CATALOG_ATTEMPTS_MAX: usize = 100;
 /// The maximum number of runs of a statement. Each run removes one corrupt file of a materialized view.
 pub const RUNS_MAX: usize = 40;
 
-/// The maximum number of fields that are tried one by one as text and as a structure, for a statement that cannot be planned otherwise.
-pub(crate) const VARYING_PARTS_TRIED_MAX: usize = 16;
-
 /// The maximum number of operators and keywords in a chain. It allows 4,000 comparisons joined by `OR`.
 pub const OPERATORS_MAX: usize = 8192;
 
-/// The number of operands above which a chain of `AND` or `OR` is planned in two halves. Conditions that people write are shorter.
-pub const CHAIN_OPERANDS_MAX: usize = 16;
-
 /// The subexpressions whose names a statement may need for each second of its time limit. Planning handles fewer, because it has many
-/// passes. With a limit of a minute, this allows a sum of about 4,500 columns.
+/// passes. With a limit of a minute, this allows a sum of about 2,000 columns.
 pub const PLANNING_NAMES_PER_SECOND: u128 = 350_000;
-
-/// The maximum nesting of expressions that repeat an operand. At this depth, a plan has 32,768 copies of it, in about 100 MB.
-pub const DOUBLINGS_MAX: u32 = 15;
 
 /// The least allowance for the computed values of each thread, whatever the memory limit. It fits three full batches.
 pub const COMPUTED_THREAD_BYTES_MIN: usize = 64 << 20;
@@ -80,14 +71,8 @@ pub const FOLDED_BYTES_MAX: usize = 1 << 20;
 /// The size of a literal above which its copies for a batch are counted. Below it, they take at most 8 MiB.
 pub const REPEATED_LITERAL_BYTES_MAX: usize = 1 << 10;
 
-/// The maximum size of the separator of `string_agg`. A batch then adds at most 32 MiB of separators.
-pub const SEPARATOR_BYTES_MAX: usize = 4 << 10;
-
 /// The maximum size of a value that is computed outside a session, such as the argument of a table function.
 pub const UNPLANNED_VALUE_BYTES_MAX: usize = 256 << 20;
-
-/// The maximum number of joins and set operations in a statement.
-pub const RELATIONS_MAX: usize = 2048;
 
 /// The estimated number of rows up to which all streams of a join share one hash table. One thread builds it, in about
 /// 0.1 s. Larger inputs are partitioned among the streams, and get no key filter.
@@ -129,37 +114,11 @@ pub const MERGED_RUNS_MAX: usize = 16;
 /// The full batches that one batch of a sort may take if it has the widest rows. A few large records then do not slow the sort.
 pub const SKEWED_BATCHES_MAX: usize = 4;
 
-/// The number of digits of a mixed value in `sum` and `avg`. A 256-bit integer holds 76 digits, which leaves room for
-/// 10^10 values of the largest magnitude.
-pub const SUMMAND_PRECISION: u8 = 66;
-
-/// The number of those digits that follow the decimal point. They hold all 17 digits of a double of at least 10^-20.
-pub const SUMMAND_FRACTION_DIGITS: i8 = 36;
-
 /// The nodes of an operand of `AND` or `OR` that is evaluated only where it is needed. That doubles it, also within other such operands.
 pub const GUARDED_NODES_MAX: usize = 500;
 
-/// Grouping sets of one `GROUP BY`, as in `PostgreSQL`. That is a `CUBE` of 12 elements.
-pub const GROUPING_SETS_MAX: usize = 4096;
-
 /// The least number of places of a quotient by a decimal of 38 digits. `PostgreSQL` gives a quotient below 1 as many.
 pub const QUOTIENT_FRACTION_DIGITS: i8 = 20;
-
-/// The places of a quotient of whole numbers, one of which is too long for a `BIGINT`. A 128-bit decimal has room for them and a rank.
-pub const WHOLE_QUOTIENT_FRACTION_DIGITS: i8 = 16;
-
-/// The least number of places of a quotient of decimals that is compared, cast or chosen. The widest decimal has as many more
-/// before the point.
-pub const INTERMEDIATE_FRACTION_DIGITS: i8 = 38;
-
-/// The operands of an expression with a quotient whose exact value a subquery passes on. Each subquery that squares it doubles them.
-pub const CARRIED_OPERANDS_MAX: usize = 32;
-
-/// The places that a factor contributes to the type of a product. That leaves 20 of 76 digits before the point.
-pub const FACTOR_FRACTION_DIGITS: i8 = 28;
-
-/// The maximum number of names in one statement that turn out to be nested fields, each of which costs another plan.
-pub const REPLANS_MAX: usize = 256;
 
 /// The maximum number of concurrent requests to the server while a query starts.
 pub const REQUESTS_MAX: usize = 32;
@@ -306,6 +265,3 @@ pub const PEER_MESSAGE_BYTES_MAX: usize = 256 << 20;
 
 // A state of level 1 is computed from exactly one copy.
 const _: () = assert!(SPAN_RECORDS * SPAN_PARTS == CHUNK_RECORDS);
-
-/// Maximum number of columns through which the operands of a division are traced for a warning.
-pub(crate) const TRACED_COLUMNS_MAX: usize = 256;

@@ -5,16 +5,22 @@
 //! state covers. Its result therefore always equals that of the defining query.
 
 pub(crate) mod definitions;
+pub(crate) mod migration;
 mod plan;
 mod stored;
 
+use crate::session::{Names, Request, Session, parse_query, query_of, reference};
+use datafusion::arrow::datatypes::Schema;
+use datafusion::datasource::provider_as_source;
+use migration::MARK;
+use pyralog_sql::syntax::{dotted, referenced_tables};
+use pyralog_sql::{Binder, NOW, Options, Relation, Table};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use async_recursion::async_recursion as boxed;
 use async_trait::async_trait;
 use datafusion::arrow::datatypes::SchemaRef;
-use datafusion::catalog::view::ViewTable;
 use datafusion::catalog::{Session as Catalog, TableProvider};
 use datafusion::common::tree_node::{TreeNode as _, TreeNodeRecursion};
 use datafusion::common::{Result as Planned, TableReference};
@@ -33,18 +39,17 @@ use crate::catalog::Change;
 use crate::declared::declared;
 use crate::derived::remove_folders;
 use crate::failure::{Failure, refused};
-use crate::follow::CollectedRows;
 use crate::found::{ResolvedTable, Tables};
 use crate::log::Log;
 use crate::moment;
-use crate::rules::{mark_table, result_classes, storage_warnings};
-use crate::session::{Session, Stopped, parse};
-use crate::statement::dotted;
 use definitions::Definition;
 use plan::{MaterializedPlan, has_states};
 
 /// The name of the directory with the view states of all clusters.
 const FOLDER: &str = "views";
+
+/// The version of the meaning of queries and of the states of their aggregates. States of another version are computed again.
+const STATE_VERSION: u32 = 2;
 
 /// The purpose for which a view is planned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -104,7 +109,7 @@ impl Session {
         let views = self.definitions().await?.into_iter();
         let newest = views.filter(|(key, _)| !key.contains('@'));
         let views = newest.map(|(_, definition)| definition.name);
-        Ok(logs.chain(views).chain(self.view_names()).collect())
+        Ok(logs.chain(views).chain(self.views.names().map(str::to_owned)).collect())
     }
 
     /// Returns the names of the materialized views and declared tables that the account may see.
@@ -125,8 +130,7 @@ impl Session {
             return Ok(None);
         };
         if let Some(moment) = moment {
-            let named = self.named(&definition.query)?.into_iter().map(|(_, name)| name);
-            definition = definition.at(&named.collect::<Vec<_>>(), moment);
+            definition = definition.at(moment);
         }
         let tables = self.view_tables(&definition).await?;
         Ok(Some((self.view(definition, Goal::Query).await?, tables)))
@@ -135,83 +139,88 @@ impl Session {
     /// Resolves the logs that a view reads. A view cannot read other kinds of tables.
     async fn view_tables(&mut self, definition: &Definition) -> Result<Tables, Failure> {
         let mut tables = Tables::new();
-        for (reference, name) in self.named(&definition.query)? {
-            if self.has_table(&reference) {
-                let text = format!("`{}` reads the log `{name}`", definition.name);
-                return Err(Failure::usage(format!(
-                    "{text}, but a table of this session has the same name"
-                ))
-                .hint(format!("DROP TABLE {name}")));
-            }
+        for name in definition.tables() {
             let (log, moment) = moment::split(&name);
-            tables.extend(self.find_log(log, moment).await?.map(|log| (reference, log)));
+            tables.extend(
+                self.find_log(log, moment).await?.map(|log| (TableReference::bare(&*name), log)),
+            );
         }
         Ok(tables)
     }
 
-    /// Returns the table of a view whose logs are registered. If `may_write` is set, computes the missing states first.
-    pub(crate) async fn view_table(
+    /// Returns the relation of a view whose logs have their schemas. If the request may write, computes the missing states first.
+    #[boxed(?Send)]
+    pub(crate) async fn view_relation(
         &self,
         View { definition, goal, folder }: &View,
-        reader: &mut Statement,
-        may_write: bool,
-    ) -> Result<Arc<dyn TableProvider>, Stopped> {
-        let (query, zone) = match Box::pin(self.plan_with_zone(&definition.query, reader)).await? {
-            Some(query) => (query, "implied".to_owned()),
-            None => (
-                Box::pin(self.plan(self.context().state(), definition.query.clone(), None)).await?,
-                self.time_zone(),
-            ),
+        tables: &Tables,
+        request: &Request<'_>,
+    ) -> Result<Relation, Failure> {
+        let (mut environment, declared) =
+            (request.options.environment, definition.fields.as_deref());
+        // Without a time, a query that reads the clock has a placeholder.
+        environment.now_us = environment.now_us.filter(|_| declared.is_some());
+        let bound = {
+            let names = Names::stored(self, tables, declared.unwrap_or_default());
+            let query = query_of(&definition.query).expect("a definition has a query");
+            let bound =
+                Binder::new(&names, Options { environment, parameters: Vec::new() }).query(query);
+            // The place would refer to the definition, not to the user's statement.
+            definition.respelled(bound.map_err(|error| Failure::from(error).at(None))?)
         };
-        if definition.fields.is_some() {
-            return Ok(Arc::new(ViewTable::new(query, None)));
+        if declared.is_some() {
+            return Ok(Relation::Plan(bound));
         }
-        let (changing, classes) = (volatile_part(&query)?, result_classes(&query));
-        if *goal == Goal::Define {
-            for warning in storage_warnings(&query, true)? {
-                self.warn(warning);
-            }
+        let query = bound.named_plan()?;
+        if let Some(part) = volatile_part(&query)?.filter(|_| *goal == Goal::Define) {
+            let failure = Failure::usage(format!("{part}, so the view cannot be materialized"));
+            return Err(failure
+                .hint("move the condition to the queries that read the view, or use CREATE VIEW"));
         }
+        let fields = query
+            .schema()
+            .fields()
+            .iter()
+            .zip(&bound.columns)
+            .map(|(field, it)| it.1.field(field.name()));
+        let schema = Arc::new(Schema::new(fields.collect::<Vec<_>>()));
+        let relation = |plan| {
+            let table = Table::new(
+                &definition.name,
+                provider_as_source(Arc::new(ViewResult { plan, schema })),
+            );
+            Relation::Table(Table { has_foreign_names: true, ..table })
+        };
         // With a single stream, each aggregate has one phase, directly above its input.
-        let (plan, context) = Box::pin(self.physical(query.clone(), true)).await?;
+        let (plan, context) = Box::pin(self.physical(query, true)).await?;
         if *goal == Goal::Define {
-            if let Some(part) = changing {
-                return Err(Failure::usage(format!("{part}, so the view cannot be materialized"))
-                    .hint(
-                        "move the condition to the queries that read the view, or use CREATE VIEW",
-                    )
-                    .into());
-            }
             if !has_states(&plan) {
                 let text = "a materialized view must aggregate the records of a log before any join or output";
-                return Err(Failure::usage(text)
-                    .hint("use CREATE VIEW, which supports any query but reads the log each time")
-                    .into());
+                return Err(Failure::usage(text).hint(
+                    "use CREATE VIEW, which supports any query but reads the log each time",
+                ));
             }
-            return Ok(Arc::new(ViewResult { plan, query }));
+            return Ok(relation(plan));
         }
         // Days and timestamps without an offset depend on the time zone.
-        let meaning = format!("{zone} {}", definition.text);
+        let meaning = format!("{STATE_VERSION} {} {}", self.time_zone(), definition.text);
         let place = (folder.as_str(), meaning.as_str());
         let mut materialized = MaterializedPlan::find(plan, place, self.settings().threads)?;
         if !definition.is_past {
             materialized.forget();
         }
-        if may_write {
+        if request.may_write {
             materialized.make(&context, *goal == Goal::Refresh).await?;
         }
-        Ok(mark_table(Arc::new(ViewResult { plan: materialized.plan()?, query }), &classes)?)
+        Ok(relation(materialized.plan()?))
     }
 
     /// Plans a view without returning rows, to validate its definition or to compute its states.
     async fn plan_view(&mut self, view: View, mut tables: Tables) -> Result<(), Failure> {
-        let name = quoted(&view.definition.name);
-        tables.insert(TableReference::parse_str(&name), ResolvedTable::View(view));
-        for statement in parse(&format!("SELECT * FROM {name} LIMIT 0"))? {
-            self.run_on(&statement, &mut tables, &mut |_| Ok(true), &mut CollectedRows::default())
-                .await?;
-        }
-        Ok(())
+        // No table of the session can hide this name.
+        let query = parse_query("SELECT * FROM \"$view\"")?;
+        tables.insert(TableReference::bare("$view"), ResolvedTable::View(view));
+        self.bind_on(&Request::new(&query, self.options()), &mut tables).await.map(drop)
     }
 
     /// Checks that a declared table can be queried.
@@ -265,7 +274,7 @@ impl Session {
         let Statement::Statement(statement) = statement else { return Ok(false) };
         match &**statement {
             SqlStatement::Drop { object_type: ObjectType::Table, if_exists, names, .. }
-                if names.iter().all(|name| !self.has_table_named(&dotted(name))) =>
+                if names.iter().all(|name| !self.is_temporary(name)) =>
             {
                 self.drop_views(names, *if_exists).await?;
             }
@@ -325,14 +334,22 @@ impl Session {
         } else {
             format!("SELECT * FROM ({query}) AS \"view\" ({columns})")
         };
-        let sql = format!("CREATE MATERIALIZED VIEW {quoted} AS {query}");
+        let sql = format!("{MARK}CREATE MATERIALIZED VIEW {quoted} AS {query}");
         let Some(definition) = Definition::of(&sql) else {
-            return Err(Failure::usage("this query cannot be stored as a view definition").hint(
-                "the types json and jsonb, and functions such as to_json, need CREATE VIEW",
-            ));
+            return Err(Failure::usage("this query cannot be stored as a view definition")
+                .hint("use CREATE VIEW"));
         };
-        let named = self.named(&definition.query)?;
-        if named.iter().any(|(_, name)| definitions.contains_key(&name.to_lowercase())) {
+        let named = definition.tables();
+        if let Some(name) = referenced_tables(&definition.query)
+            .iter()
+            .find(|it| self.views.relation(it).is_some() || self.has_table(&reference(it)))
+        {
+            let failure = Failure::usage(format!(
+                "a materialized view can read only logs, but `{name}` is a view or a table"
+            ));
+            return Err(failure.hint("read the log directly, or use CREATE VIEW"));
+        }
+        if named.iter().any(|name| definitions.contains_key(&name.to_lowercase())) {
             return Err(Failure::usage(
                 "a materialized view cannot read another materialized view or a declared table",
             )
@@ -394,6 +411,10 @@ fn volatile_part(query: &LogicalPlan) -> Planned<Option<String>> {
                             call.func.name()
                         ));
                     }
+                    Expr::Placeholder(it) if it.id == NOW => {
+                        found = Some("`now` returns a different value on each run".into())
+                    }
+                    Expr::Placeholder(_) => found = Some("the query has a parameter".into()),
                     Expr::ScalarSubquery(_) => {
                         found = Some("a subquery may return a different result on each run".into());
                     }
@@ -410,20 +431,13 @@ fn volatile_part(query: &LogicalPlan) -> Planned<Option<String>> {
 #[derive(Debug)]
 pub(crate) struct ViewResult {
     plan: Arc<dyn ExecutionPlan>,
-    query: LogicalPlan,
-}
-
-impl ViewResult {
-    /// Returns the logical plan, which shows where the columns come from.
-    pub(crate) fn query(&self) -> &LogicalPlan {
-        &self.query
-    }
+    schema: SchemaRef,
 }
 
 #[async_trait]
 impl TableProvider for ViewResult {
     fn schema(&self) -> SchemaRef {
-        self.plan.schema()
+        Arc::clone(&self.schema)
     }
 
     fn table_type(&self) -> TableType {

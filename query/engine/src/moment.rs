@@ -3,22 +3,13 @@
 //! The parser does not support this clause, so it is folded into the table name: `access AS OF 100` becomes one quoted
 //! identifier. Each such name is a separate table, so one statement can read several states of the same log.
 
+use datafusion::sql::parser::Statement;
+use pyralog_sql::ast::{Ident, ObjectNamePart, TableAlias, TableFactor, VisitorMut};
+pub use pyralog_sql::syntax::split_moment as split;
+use pyralog_sql::syntax::{MOMENT, dotted, visit};
 use std::ops::{ControlFlow, Range};
 
-use datafusion::arrow::array::{Array as _, AsArray as _, RecordBatch};
-use datafusion::arrow::compute::cast;
-use datafusion::arrow::datatypes::{DataType, TimeUnit, TimestampMicrosecondType};
-use datafusion::arrow::util::display::array_value_to_string;
-use datafusion::sql::parser::Statement;
-use datafusion::sql::sqlparser::ast::{Ident, ObjectNamePart, TableAlias, TableFactor, VisitorMut};
-use datafusion::sql::sqlparser::keywords::Keyword;
-use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan, Word};
-
 use crate::failure::{Failure, Status};
-use crate::mixed::parse_timestamp;
-use crate::statement::{dotted, visit};
-
-const AS_OF: &str = " AS OF ";
 
 /// A point in the history of a log.
 #[derive(Debug, PartialEq, Eq)]
@@ -29,81 +20,6 @@ pub enum Moment {
     Time(i64),
 }
 
-/// Splits a table name into the log's name and the text of its `AS OF` expression.
-#[must_use]
-pub fn split(name: &str) -> (&str, Option<&str>) {
-    name.split_once(AS_OF).map_or((name, None), |(log, moment)| (log, Some(moment)))
-}
-
-/// Folds each `log AS OF moment` into one identifier token.
-pub(crate) fn join(mut tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
-    tokens.retain(|token| !matches!(token.token, Token::Whitespace(_)));
-    let mut at = 1;
-    while at < tokens.len() {
-        if let Some(length) = moment_length(&tokens[at..])
-            && let Token::Word(log) = &tokens[at - 1].token
-        {
-            let moment = tokens[at + 2..at + length].iter().map(|token| token.token.to_string());
-            let value = format!("{}{AS_OF}{}", log.value, moment.collect::<Vec<_>>().join(" "));
-            let word = Word { value, quote_style: Some('"'), keyword: Keyword::NoKeyword };
-            tokens[at - 1].token = Token::Word(word);
-            tokens.drain(at..at + length);
-        }
-        at += 1;
-    }
-    tokens
-}
-
-/// Returns the number of tokens of the `AS OF` clause at the start of `tokens`, if there is one.
-fn moment_length(tokens: &[TokenWithSpan]) -> Option<usize> {
-    let is = |token: &TokenWithSpan, text: &str| match &token.token {
-        Token::Word(word) => word.quote_style.is_none() && word.value.eq_ignore_ascii_case(text),
-        _ => false,
-    };
-    let [first, second, moment @ ..] = tokens else { return None };
-    if !is(first, "AS") || !is(second, "OF") {
-        return None;
-    }
-    match moment {
-        [word, text, ..]
-            if is(word, "TIMESTAMP") && matches!(text.token, Token::SingleQuotedString(_)) =>
-        {
-            Some(4)
-        }
-        [token, ..] if matches!(token.token, Token::SingleQuotedString(_) | Token::Number(..)) => {
-            Some(3)
-        }
-        [token, ..] if token.token == Token::LParen => {
-            let mut depth = 0;
-            let end = moment.iter().position(|token| {
-                depth += i32::from(token.token == Token::LParen);
-                depth -= i32::from(token.token == Token::RParen);
-                depth == 0
-            });
-            end.map(|end| end + 3)
-        }
-        _ => None,
-    }
-}
-
-/// Gives a table with `AS OF` the log's name as its alias, so that references such as `access.path` work.
-pub(crate) struct NameAfterLog;
-
-impl VisitorMut for NameAfterLog {
-    type Break = ();
-
-    fn pre_visit_table_factor(&mut self, table: &mut TableFactor) -> ControlFlow<()> {
-        if let TableFactor::Table { name, alias: alias @ None, .. } = table
-            && let Some(ObjectNamePart::Identifier(last)) = name.0.last()
-            && let (log, Some(_)) = split(&last.value)
-        {
-            let name = Ident::with_quote('"', log);
-            *alias = Some(TableAlias { explicit: true, name, columns: Vec::new(), at: None });
-        }
-        ControlFlow::Continue(())
-    }
-}
-
 /// Applies `AS OF moment` to these tables of a query, except where they have their own `AS OF` clause.
 pub(crate) fn set(query: &mut Statement, tables: &[String], moment: &str) {
     struct Set<'a>(&'a [String], &'a str);
@@ -111,18 +27,24 @@ pub(crate) fn set(query: &mut Statement, tables: &[String], moment: &str) {
         type Break = ();
 
         fn pre_visit_table_factor(&mut self, table: &mut TableFactor) -> ControlFlow<()> {
-            if let TableFactor::Table { name, args: None, .. } = table
+            if let TableFactor::Table { name, alias, args: None, .. } = table
                 && self.0.contains(&dotted(name))
                 && let Some(ObjectNamePart::Identifier(last)) = name.0.last_mut()
                 && let (log, None) = split(&last.value)
             {
-                *last = Ident::with_quote('"', format!("{log}{AS_OF}{}", self.1));
+                let own = TableAlias {
+                    explicit: true,
+                    name: last.clone(),
+                    columns: Vec::new(),
+                    at: None,
+                };
+                alias.get_or_insert(own);
+                *last = Ident::with_quote('"', format!("{log}{MOMENT}{}", self.1));
             }
             ControlFlow::Continue(())
         }
     }
     visit(query, &mut Set(tables, moment));
-    visit(query, &mut NameAfterLog);
 }
 
 impl Moment {
@@ -131,25 +53,6 @@ impl Moment {
         let numbers = text.trim_matches(['(', ')', ' ']).split(',');
         let offsets = numbers.map(|number| number.trim().parse()).collect::<Result<_, _>>();
         offsets.ok().map(Self::Offsets)
-    }
-
-    /// Converts the result of evaluating the expression `text`, which must be a single value, to a time. A time without an
-    /// offset is in `zone`.
-    pub(crate) fn time(text: &str, result: &[RecordBatch], zone: &str) -> Result<Self, Failure> {
-        let kind = DataType::Timestamp(TimeUnit::Microsecond, Some(zone.into()));
-        let value = result.iter().find(|rows| rows.num_rows() == 1).map(|rows| rows.column(0));
-        // A computed offset would be read as microseconds.
-        let value = value.filter(|it| !it.data_type().is_numeric());
-        let time = value.and_then(|value| cast(value, &kind).ok()).filter(|time| time.is_valid(0));
-        let time = time.map(|time| time.as_primitive::<TimestampMicrosecondType>().value(0));
-        // Arrow rejects a local time that the zone skips or repeats.
-        let local = || parse_timestamp(&array_value_to_string(value?, 0).ok()?, zone.parse().ok()?);
-        let time = time.or_else(|| Some(local()?.timestamp_micros())).ok_or_else(|| {
-            Failure::usage(format!("AS OF {text} is not a valid time or offset")).hint(
-                "use a time (AS OF '2026-01-01T12:00:00Z'), an offset (AS OF 100), or one offset per partition (AS OF (100, 80))",
-            )
-        })?;
-        Ok(Self::Time(time))
     }
 }
 
@@ -189,11 +92,11 @@ mod tests {
     #[test]
     fn as_of_is_folded_into_the_table_name() {
         for (sql, expected) in [
-            ("SELECT 1 FROM a AS OF 5", r#"SELECT 1 FROM "a AS OF 5" AS "a""#),
+            ("SELECT 1 FROM a AS OF 5", r#"SELECT 1 FROM "a AS OF 5" AS a"#),
             ("SELECT 1 FROM b.a as of (1, 2) x", r#"SELECT 1 FROM b."a AS OF ( 1 , 2 )" x"#),
             (
                 "SELECT 1 FROM a AS OF (now() - INTERVAL '1 day') WHERE b",
-                r#"SELECT 1 FROM "a AS OF ( now ( ) - INTERVAL '1 day' )" AS "a" WHERE b"#,
+                r#"SELECT 1 FROM "a AS OF ( now ( ) - INTERVAL '1 day' )" AS a WHERE b"#,
             ),
             ("SELECT 1 FROM a AS of WHERE b", "SELECT 1 FROM a AS of WHERE b"),
         ] {

@@ -7,25 +7,11 @@ mod logfmt;
 mod syslog;
 
 use std::borrow::Cow;
-use std::ops::ControlFlow;
+use std::collections::HashSet;
 use std::sync::Arc;
 
-use datafusion::arrow::array::{
-    ArrayRef, AsArray, MapBuilder, MapFieldNames, StringArray, StringBuilder, StructArray,
-};
-use datafusion::arrow::buffer::NullBuffer;
-use datafusion::arrow::compute::cast;
-use datafusion::arrow::datatypes::{DataType, Field, Fields, TimeUnit, TimestampMicrosecondType};
-use datafusion::common::config::ConfigOptions;
-use datafusion::common::{Result, plan_err};
-use datafusion::logical_expr::{
-    ColumnarValue, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility,
-};
-use datafusion::sql::sqlparser::ast::{AccessExpr, Expr, Subscript, Value, VisitorMut};
-
-use crate::computed::counted;
-use crate::rules::in_zone;
-use crate::schema::headers_type;
+use pyralog_sql::functions::{Arguments, Functions, Implementation, Pattern, Signature};
+use pyralog_values::{Datum, Type};
 
 /// The fields of a parsed line as text, in the order of the format's field list. Times are microseconds since 1970.
 type ParsedFields<'a> = Vec<Option<Cow<'a, str>>>;
@@ -33,12 +19,8 @@ type ParsedFields<'a> = Vec<Option<Cow<'a, str>>>;
 /// The entries of a map.
 type Pairs<'a> = Vec<(Cow<'a, str>, Cow<'a, str>)>;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-enum LineFormat {
-    Logfmt,
-    Syslog,
-    AccessLog,
-}
+/// Parses a line, given a time near it.
+type Parse = fn(&str, Option<i64>) -> Option<ParsedFields<'_>>;
 
 #[derive(Clone, Copy)]
 enum FieldType {
@@ -49,158 +31,74 @@ enum FieldType {
     Map(fn(&str) -> Option<Pairs<'_>>),
 }
 
-#[derive(Debug, PartialEq, Eq, Hash)]
-struct ParseFunction {
-    format: LineFormat,
-    /// The time zone of the session.
-    zone: Arc<str>,
-    signature: Signature,
-}
-
-/// Rewrites `f(x).name` to `f(x)['name']`, because `DataFusion` cannot plan a dot after a function call or a subscript.
-pub(crate) struct QuoteFieldsOfCalls;
-
-impl VisitorMut for QuoteFieldsOfCalls {
-    type Break = ();
-
-    fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
-        if let Expr::CompoundFieldAccess { root, access_chain } = expr {
-            let is_call = matches!(**root, Expr::Function(_) | Expr::Nested(_));
-            let is_name = |it: &&mut AccessExpr| !is_call && matches!(it, AccessExpr::Dot(_));
-            for access in access_chain.iter_mut().skip_while(is_name) {
-                if let AccessExpr::Dot(Expr::Identifier(field)) = access {
-                    let index = Expr::value(Value::SingleQuotedString(field.value.clone()));
-                    *access = AccessExpr::Subscript(Subscript::Index { index });
-                }
-            }
-        }
-        ControlFlow::Continue(())
-    }
-}
-
-/// Returns the functions, for registration in a session.
-pub(crate) fn functions() -> [ScalarUDF; 3] {
-    [LineFormat::Logfmt, LineFormat::Syslog, LineFormat::AccessLog].map(|format| {
-        let signature = Signature::variadic_any(Volatility::Immutable);
-        ParseFunction { format, zone: "UTC".into(), signature }.into()
-    })
-}
-
-impl ParseFunction {
-    /// Returns the fields of the result, or `None` if the result is a map.
-    fn fields(&self) -> Option<&'static [(&'static str, FieldType)]> {
-        match self.format {
-            LineFormat::Logfmt => None,
-            LineFormat::Syslog => Some(&syslog::FIELDS),
-            LineFormat::AccessLog => Some(&access::FIELDS),
-        }
-    }
-
-    fn compute(&self, call: &ScalarFunctionArgs) -> Result<ColumnarValue> {
-        let arguments = ColumnarValue::values_to_arrays(&call.args)?;
-        let bytes = cast(&arguments[0], &DataType::BinaryView)?;
-        let line = |bytes| String::from_utf8_lossy(<[u8]>::trim_ascii(bytes));
-        let lines: Vec<_> = bytes.as_binary_view().iter().map(|it| it.map(line)).collect();
-        let lines = lines.iter().map(Option::as_deref);
-        let Some(fields) = self.fields() else {
-            return map_array(lines.map(|line| logfmt::parse(line?))).map(ColumnarValue::Array);
+/// Declares the functions.
+pub(crate) fn declare(all: &mut Functions) {
+    for line in [Type::Text, Type::Bytea] {
+        let signature = |name, more: &[Type], result| {
+            let parameters = [&line].into_iter().chain(more).cloned().map(Pattern::Exact);
+            Signature::new(name, parameters.collect(), Pattern::Exact(result))
         };
-        let received = arguments.get(1).map(|times| cast(times, &time_type())).transpose()?;
-        let received = received.as_ref().map(AsArray::as_primitive::<TimestampMicrosecondType>);
-        let mut received = received.into_iter().flatten();
-        let rows = lines.map(|line| match (self.format, received.next().flatten()) {
-            (LineFormat::Syslog, received) => syslog::parse(line?, received),
-            _ => access::parse(line?),
-        });
-        let parsed = struct_array(fields, &rows.collect::<Vec<_>>())?;
-        Ok(ColumnarValue::Array(cast(&parsed, call.return_type())?))
+        let logfmt = Implementation::Row(Box::new(|it| Ok(map(logfmt::parse(&line_of(it))))));
+        all.insert(signature("parse_logfmt", &[], Type::Map(Arc::new(Type::Text))), logfmt);
+        let formats: [(_, &[Type], &'static [_], Parse); 3] = [
+            ("parse_syslog", &[], &syslog::FIELDS, syslog::parse),
+            ("parse_syslog", &[Type::TimestampTz], &syslog::FIELDS, syslog::parse),
+            ("parse_access_log", &[], &access::FIELDS, |line, _| access::parse(line)),
+        ];
+        for (name, more, fields, parse) in formats {
+            let result = Type::Record(
+                fields.iter().map(|(name, it)| ((*name).to_owned(), it.sql_type())).collect(),
+            );
+            let body = Implementation::RowWithNulls(Box::new(move |it| {
+                let (line, received) =
+                    (line_of(it), it.get(1).and_then(Datum::non_null).map(Datum::int));
+                let values = |texts: ParsedFields<'_>| -> Datum<'static> {
+                    texts
+                        .iter()
+                        .zip(fields)
+                        .map(|(text, it)| text.as_ref().map(|text| it.1.value(text)))
+                        .collect()
+                };
+                Ok(parse(&line, received).map(values).into())
+            }));
+            all.insert(signature(name, more, result), body);
+        }
     }
 }
 
-impl ScalarUDFImpl for ParseFunction {
-    fn name(&self) -> &str {
-        match self.format {
-            LineFormat::Logfmt => "parse_logfmt",
-            LineFormat::Syslog => "parse_syslog",
-            LineFormat::AccessLog => "parse_access_log",
+impl FieldType {
+    fn sql_type(self) -> Type {
+        match self {
+            Self::Text => Type::Text,
+            Self::Integer => Type::BigInt,
+            Self::Time => Type::TimestampTz,
+            Self::Map(_) => Type::Map(Arc::new(Type::Text)),
         }
     }
 
-    fn signature(&self) -> &Signature {
-        &self.signature
-    }
-
-    fn return_type(&self, arguments: &[DataType]) -> Result<DataType> {
-        let is_line = |line: &DataType| line.is_string() || line.is_binary() || line.is_null();
-        match (arguments, self.format) {
-            ([line], _) if is_line(line) => {}
-            ([line, time], LineFormat::Syslog) if is_line(line) && !time.is_numeric() => {}
-            _ => return plan_err!("{} takes a line of text", self.name()),
+    fn value(self, text: &str) -> Datum<'static> {
+        match self {
+            Self::Text => text.to_owned().into(),
+            Self::Integer | Self::Time => text.parse::<i64>().ok().into(),
+            Self::Map(parse) => map(parse(text)),
         }
-        let Some(fields) = self.fields() else { return Ok(map_type()) };
-        Ok(in_zone(&DataType::Struct(arrow_fields(fields)), &self.zone))
-    }
-
-    fn with_updated_config(&self, options: &ConfigOptions) -> Option<ScalarUDF> {
-        let zone = options.execution.time_zone.as_deref()?.into();
-        Some(Self { format: self.format, zone, signature: self.signature.clone() }.into())
-    }
-
-    fn invoke_with_args(&self, call: ScalarFunctionArgs) -> Result<ColumnarValue> {
-        counted(self, call, &|call| self.compute(&call))
     }
 }
 
-fn time_type() -> DataType {
-    DataType::Timestamp(TimeUnit::Microsecond, Some("UTC".into()))
-}
-
-fn map_type() -> DataType {
-    headers_type(false)
-}
-
-fn arrow_fields(fields: &[(&str, FieldType)]) -> Fields {
-    let data_type = |field_type| match field_type {
-        FieldType::Text => DataType::Utf8,
-        FieldType::Integer => DataType::Int64,
-        FieldType::Time => time_type(),
-        FieldType::Map(_) => map_type(),
-    };
-    fields.iter().map(|(name, kind)| Field::new(*name, data_type(*kind), true)).collect()
-}
-
-fn struct_array(
-    fields: &[(&str, FieldType)],
-    rows: &[Option<ParsedFields<'_>>],
-) -> Result<ArrayRef> {
-    let columns = fields.iter().enumerate().map(|(index, (_, field_type))| {
-        let texts = || rows.iter().map(move |row| row.as_ref()?[index].as_deref());
-        let integers = || cast(&texts().collect::<StringArray>(), &DataType::Int64);
-        Ok(match field_type {
-            FieldType::Text => Arc::new(texts().collect::<StringArray>()) as ArrayRef,
-            FieldType::Integer => integers()?,
-            FieldType::Time => cast(&integers()?, &time_type())?,
-            FieldType::Map(parse) => map_array(texts().map(|text| parse(text?)))?,
-        })
-    });
-    let nulls: NullBuffer = rows.iter().map(Option::is_some).collect();
-    let columns = columns.collect::<Result<_>>()?;
-    Ok(Arc::new(StructArray::try_new(arrow_fields(fields), columns, Some(nulls))?))
-}
-
-/// Builds a column of maps. If a key occurs twice, the first value is used, as in JSON records.
-fn map_array<'a>(rows: impl Iterator<Item = Option<Pairs<'a>>>) -> Result<ArrayRef> {
-    let names = MapFieldNames { entry: "entries".into(), key: "key".into(), value: "value".into() };
-    let mut maps = MapBuilder::new(Some(names), StringBuilder::new(), StringBuilder::new());
-    for pairs in rows {
-        let mut seen = std::collections::HashSet::new();
-        for (key, value) in pairs.iter().flatten().filter(|(key, _)| seen.insert(key)) {
-            maps.keys().append_value(key);
-            maps.values().append_value(value);
-        }
-        maps.append(pairs.is_some())?;
+/// Returns the first argument. Null is an empty line, which has no format.
+fn line_of<'a>(arguments: &Arguments<'a>) -> Cow<'a, str> {
+    match arguments.at(0) {
+        Datum::Text(text) => text.trim_ascii().into(),
+        Datum::Bytes(bytes) => String::from_utf8_lossy(bytes.trim_ascii()),
+        _ => "".into(),
     }
-    Ok(Arc::new(maps.finish()))
+}
+
+/// Returns a map. If a key occurs twice, the first value is used, as in JSON records.
+fn map(pairs: Option<Pairs<'_>>) -> Datum<'static> {
+    let (Some(pairs), mut seen) = (pairs, HashSet::new()) else { return Datum::Null };
+    let first = pairs.iter().filter(|(key, _)| seen.insert(key));
+    first.map(|(key, value)| Datum::from_iter([key.to_string(), value.to_string()])).collect()
 }
 
 /// Removes the next word and the spaces after it from `rest`. Returns `None` at the end of the line.

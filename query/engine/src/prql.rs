@@ -1,13 +1,15 @@
 //! Compiles PRQL to SQL.
 //!
-//! `prqlc` has no dialect for `DataFusion`. Its `DuckDB` dialect has the right syntax, but some operators and functions
-//! are missing or mean something else. This module replaces those with SQL templates in the compiler's intermediate form.
+//! The `DuckDB` dialect of `prqlc` has the syntax that logs need, such as `* EXCLUDE`, but some of its operators and functions are
+//! missing here or mean something else. This module replaces those with SQL templates in the compiler's intermediate form.
 
 use prqlc::ir::pl::Literal;
 use prqlc::ir::rq::{Expr, ExprKind, RelationKind, RqFold, fold_expr_kind, fold_relation_kind};
 use prqlc::sql::Dialect;
 use prqlc::{Error, ErrorMessages, Options, SourceTree, Target};
 use prqlc_parser::generic::InterpolateItem;
+use prqlc_parser::lexer::lex_source;
+use prqlc_parser::lexer::lr::TokenKind;
 
 use crate::failure::{Failure, SourceSpan};
 
@@ -16,7 +18,7 @@ use crate::failure::{Failure, SourceSpan};
 /// # Errors
 /// Fails if the query is invalid. The error's position refers to `query`.
 pub fn compile(query: &str) -> Result<String, Failure> {
-    let errors = match translate(query) {
+    let errors = match translate(&count_rows(query)) {
         Ok(sql) => return Ok(sql),
         Err(errors) => errors.composed(&SourceTree::from(query)),
     };
@@ -30,6 +32,26 @@ pub fn compile(query: &str) -> Result<String, Failure> {
     });
     let failure = Failure::usage(error.reason.lines().next().unwrap_or("invalid PRQL")).at(span);
     Err(if error.hints.is_empty() { failure } else { failure.hint(error.hints.join("; ")) })
+}
+
+/// Replaces `count *`, which the compiler no longer accepts, with `count 1`. All positions stay the same.
+fn count_rows(query: &str) -> String {
+    let tokens = lex_source(query).map_or_default(|it| it.0);
+    let mut text = query.to_owned();
+    for [name, star, next] in
+        tokens.iter().map(Some).chain([None]).collect::<Vec<_>>().array_windows()
+    {
+        let ends = next.is_none_or(|it| {
+            matches!(it.kind, TokenKind::NewLine | TokenKind::Control(')' | '}' | ',' | '|'))
+        });
+        if let (Some(name), Some(star), true) = (name, star, ends)
+            && matches!(&name.kind, TokenKind::Ident(it) if it == "count")
+            && text.get(star.span.clone()) == Some("*")
+        {
+            text.replace_range(star.span.clone(), "1");
+        }
+    }
+    text
 }
 
 fn translate(query: &str) -> Result<String, ErrorMessages> {
@@ -53,7 +75,7 @@ impl RqFold for ApplyTemplates {
             }
             other => return Ok(other),
         };
-        // The format `%f` means microseconds in PRQL, and nanoseconds in DataFusion.
+        // The format `%f` means microseconds in PRQL, and nanoseconds in `to_char`.
         if name == "std.date.to_text"
             && let ExprKind::Literal(Literal::String(format)) = &mut args[0].kind
         {
@@ -81,14 +103,14 @@ impl RqFold for ApplyTemplates {
 /// Returns the SQL for an operator, or `None` if the dialect's own SQL is right. `$0` is the first argument.
 fn template(operator: &str, args: &[Expr]) -> Result<Option<String>, String> {
     let template = match (operator.trim_start_matches("std."), keyword(args)) {
-        ("div_f", _) => "(($0) * 1.0 / ($1))",
-        ("div_i", _) => "CAST(($0) / ($1) - (($0) / ($1)) % 1 AS BIGINT)",
+        ("div_f", _) => "(CAST($0 AS DOUBLE PRECISION) / CAST($1 AS DOUBLE PRECISION))",
+        ("div_i", _) => "CAST(DIV(CAST($0 AS NUMERIC), CAST($1 AS NUMERIC)) AS BIGINT)",
         ("mod", _) => "(($0) % ($1))",
         ("neg", _) => "(-($0))",
         ("math.log", _) => "(LOG10($1) / LOG10($0))",
-        ("math.pow", _) => "POW(($1) * 1.0, $0)",
+        ("math.pow", _) => "POWER(CAST($1 AS DOUBLE PRECISION), CAST($0 AS DOUBLE PRECISION))",
         ("as", "int") => "CAST($1 AS BIGINT)",
-        ("as", "float") => "CAST($1 AS DOUBLE)",
+        ("as", "float") => "CAST($1 AS DOUBLE PRECISION)",
         ("regex_search", _) => "REGEXP_LIKE($0, $1)",
         // The dialect uses LIKE, which treats `%` and `_` in the argument as wildcards.
         ("text.starts_with", _) => "STARTS_WITH($1, $0)",
@@ -114,7 +136,7 @@ fn keyword(args: &[Expr]) -> &str {
 fn date_difference(unit: &str) -> Result<String, String> {
     let unit = unit.trim_end_matches('s');
     let periods = |per_year| format!("DATE_PART('year', #) * {per_year} + DATE_PART('{unit}', #)");
-    let epoch = |unit, seconds| format!("TO_UNIXTIME(DATE_TRUNC('{unit}', #)) / {seconds}");
+    let epoch = |unit, seconds| format!("EXTRACT(EPOCH FROM DATE_TRUNC('{unit}', #)) / {seconds}");
     let (number, divisor) = match unit {
         "year" => ("DATE_PART('year', #)".to_owned(), 1),
         "quarter" => (periods(4), 1),
@@ -130,7 +152,7 @@ fn date_difference(unit: &str) -> Result<String, String> {
         }
     };
     let [start, end] = [1, 2].map(|arg| number.replace('#', &format!("CAST(${arg} AS TIMESTAMP)")));
-    Ok(format!("CAST((({end}) - ({start})) / {divisor} AS BIGINT)"))
+    Ok(format!("CAST(TRUNC((({end}) - ({start})) / {divisor}) AS BIGINT)"))
 }
 
 fn interpolate(template: &str, args: &[Expr]) -> Vec<InterpolateItem<Expr>> {

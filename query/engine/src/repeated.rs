@@ -4,8 +4,12 @@
 //! aggregation it saves time, and gives all references the same floating-point sums, which depend on the order of the rows.
 //! Aggregations are compared after optimization, so no reference loses a filter that was pushed into it.
 
+use crate::rewrites::is_work_table;
+use crate::rules::Keyless;
+use pyralog_sql::VOLATILE_QUERY;
 use std::collections::HashMap;
 use std::fmt;
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::sync::{Arc, OnceLock};
 
 use async_trait::async_trait;
@@ -33,18 +37,14 @@ use futures_util::future::{BoxFuture, Shared};
 use futures_util::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
 
 use crate::limits::REPEATED_BYTES_MAX;
-use crate::rules::{Keyless, is_work_table};
-
-/// The start of the alias of a derived table that must be evaluated once. The rest identifies it within its statement.
-pub(crate) const ONCE: &str = "$once ";
 
 /// The rows of a subquery, which the first of its references to run starts to compute.
 type SharedRows = OnceLock<Shared<BoxFuture<'static, Result<Arc<Rows>, Arc<DataFusionError>>>>>;
 
-/// Wraps a node if it is a derived table with the alias [`ONCE`].
+/// Wraps a node if it is a derived table with the alias [`VOLATILE_QUERY`].
 pub(crate) fn wrap_marked(input: LogicalPlan) -> Result<LogicalPlan> {
     let LogicalPlan::SubqueryAlias(table) = &input else { return Ok(input) };
-    let id = table.alias.table().to_owned();
+
     let depends = |it: &LogicalPlan| {
         Ok(match it {
             LogicalPlan::RecursiveQuery(_) => TreeNodeRecursion::Jump,
@@ -53,7 +53,7 @@ pub(crate) fn wrap_marked(input: LogicalPlan) -> Result<LogicalPlan> {
             _ => TreeNodeRecursion::Continue,
         })
     };
-    if !id.starts_with(ONCE) {
+    if !table.alias.table().starts_with(VOLATILE_QUERY) {
         return Ok(input);
     }
     if input.apply(depends)? == TreeNodeRecursion::Stop {
@@ -61,6 +61,8 @@ pub(crate) fn wrap_marked(input: LogicalPlan) -> Result<LogicalPlan> {
             "a WITH query that calls a function such as random() and refers to an enclosing query"
         );
     }
+    // The references have the same plan, and its columns have names that no other query has.
+    let id = format!("{:x}", BuildHasherDefault::<DefaultHasher>::default().hash_one(&input));
     Ok(LogicalPlan::Extension(Extension { node: Arc::new(Repeated { id, input }) }))
 }
 
@@ -159,7 +161,8 @@ impl QueryPlanner for RepeatedPlanner {
         let plan = crate::search::text::count_collections(plan.clone(), session).await?;
         let plan = crate::search::nearest::rewrite(plan, session)?;
         let plan = crate::rules::correct_optimized(plan)?;
-        let plan = wrap_aggregations(crate::rules::count_copies(crate::guards::rewrite(plan)?)?)?;
+        let plan =
+            wrap_aggregations(crate::rewrites::count_values(crate::guards::rewrite(plan)?)?)?;
         let mut rows = HashMap::new();
         plan.apply_with_subqueries(|node| {
             if let LogicalPlan::Extension(it) = node

@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use datafusion::arrow::datatypes::{DataType, Field, FieldRef, Fields as ArrowFields, TimeUnit};
+use datafusion::arrow::datatypes::FieldRef;
+use pyralog_values::Type;
 use serde::{Deserialize, Serialize};
 
 use crate::json::{Kind, Layouts, ObservedFields, free_name, is_malformed_object};
-use crate::mixed::TextClass;
 use crate::records::Record;
 
 /// The columns that every log has, in order.
@@ -84,28 +84,29 @@ impl RecordSchema {
         !self.has_other_values && self.fields.names().next().is_some()
     }
 
-    /// Returns the columns of a log: the system columns, and then the fields. A field with the name of a system column
-    /// gets a trailing underscore. See [`ObservedFields::types`] for `is_structured`.
-    pub(crate) fn log_columns(
+    /// Returns the columns of a log: the system columns, and then the fields. A field with the name of a system column gets a trailing
+    /// underscore.
+    pub(crate) fn log_columns(&self) -> Vec<TableColumn> {
+        self.structured_columns(&|_| false)
+    }
+
+    /// Works like [`Self::log_columns`]. See [`ObservedFields::types`] for `is_structured`.
+    pub(crate) fn structured_columns(
         &self,
         is_structured: &dyn Fn(&str) -> bool,
-        time_zone: &str,
     ) -> Vec<TableColumn> {
         let fields = self.fields.types(is_structured);
-        let text = |is_binary| if is_binary { DataType::BinaryView } else { DataType::Utf8View };
-        let time = DataType::Timestamp(TimeUnit::Microsecond, Some(time_zone.into()));
+        let text = |is_binary| if is_binary { Type::Bytea } else { Type::Text };
         let system = [
-            (Source::Partition, DataType::Int32, false),
-            (Source::Offset, DataType::Int64, false),
-            (Source::Time, time, false),
+            (Source::Partition, Type::Integer, false),
+            (Source::Offset, Type::BigInt, false),
+            (Source::Time, Type::TimestampTz, false),
             (Source::Key, text(self.binary_keys), true),
-            (Source::Headers, headers_type(self.binary_headers), true),
+            (Source::Headers, Type::Map(Arc::new(text(self.binary_headers))), true),
             (Source::Value, text(self.binary_values), true),
         ];
-        let system = system.into_iter().zip(SYSTEM).map(|((source, data_type, nullable), name)| {
-            let hides_field = source == Source::Value && fields.get(name).is_some();
-            let class = if hides_field { TextClass::HidesField } else { TextClass::Plain };
-            TableColumn { source, field: class.mark(Field::new(name, data_type, nullable)).into() }
+        let system = system.into_iter().zip(SYSTEM).map(|((source, sql_type, nullable), name)| {
+            TableColumn { source, field: sql_type.field(name).with_nullable(nullable).into() }
         });
         let is_taken = |name: &str| SYSTEM.contains(&name) || fields.get(name).is_some();
         let columns = fields.named.iter().map(|(name, kind)| {
@@ -116,13 +117,13 @@ impl RecordSchema {
     }
 
     /// Returns the columns of a file: the fields, and `value` if they do not cover every record.
-    pub(crate) fn file_columns(&self, is_structured: &dyn Fn(&str) -> bool) -> Vec<TableColumn> {
-        let fields = self.fields.types(is_structured);
+    pub(crate) fn file_columns(&self) -> Vec<TableColumn> {
+        let fields = self.fields.types(&|_| false);
         let mut columns: Vec<_> =
             fields.named.iter().map(|(name, kind)| field_column(name, kind, name)).collect();
         if !self.fields_cover_values() {
             let name = free_name("value", |name| fields.get(name).is_some());
-            let field = Arc::new(Field::new(name, DataType::Utf8View, true));
+            let field = Arc::new(Type::Text.field(&name));
             columns.push(TableColumn { source: Source::Value, field });
         }
         columns
@@ -132,14 +133,6 @@ impl RecordSchema {
 fn field_column(field: &str, kind: &Kind, column: &str) -> TableColumn {
     let source = Source::Field(vec![field.to_owned()], kind.clone());
     TableColumn { source, field: kind.field(column) }
-}
-
-/// Returns the type of the column `_headers`.
-pub(crate) fn headers_type(is_binary: bool) -> DataType {
-    let value = if is_binary { DataType::Binary } else { DataType::Utf8 };
-    let key = Field::new("key", DataType::Utf8, false);
-    let entry = ArrowFields::from(vec![key, Field::new("value", value, true)]);
-    DataType::Map(Arc::new(Field::new("entries", DataType::Struct(entry), false)), false)
 }
 
 #[cfg(test)]
@@ -168,7 +161,7 @@ mod tests {
     #[test]
     fn a_field_hides_no_system_column() {
         let schema = schema([r#"{"value":1,"value_":2,"_key":3,"a":4}"#]);
-        let columns = schema.log_columns(&|_| true, "UTC");
+        let columns = schema.log_columns();
         let names: Vec<&str> = columns.iter().map(|column| column.field.name().as_str()).collect();
         assert_eq!(names[..6], SYSTEM);
         assert_eq!(names[6..], ["value__", "value_", "_key_", "a"]);
@@ -198,8 +191,8 @@ mod tests {
             &Record { key: Some(b"\xff"), value: Some(b"a"), ..Record::default() },
             &mut Layouts::default(),
         );
-        let columns = schema.log_columns(&|_| true, "UTC");
-        assert_eq!(*columns[3].field.data_type(), DataType::BinaryView);
-        assert_eq!(*columns[5].field.data_type(), DataType::Utf8View);
+        let columns = schema.log_columns();
+        assert_eq!(*columns[3].field.data_type(), Type::Bytea.arrow());
+        assert_eq!(*columns[5].field.data_type(), Type::Text.arrow());
     }
 }

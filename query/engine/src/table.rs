@@ -1,6 +1,5 @@
 //! The `DataFusion` table provider for the records of logs and text files.
 
-use std::collections::BTreeSet;
 use std::fmt::Debug;
 use std::sync::Arc;
 
@@ -13,12 +12,10 @@ use datafusion::physical_plan::ExecutionPlan;
 
 use crate::bounds::ScanBounds;
 use crate::condition::Condition;
-use crate::file::{Spelling, text_field};
-use crate::json::{IrregularPart, Kind, ObservedFields, Selector};
 use crate::log::Log;
 use crate::records::ScanTask;
 use crate::scan::{Output, Scan};
-use crate::schema::{Source, TableColumn};
+use crate::schema::TableColumn;
 use crate::search::log_index::{ScanRequest, indexed_tasks};
 
 /// A source of records: a log or a set of files.
@@ -29,11 +26,6 @@ pub(crate) trait RecordSource: Debug + Send + Sync {
 
     /// Returns the log, if the records have partitions, offsets and times.
     fn as_log(&self) -> Option<&Log> {
-        None
-    }
-
-    /// Returns how the cells of a column are written, if they come from delimited text.
-    fn spelling(&self, _column: &str) -> Option<Spelling> {
         None
     }
 
@@ -55,93 +47,12 @@ pub(crate) struct RecordTable {
     origin: Arc<dyn RecordSource>,
     columns: Vec<TableColumn>,
     schema: SchemaRef,
-    irregular_parts: Vec<IrregularPart>,
 }
 
 impl RecordTable {
     pub(crate) fn new(origin: Arc<dyn RecordSource>, columns: Vec<TableColumn>) -> Self {
         let fields: Vec<_> = columns.iter().map(|column| Arc::clone(&column.field)).collect();
-        Self { origin, columns, schema: Arc::new(Schema::new(fields)), irregular_parts: Vec::new() }
-    }
-
-    /// Finds the irregular parts of the columns, whose types must have come from `observed`.
-    pub(crate) fn with_irregular_parts(mut self, observed: &ObservedFields) -> Self {
-        for TableColumn { source, field } in &self.columns {
-            if let Source::Field(path, kind) = source {
-                self.irregular_parts.extend(observed.irregular_parts(&path[0], kind, field.name()));
-            }
-        }
-        self
-    }
-
-    pub(crate) fn irregular_parts(&self) -> &[IrregularPart] {
-        &self.irregular_parts
-    }
-
-    /// Returns the paths of the structs and lists that also stand for other values. A part precedes those within it.
-    pub(crate) fn varying_parts(&self) -> impl Iterator<Item = &Vec<Selector>> {
-        self.irregular_parts.iter().filter(|it| it.is_varying).map(|it| &it.path)
-    }
-
-    /// Makes the parts of the columns at these paths mixed text.
-    pub(crate) fn with_text(mut self, paths: &BTreeSet<Vec<Selector>>) -> Self {
-        for TableColumn { source, field } in &mut self.columns {
-            let Source::Field(_, kind) = source else { continue };
-            let column = Selector::Field(field.name().clone());
-            for path in paths.iter().filter(|it| it[0] == column) {
-                let is_ambiguous =
-                    self.irregular_parts.iter().any(|it| it.is_ambiguous && it.path == *path);
-                if let Some(part) = kind.part_mut(&path[1..]) {
-                    *part = if is_ambiguous { Kind::Ambiguous } else { Kind::Mixed };
-                }
-            }
-            *field = kind.field(field.name());
-        }
-        self.irregular_parts.retain(|part| !paths.iter().any(|it| part.path.starts_with(it)));
-        Self { irregular_parts: self.irregular_parts, ..Self::new(self.origin, self.columns) }
-    }
-
-    /// Returns the inferred type of a column that is a field.
-    pub(crate) fn kind(&self, column: &str) -> Option<&Kind> {
-        match &self.columns.iter().find(|it| it.field.name() == column)?.source {
-            Source::Field(_, kind) => Some(kind),
-            _ => None,
-        }
-    }
-
-    /// See [`RecordSource::spelling`].
-    pub(crate) fn spelling(&self, column: &str) -> Option<Spelling> {
-        self.origin.spelling(column)
-    }
-
-    /// Adds a column with the cells of another as they are written, unless the table has it. Also returns its name.
-    pub(crate) fn with_cell_text(mut self, column: &str) -> (Self, String) {
-        let name = text_field(column);
-        if self.schema.index_of(&name).is_err() {
-            let source = Source::Field(vec![name.clone()], Kind::Text);
-            self.columns.push(TableColumn { source, field: Kind::Text.field(&name) });
-        }
-        (
-            Self { irregular_parts: self.irregular_parts, ..Self::new(self.origin, self.columns) },
-            name,
-        )
-    }
-
-    /// Adds the column `name`, which is `column` with JSON text for its ambiguous parts. Cells of delimited text have no JSON types.
-    pub(crate) fn with_json_types(mut self, column: &str, name: &str) -> Option<Self> {
-        let own = self.columns.iter().find(|it| it.field.name() == column);
-        let own = own.filter(|_| self.spelling(column).is_none())?;
-        let Source::Field(path, mut kind) = own.source.clone() else { return None };
-        kind.keep_json_types();
-        self.columns
-            .push(TableColumn { field: kind.field(name), source: Source::Field(path, kind) });
-        let mut added = self.irregular_parts.clone();
-        added.retain(|it| it.is_varying && it.path[0] == Selector::Field(column.to_owned()));
-        for part in &mut added {
-            part.path[0] = Selector::Field(name.to_owned());
-        }
-        let irregular_parts = [self.irregular_parts, added].concat();
-        Some(Self { irregular_parts, ..Self::new(self.origin, self.columns) })
+        Self { origin, columns, schema: Arc::new(Schema::new(fields)) }
     }
 
     pub(crate) fn is_log(&self) -> bool {

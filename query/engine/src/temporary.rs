@@ -1,226 +1,228 @@
-//! Changes temporary tables.
+//! The temporary and external tables of a session, and the statements that define and change them.
 //!
-//! `DataFusion` takes the condition of `UPDATE` and `DELETE` from the optimized plan, and applies it while planning. A condition
-//! that is always false has vanished by then, so it would delete every row, also under `EXPLAIN`. Here, a query computes the
-//! whole new content, which replaces the old one only if the query succeeds.
+//! A change first computes all its rows with a query. The table is changed only if that succeeds.
 
-use std::fmt;
+mod changes;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use async_trait::async_trait;
-use datafusion::arrow::array::{AsArray as _, RecordBatch};
-use datafusion::arrow::compute::{cast_with_options, filter_record_batch, not};
-use datafusion::arrow::datatypes::{DataType, Field, Schema, SchemaRef};
-use datafusion::catalog::{Session, TableProvider};
-use datafusion::common::format::DEFAULT_CAST_OPTIONS;
-use datafusion::common::{Result, internal_err, not_impl_err};
-use datafusion::datasource::sink::{DataSink, DataSinkExec};
-use datafusion::datasource::{MemTable, TableType, provider_as_source, source_as_provider};
-use datafusion::execution::{SendableRecordBatchStream, TaskContext};
-use datafusion::functions_window::expr_fn::row_number;
-use datafusion::logical_expr::dml::InsertOp;
-use datafusion::logical_expr::{
-    DdlStatement, DmlStatement, Expr, ExprSchemable as _, LogicalPlan, LogicalPlanBuilder, WriteOp,
-    ident, lit, when,
+use datafusion::arrow::datatypes::{Schema, SchemaRef};
+use datafusion::arrow::record_batch::RecordBatch;
+use datafusion::catalog::TableProvider;
+use datafusion::common::TableReference;
+use datafusion::datasource::{MemTable, provider_as_source};
+use datafusion::sql::parser::Statement;
+use pyralog_sql::ast::{
+    self, ColumnDef, ColumnOption, CreateTable, ObjectName, ObjectType, Statement as Sql,
 };
-use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan};
-use datafusion::prelude::{DataFrame, SessionContext};
-use futures_util::TryStreamExt as _;
+use pyralog_sql::syntax::{self, dotted};
+use pyralog_sql::{Table, declared_type};
+use pyralog_values::{Declared, Error};
 
-use crate::rules::has_subquery;
+use crate::failure::Failure;
+use crate::session::{Session, Sink, reference, sql_of, statement_of};
 
-/// The column that numbers the old rows.
-const POSITION: &str = "__position";
+/// The tables by [name](reference).
+pub(crate) type TemporaryTables = BTreeMap<TableReference, Temporary>;
 
-/// The last column of the query. It is true for the rows that the statement changes.
-const MATCHED: &str = "__matched";
+/// A table that a statement has created.
+#[derive(Clone)]
+pub(crate) enum Temporary {
+    Memory(Rows),
+    External(Arc<dyn TableProvider>),
+}
 
-/// Plans an `UPDATE`, a `DELETE` or a `TRUNCATE` as a replacement of the table's rows. Other nodes are returned as they are.
-pub(crate) fn plan_change(node: LogicalPlan) -> Result<LogicalPlan> {
-    let change = match node {
-        LogicalPlan::Dml(it) if matches!(it.op, WriteOp::Update | WriteOp::Delete) => it,
-        LogicalPlan::Dml(it) if it.op == WriteOp::Truncate => {
-            let rows =
-                LogicalPlanBuilder::scan(it.table_name.clone(), Arc::clone(&it.target), None);
-            DmlStatement { input: Arc::new(rows?.build()?), ..it }
+/// A table in memory.
+#[derive(Clone)]
+pub(crate) struct Rows {
+    columns: Vec<Column>,
+    /// Whether a query has named the columns, which may be the fields of a log.
+    has_foreign_names: bool,
+    /// The rows, with the fields of [`Self::schema`].
+    batches: Vec<RecordBatch>,
+}
+
+#[derive(Clone)]
+struct Column {
+    name: String,
+    declared: Declared,
+    default: Option<ast::Expr>,
+    is_required: bool,
+}
+
+impl Temporary {
+    fn provider(&self) -> Arc<dyn TableProvider> {
+        match self {
+            Self::External(table) => Arc::clone(table),
+            Self::Memory(rows) => Arc::new(
+                MemTable::try_new(rows.schema(), vec![rows.batches.clone()])
+                    .expect("the rows have this schema"),
+            ),
         }
-        other => return Ok(other),
-    };
-    let (table, deletes) = (source_as_provider(&change.target)?, change.op != WriteOp::Update);
-    let (values, rows) = match &*change.input {
-        LogicalPlan::Projection(it) if !deletes => (Some(&it.expr), &*it.input),
-        rows => (None, rows),
-    };
-    let (condition, rows) = match rows {
-        LogicalPlan::Filter(it) => (it.predicate.clone(), &*it.input),
-        rows => (lit(true), rows),
-    };
-    if !table.is::<MemTable>() {
-        return not_impl_err!(
-            "{} of `{}`, which is not a temporary table",
-            change.op.name().to_uppercase(),
-            change.table_name
-        );
-    } else if matches!(rows, LogicalPlan::Limit(_) | LogicalPlan::Join(_)) {
-        return not_impl_err!(
-            "LIMIT or a join in UPDATE or DELETE\nselect the rows with a subquery in WHERE"
-        );
     }
-    let query = new_rows(rows, condition, values.map(Vec::as_slice), &table.schema())?;
-    let target = provider_as_source(Arc::new(Replacement::new(table, deletes)));
-    LogicalPlanBuilder::insert_into(query, change.table_name, target, InsertOp::Overwrite)?.build()
-}
 
-/// Returns all rows in their order, with the new values in those that match, and with the column [`MATCHED`].
-fn new_rows(
-    rows: &LogicalPlan,
-    condition: Expr,
-    values: Option<&[Expr]>,
-    table: &Schema,
-) -> Result<LogicalPlan> {
-    let mut old: Vec<_> = rows.schema().columns().into_iter().map(Expr::Column).collect();
-    let mut outputs = Vec::new();
-    for (at, own) in old.iter().enumerate() {
-        let value = match values.map(|it| it[at].clone().unalias()).filter(|it| it != own) {
-            Some(new) => {
-                let own = own.clone().cast_to(table.field(at).data_type(), rows.schema())?;
-                when(ident(MATCHED), new).otherwise(own)?
-            }
-            None => own.clone(),
-        };
-        outputs.push(value.alias(format!("__column_{at}")));
-    }
-    outputs.push(ident(MATCHED));
-    // A subquery becomes a join, which can reorder the rows.
-    let is_joined = outputs.iter().chain([&condition]).any(has_subquery);
-    old.push(condition.is_true().alias(MATCHED));
-    let query = LogicalPlanBuilder::from(rows.clone());
-    if !is_joined {
-        return query.project(old)?.project(outputs)?.build();
-    }
-    old.push(ident(POSITION));
-    let numbered = query.window([row_number().alias(POSITION)])?;
-    numbered.project(old)?.project(outputs)?.sort_by([ident(POSITION)])?.build()
-}
-
-/// Receives the new rows of a temporary table, and counts those that have [`MATCHED`].
-#[derive(Clone, Debug)]
-struct Replacement {
-    table: Arc<dyn TableProvider>,
-    deletes: bool,
-    schema: SchemaRef,
-}
-
-impl Replacement {
-    fn new(table: Arc<dyn TableProvider>, deletes: bool) -> Self {
-        let mut fields = table.schema().fields().to_vec();
-        fields.push(Arc::new(Field::new(MATCHED, DataType::Boolean, true)));
-        Self { table, deletes, schema: Arc::new(Schema::new(fields)) }
+    /// Returns the table as the binder sees it.
+    pub(crate) fn table(&self, name: &TableReference) -> Table {
+        let has_foreign_names =
+            !matches!(self, Self::Memory(Rows { has_foreign_names: false, .. }));
+        Table {
+            has_foreign_names,
+            has_foreign_floats: matches!(self, Self::External(_)),
+            ..Table::new(name.table(), provider_as_source(self.provider()))
+        }
     }
 }
 
-#[async_trait]
-impl TableProvider for Replacement {
+impl Rows {
     fn schema(&self) -> SchemaRef {
-        Arc::clone(&self.schema)
-    }
-
-    fn table_type(&self) -> TableType {
-        TableType::Temporary
-    }
-
-    async fn scan(
-        &self,
-        _: &dyn Session,
-        _: Option<&Vec<usize>>,
-        _: &[Expr],
-        _: Option<usize>,
-    ) -> Result<Arc<dyn ExecutionPlan>> {
-        internal_err!("a replacement is only written")
-    }
-
-    async fn insert_into(
-        &self,
-        _: &dyn Session,
-        rows: Arc<dyn ExecutionPlan>,
-        _: InsertOp,
-    ) -> Result<Arc<dyn ExecutionPlan>> {
-        Ok(Arc::new(DataSinkExec::new(rows, Arc::new(self.clone()), None)))
+        Arc::new(Schema::new(
+            self.columns.iter().map(|it| it.declared.sql_type.field(&it.name)).collect::<Vec<_>>(),
+        ))
     }
 }
 
-#[async_trait]
-impl DataSink for Replacement {
-    fn schema(&self) -> &SchemaRef {
-        &self.schema
+fn no_constraint(constraint: impl std::fmt::Display) -> Failure {
+    let failure = Failure::usage(format!("a temporary table cannot enforce {constraint}"))
+        .with_sqlstate("0A000");
+    failure.hint("omit the constraint, or create the table in a database")
+}
+
+impl Column {
+    fn new(name: String, declared: Declared) -> Self {
+        Self { name, declared, default: None, is_required: false }
     }
 
-    async fn write_all(
-        &self,
-        mut rows: SendableRecordBatchStream,
-        _: &Arc<TaskContext>,
-    ) -> Result<u64> {
-        let (mut content, mut count) = (Vec::new(), 0);
-        while let Some(mut batch) = rows.try_next().await? {
-            let matched = batch.remove_column(batch.num_columns() - 1);
-            count += matched.as_boolean().true_count() as u64;
-            if self.deletes {
-                batch = filter_record_batch(&batch, &not(matched.as_boolean())?)?;
+    fn of(definition: &ColumnDef) -> Result<Self, Failure> {
+        let mut column =
+            Self::new(syntax::name(&definition.name), declared_type(&definition.data_type)?);
+        for option in &definition.options {
+            match &option.option {
+                ColumnOption::Null => {}
+                ColumnOption::NotNull => column.is_required = true,
+                ColumnOption::Default(value) => column.default = Some(value.clone()),
+                other => return Err(no_constraint(other)),
             }
-            content.push(conform(&batch, self.table.schema())?);
         }
-        let table = self.table.downcast_ref::<MemTable>().expect("the plan has checked the table");
-        for partition in &table.batches {
-            *partition.write().await = std::mem::take(&mut content);
-        }
-        Ok(count)
+        Ok(column)
     }
 }
 
-impl DisplayAs for Replacement {
-    fn fmt_as(&self, _: DisplayFormatType, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        out.write_str(if self.deletes { "Delete" } else { "Update" })
+impl Session {
+    /// Returns whether a name refers to a temporary or external table.
+    #[must_use]
+    pub fn is_temporary(&self, name: &ObjectName) -> bool {
+        self.temporary.contains_key(&reference(name))
     }
-}
 
-/// Gives rows the schema of their table. A query reads instants in the session's zone, which may differ from the table's.
-fn conform(rows: &RecordBatch, schema: SchemaRef) -> Result<RecordBatch> {
-    let columns = rows.columns().iter().zip(schema.fields());
-    let columns = columns
-        .map(|(values, field)| cast_with_options(values, field.data_type(), &DEFAULT_CAST_OPTIONS));
-    let columns = columns.collect::<Result<_, _>>()?;
-    Ok(RecordBatch::try_new(schema, columns)?)
-}
+    /// Returns the current rows of a temporary or external table.
+    #[must_use]
+    pub fn temporary_table(&self, name: &ObjectName) -> Option<Arc<dyn TableProvider>> {
+        self.temporary.get(&reference(name)).map(Temporary::provider)
+    }
 
-/// Runs a statement that defines a table, and returns the frame of any other. A table that a query has filled accepts nulls in all
-/// columns, although the query may have had none.
-pub(crate) async fn execute(context: &SessionContext, plan: LogicalPlan) -> Result<DataFrame> {
-    let filled = match &plan {
-        LogicalPlan::Ddl(DdlStatement::CreateMemoryTable(it))
-            if !matches!(*it.input, LogicalPlan::EmptyRelation(_))
-                && (it.or_replace || !context.table_exist(it.name.clone())?) =>
-        {
-            Some((it.name.clone(), it.column_defaults.iter().cloned().collect()))
+    /// Executes a statement that creates, changes or drops such a table. Returns `false` for any other statement.
+    pub(crate) async fn change_temporary(
+        &mut self,
+        statement: &Statement,
+        sink: &mut dyn Sink,
+    ) -> Result<bool, Failure> {
+        match (statement, sql_of(statement)) {
+            (Statement::CreateExternalTable(table), _) => {
+                if !self.settings().files {
+                    return Err(crate::session::no_files());
+                } else if self.is_new_table(&table.name, table.if_not_exists, table.or_replace)? {
+                    let files = Box::pin(self.create_external(table)).await?;
+                    self.temporary.insert(reference(&table.name), Temporary::External(files));
+                }
+            }
+            (_, Some(Sql::CreateTable(table))) => {
+                if self.is_new_table(&table.name, table.if_not_exists, table.or_replace)? {
+                    let rows = Box::pin(self.new_rows(table)).await?;
+                    self.temporary.insert(reference(&table.name), Temporary::Memory(rows));
+                }
+            }
+            (_, Some(Sql::Drop { object_type: ObjectType::Table, names, if_exists, .. })) => {
+                if let Some(name) = names.iter().find(|it| !if_exists && !self.is_temporary(it)) {
+                    return Err(Failure::usage(format!("there is no temporary table `{name}`"))
+                        .with_sqlstate("42P01"));
+                }
+                self.temporary.retain(|key, _| names.iter().all(|it| reference(it) != *key));
+            }
+            (_, Some(sql)) => return Box::pin(self.change_rows(sql, sink)).await,
+            _ => return Ok(false),
         }
-        _ => None,
-    };
-    let frame = context.execute_logical_plan(plan).await?;
-    let Some((name, defaults)) = filled else { return Ok(frame) };
-    let created = context.table_provider(name.clone()).await?;
-    let (Some(table), own) = (created.downcast_ref::<MemTable>(), created.schema()) else {
-        return Ok(frame);
-    };
-    let fields = own.fields().iter().map(|it| Field::clone(it).with_nullable(true));
-    let schema =
-        Arc::new(Schema::new_with_metadata(fields.collect::<Vec<_>>(), own.metadata().clone()));
-    let mut partitions = Vec::new();
-    for partition in &table.batches {
-        let rows = partition.read().await;
-        partitions
-            .push(rows.iter().map(|it| conform(it, Arc::clone(&schema))).collect::<Result<_>>()?);
+        Ok(true)
     }
-    context.deregister_table(name.clone())?;
-    let table = MemTable::try_new(schema, partitions)?.with_column_defaults(defaults);
-    context.register_table(name, Arc::new(table))?;
-    Ok(frame)
+
+    /// Returns whether a statement must create its table.
+    fn is_new_table(
+        &self,
+        name: &ObjectName,
+        if_not_exists: bool,
+        or_replace: bool,
+    ) -> Result<bool, Failure> {
+        let exists = |kind| {
+            Err(Failure::usage(format!("{kind} `{}` already exists", dotted(name)))
+                .with_sqlstate("42P07"))
+        };
+        match self.is_temporary(name) {
+            _ if self.views.relation(name).is_some() => exists("view"),
+            true if if_not_exists => Ok(false),
+            true if !or_replace => exists("table"),
+            _ => Ok(true),
+        }
+    }
+
+    async fn new_rows(&mut self, table: &CreateTable) -> Result<Rows, Failure> {
+        if let Some(constraint) = table.constraints.first() {
+            return Err(no_constraint(constraint));
+        }
+        let plain = ast::helpers::stmt_create_table::CreateTableBuilder::new(table.name.clone())
+            .columns(table.columns.clone())
+            .query(table.query.clone());
+        let plain = plain
+            .temporary(table.temporary)
+            .or_replace(table.or_replace)
+            .if_not_exists(table.if_not_exists)
+            .global(table.global);
+        // Any further clause makes the formatted statement differ.
+        if plain.build().to_string() != table.to_string() {
+            return Err(
+                Error::unsupported("this clause of CREATE TABLE for a temporary table").into()
+            );
+        }
+        let columns = table.columns.iter().map(Column::of).collect::<Result<Vec<_>, _>>()?;
+        let mut rows = Rows { has_foreign_names: columns.is_empty(), columns, batches: Vec::new() };
+        self.defaults(&rows)?;
+        if let Some(query) = &table.query {
+            let name = reference(&table.name);
+            if !self.has_table(&name) && self.referenced(&statement_of(query)).contains(&name) {
+                let failure = Failure::usage(format!(
+                    "the new table `{name}` would hide what its query reads"
+                ));
+                return Err(failure.hint("give the table another name"));
+            }
+            let targets: Vec<_> = rows.columns.iter().map(|it| Some(it.declared.clone())).collect();
+            let (bound, tables) = self.bind_query(query, &targets).await?;
+            if bound.columns.len() < targets.len() {
+                return Err(Failure::usage("the table has more columns than its query")
+                    .with_sqlstate("42601"));
+            }
+            rows.columns.extend(
+                bound.columns[targets.len()..]
+                    .iter()
+                    .map(|it| Column::new(it.0.clone(), it.1.clone().into())),
+            );
+            rows.batches = rows.checked(self.collect(&bound, &tables).await?)?;
+        }
+        let mut seen = BTreeSet::new();
+        if let Some(Column { name, .. }) = rows.columns.iter().find(|it| !seen.insert(&it.name)) {
+            let failure = Failure::usage(format!("column \"{name}\" specified more than once"));
+            return Err(failure
+                .with_sqlstate("42701")
+                .hint("give one of them another name with AS"));
+        }
+        Ok(rows)
+    }
 }

@@ -1,18 +1,16 @@
 //! Finds out from the syntax of a statement how it uses its tables. Column types depend on this, so it precedes planning.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{
-    AccessExpr, DataType, Expr, FunctionArg, FunctionArgExpr, FunctionArguments, GroupByExpr,
-    LimitClause, ObjectName, Query, Select, SelectItem, SetExpr, Subscript, TableFactor, Value,
-    VisitorMut,
+    Expr, FunctionArg, FunctionArgExpr, FunctionArguments, GroupByExpr, LimitClause, ObjectName,
+    Query, Select, SelectItem, SetExpr, TableFactor, VisitorMut,
 };
 
-use crate::json::Selector;
 use crate::schema::SYSTEM;
-use crate::statement::{dotted, visit};
+use pyralog_sql::syntax::{dotted, visit};
 
 /// The records of a table whose types matter to a statement.
 #[derive(Clone, Debug)]
@@ -30,10 +28,6 @@ pub(crate) enum Extent {
 
 #[derive(Debug, Default)]
 pub(crate) struct Usage {
-    /// The names, in lower case, that the statement uses as a struct or as a list.
-    structured: BTreeSet<String>,
-    /// The names, in lower case, of all columns and fields that the statement selects.
-    named: BTreeSet<String>,
     /// Whether the statement may read a column whose type is inferred.
     reads_inferred_column: bool,
     /// The number of references to each table.
@@ -49,74 +43,26 @@ impl Usage {
         usage
     }
 
-    /// Returns whether the statement uses the name of a part of the records as a struct or a list.
-    pub(crate) fn is_structured(&self, part: &[Selector]) -> bool {
-        self.structured.contains(&name_of(part))
-    }
-
-    /// Returns whether an expression of the statement has the name of a part of the records.
-    pub(crate) fn is_named(&self, part: &[Selector]) -> bool {
-        self.named.contains(&name_of(part))
-    }
-
     pub(crate) fn extent(&self, table: &str) -> Extent {
         match self.extents.get(table).filter(|_| self.references.get(table) == Some(&1)) {
             Some(_) if !self.reads_inferred_column => Extent::Nothing,
             extent => extent.cloned().unwrap_or(Extent::All),
         }
     }
-
-    fn mark_structured(&mut self, expr: &Expr) {
-        self.structured.extend(path(expr).iter().map(|name| name.to_lowercase()));
-    }
 }
 
-/// Returns the name, in lower case, of the last field in a path.
-fn name_of(part: &[Selector]) -> String {
-    let name = part.iter().rev().find_map(|step| match step {
-        Selector::Field(name) => Some(name.to_lowercase()),
-        Selector::Item => None,
-    });
-    name.unwrap_or_default()
-}
-
-/// Returns the names of the column and the fields that an expression selects.
-fn path(expr: &Expr) -> Vec<&str> {
-    match expr {
-        Expr::Identifier(name) => vec![&name.value],
-        Expr::CompoundIdentifier(names) => names.iter().map(|name| &*name.value).collect(),
-        Expr::Nested(inner) => path(inner),
-        Expr::Value(literal) => match &literal.value {
-            Value::SingleQuotedString(name) => vec![name],
-            _ => Vec::new(),
-        },
-        Expr::CompoundFieldAccess { root, access_chain } => {
-            let steps = access_chain.iter().flat_map(|access| match access {
-                AccessExpr::Dot(step) => path(step),
-                AccessExpr::Subscript(Subscript::Index { index }) if !path(index).is_empty() => {
-                    path(index)
-                }
-                AccessExpr::Subscript(_) => vec![""],
-            });
-            path(root).into_iter().chain(steps).collect()
-        }
-        _ => Vec::new(),
-    }
-}
-
-/// Returns whether a function takes a list or a struct as its first argument.
-fn takes_structure(function: &str) -> bool {
-    let is_family = function.starts_with("array_") || function.starts_with("list_");
-    is_family && function != "array_agg"
-        || matches!(function, "unnest" | "cardinality" | "flatten" | "empty" | "get_field")
+/// Returns whether an expression only selects a column or a field.
+fn is_path(expr: &Expr) -> bool {
+    matches!(
+        expr,
+        Expr::Identifier(_) | Expr::CompoundIdentifier(_) | Expr::CompoundFieldAccess { .. }
+    )
 }
 
 /// Returns the number of rows that a query reads, if it returns the first rows of its table unchanged.
 fn row_limit(query: &Query, select: &Select) -> Option<u64> {
     let is_column = |item: &SelectItem| match item {
-        SelectItem::UnnamedExpr(expr) | SelectItem::ExprWithAlias { expr, .. } => {
-            !path(expr).is_empty()
-        }
+        SelectItem::UnnamedExpr(expr) | SelectItem::ExprWithAlias { expr, .. } => is_path(expr),
         item => matches!(item, SelectItem::Wildcard(_) | SelectItem::QualifiedWildcard(..)),
     };
     let is_plain = query.order_by.is_none()
@@ -145,7 +91,9 @@ impl VisitorMut for Usage {
             && from.joins.is_empty()
             && alias.as_ref().is_none_or(|alias| alias.columns.is_empty())
         {
-            let alias = alias.as_ref().map_or_else(|| dotted(name), |it| it.name.value.clone());
+            let alias = alias
+                .as_ref()
+                .map_or_else(|| dotted(name), |it| pyralog_sql::syntax::name(&it.name));
             let extent = match &select.selection {
                 Some(condition) => Extent::Where(alias, Box::new(condition.clone())),
                 None => row_limit(query, select).map_or(Extent::All, Extent::First),
@@ -169,48 +117,18 @@ impl VisitorMut for Usage {
         ControlFlow::Continue(())
     }
 
-    fn pre_visit_table_factor(&mut self, table: &mut TableFactor) -> ControlFlow<()> {
-        if let TableFactor::UNNEST { array_exprs, .. } = table {
-            for list in array_exprs {
-                self.mark_structured(list);
-            }
-        }
-        ControlFlow::Continue(())
-    }
-
     fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
-        if !matches!(expr, Expr::Value(_) | Expr::Nested(_)) {
-            self.named.extend(path(expr).last().map(|name| name.to_lowercase()));
-        }
-        match &*expr {
-            Expr::Identifier(name) => {
-                self.reads_inferred_column |= !SYSTEM[..3].contains(&&*name.value);
-            }
-            Expr::CompoundIdentifier(_) | Expr::CompoundFieldAccess { .. } => {
-                self.reads_inferred_column = true;
-                let parents = path(expr).into_iter().rev().skip(1);
-                self.structured.extend(parents.map(str::to_lowercase));
-            }
-            Expr::AnyOp { right: list, .. }
-            | Expr::AllOp { right: list, .. }
-            | Expr::Cast {
-                expr: list, data_type: DataType::Array(_) | DataType::Struct(..), ..
-            } => {
-                self.mark_structured(list);
-            }
-            Expr::Function(call) => {
-                // Without such a function, the planner takes `current_user`, `session_user` and `current_catalog` for columns.
-                self.reads_inferred_column |= call.args == FunctionArguments::None
-                    && ["user", "catalog"].iter().any(|it| dotted(&call.name).ends_with(it));
-                if let FunctionArguments::List(list) = &call.args
-                    && let [FunctionArg::Unnamed(FunctionArgExpr::Expr(first)), ..] = &list.args[..]
-                    && takes_structure(&dotted(&call.name).to_lowercase())
-                {
-                    self.mark_structured(first);
-                }
-            }
-            _ => {}
-        }
+        self.reads_inferred_column |= match &*expr {
+            Expr::Identifier(name) => !SYSTEM[..3].contains(&&*name.value),
+            // A column can have the name of a function without parentheses, such as `user`. An argument can be `t.*`.
+            Expr::Function(call) => match &call.args {
+                FunctionArguments::List(list) => list.args.iter().any(|it| {
+                    matches!(it, FunctionArg::Unnamed(FunctionArgExpr::QualifiedWildcard(_)))
+                }),
+                _ => !dotted(&call.name).to_lowercase().contains("time"),
+            },
+            other => is_path(other) || matches!(other, Expr::QualifiedWildcard(..)),
+        };
         ControlFlow::Continue(())
     }
 }
@@ -239,12 +157,5 @@ mod tests {
             let extent = format!("{:?}", usage(sql).extent("t"));
             assert!(extent.starts_with(expected), "{sql}: {extent}");
         }
-    }
-
-    #[test]
-    fn a_name_is_structured_if_something_is_selected_from_it() {
-        let usage =
-            usage("SELECT A.b.c, d[1], e['f'], array_length(g.h) FROM t, unnest(i) WHERE j = 1");
-        assert_eq!(Vec::from_iter(usage.structured), ["a", "b", "d", "e", "g", "h", "i"]);
     }
 }

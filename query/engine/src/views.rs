@@ -1,22 +1,23 @@
-//! Session-local views, whose queries are substituted for their names.
+//! The views of a session. The binder binds the query of a view wherever a statement names it.
 
 mod dependencies;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
+use std::sync::Arc;
 
 use datafusion::sql::parser::Statement;
-use datafusion::sql::sqlparser::ast::{
-    CreateView, Ident, ObjectType, Query, Statement as SqlStatement, TableAlias,
-    TableAliasColumnDef, TableFactor, VisitorMut,
-};
+use pyralog_sql::Relation;
+use pyralog_sql::ast::{Ident, ObjectName, ObjectNamePart, ObjectType, Query, Statement as Sql};
+use pyralog_sql::syntax::{self, dotted, referenced_tables};
+use pyralog_sql::walk::visit_relations_mut;
 
 use crate::failure::Failure;
-use crate::rules::free_names;
-use crate::session::parse;
-use crate::statement::{created_table, dotted, visit};
-use crate::walk::visit_relations;
+use crate::session::{Request, Session, parse_query, sql_of, statement_of};
 pub use dependencies::{Definition, Definitions};
+
+/// The qualifier with which the query of a view names a table that a view has hidden since.
+const BENEATH: &str = "$beneath";
 
 /// The views of a session, keyed by lowercase name.
 #[derive(Clone, Debug, Default)]
@@ -25,17 +26,42 @@ pub struct Views(BTreeMap<String, View>);
 #[derive(Clone, Debug)]
 struct View {
     name: String,
-    columns: Vec<TableAliasColumnDef>,
-    /// The query, in which other views have been substituted.
-    query: Box<Query>,
-    /// The `CREATE VIEW` statement.
-    written: Statement,
-    /// The keys of the views that the statement names.
-    uses: BTreeSet<String>,
+    columns: Vec<String>,
+    query: Arc<Query>,
+    /// The names that the query reads.
+    reads: Vec<ObjectName>,
     /// The tables of a database that the query reads, as they were when it first did.
     tables: Definitions,
     /// The time zone in which the view was tied to its first table.
     time_zone: Option<String>,
+}
+
+fn key(name: &ObjectName) -> String {
+    dotted(name).to_lowercase()
+}
+
+/// Returns a name without the qualifier [`BENEATH`].
+pub(crate) fn beneath(name: &ObjectName) -> ObjectName {
+    let is_marked =
+        name.0.first().and_then(ObjectNamePart::as_ident).is_some_and(|it| it.value == BENEATH);
+    ObjectName(name.0[usize::from(is_marked)..].to_vec())
+}
+
+impl View {
+    /// Keeps the query reading the table that a new view hides.
+    fn read_beneath(&mut self, hidden: &str) {
+        if self.reads.iter().any(|it| key(it) == hidden) {
+            let _flow: ControlFlow<()> =
+                visit_relations_mut(Arc::make_mut(&mut self.query), |name| {
+                    if key(name) == hidden {
+                        name.0
+                            .insert(0, ObjectNamePart::Identifier(Ident::with_quote('"', BENEATH)));
+                    }
+                    ControlFlow::Continue(())
+                });
+            self.reads = referenced_tables(&statement_of(&self.query));
+        }
+    }
 }
 
 impl Views {
@@ -44,174 +70,107 @@ impl Views {
         self.0.values().map(|view| view.name.as_str())
     }
 
-    /// Returns the total length of the SQL text of the views, including the text of the views that they use.
+    /// Returns the total length of the SQL text of the views.
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.0.values().map(|view| view.query.to_string().len()).sum()
     }
 
-    /// Replaces each reference to a view with the view's query.
-    pub(crate) fn expand(&self, statement: &mut Statement) -> Result<(), Failure> {
-        if let Statement::Statement(described) = statement
-            && let SqlStatement::ExplainTable { table_name, .. } = &**described
-            && self.0.contains_key(&dotted(table_name).to_lowercase())
-        {
-            let query = parse(&format!("DESCRIBE SELECT * FROM {table_name}"));
-            *statement = query?.swap_remove(0);
-        }
-        self.substitute(statement, |_| true);
-        Ok(())
+    pub(crate) fn relation(&self, name: &ObjectName) -> Option<Relation> {
+        self.0
+            .get(&key(name))
+            .map(|it| Relation::View { query: Arc::clone(&it.query), columns: it.columns.clone() })
     }
 
-    /// Replaces the references to the views whose keys `is_wanted` accepts. Returns the keys of those that it has found.
-    fn substitute(
-        &self,
-        statement: &mut Statement,
-        is_wanted: impl Fn(&String) -> bool,
-    ) -> BTreeSet<String> {
-        let views: BTreeMap<_, _> = self.0.iter().filter(|it| is_wanted(it.0)).collect();
-        // A `WITH` query must neither be taken for a view, nor hide a table from one.
-        let mut names: Vec<_> = views.keys().map(|it| Ident::new(*it)).collect();
-        for view in views.values() {
-            let _flow: ControlFlow<()> = visit_relations(&view.query, |name| {
-                names.extend(name.0.last().and_then(|it| it.as_ident()).cloned());
-                ControlFlow::Continue(())
-            });
+    /// Returns the keys of the views that these names lead to, also through other views.
+    fn used(&self, names: &[ObjectName]) -> BTreeSet<String> {
+        let (mut used, mut open) = (BTreeSet::new(), Vec::from_iter(names));
+        while let Some(name) = open.pop() {
+            if let Some(view) = self.0.get(&key(name)).filter(|_| !used.contains(&key(name))) {
+                used.insert(key(name));
+                open.extend(&view.reads);
+            }
         }
-        free_names(statement, &names);
-        let mut expand = Expand { views, found: BTreeSet::new() };
-        if !expand.views.is_empty() {
-            visit(statement, &mut expand);
-        }
-        expand.found
+        used
     }
 
-    /// Adds the view that a statement creates, and returns its name. Returns `None` for any other statement.
-    ///
-    /// # Errors
-    /// Fails if the view exists and the statement lacks `OR REPLACE`, or if the statement creates a table that a view would hide.
-    pub(crate) fn create(&mut self, written: &Statement) -> Result<Option<String>, Failure> {
-        if let Some(name) =
-            created_table(written).filter(|it| self.0.contains_key(&it.to_lowercase()))
-        {
-            let failure = Failure::usage(format!("view `{name}` already exists"));
+    /// Executes a `DROP VIEW` statement. Returns `false` for any other statement, or if one of the names is not a view of this session.
+    pub(crate) fn drop(&mut self, statement: &Statement) -> Result<bool, Failure> {
+        let Some(Sql::Drop { object_type: ObjectType::View, names, cascade, if_exists, .. }) =
+            sql_of(statement)
+        else {
+            return Ok(false);
+        };
+        let mut dropped: BTreeSet<_> = names.iter().map(key).collect();
+        let known = dropped.iter().filter(|it| self.0.contains_key(*it)).count();
+        if known == 0 || known < dropped.len() && !if_exists {
+            return Ok(false);
+        }
+        let readers = self.0.iter().filter(|(key, view)| {
+            !dropped.contains(*key) && !self.used(&view.reads).is_disjoint(&dropped)
+        });
+        let readers: Vec<_> = readers.map(|it| it.0.clone()).collect();
+        if let Some(reader) = readers.first().filter(|_| !cascade) {
+            let failure = Failure::usage(format!(
+                "the view `{reader}` depends on a view that would be dropped"
+            ));
             return Err(failure
-                .hint("drop it, or give the table another name")
-                .with_sqlstate("42P07"));
+                .with_sqlstate("2BP01")
+                .hint("use DROP VIEW … CASCADE to drop it too"));
         }
-        let Some(view) = definition(written) else { return Ok(None) };
-        let CreateView { name, columns, query, .. } = view;
-        let name = dotted(name);
-        if !view.or_replace && self.0.contains_key(&name.to_lowercase()) {
+        dropped.extend(readers);
+        self.0.retain(|name, _| !dropped.contains(name));
+        Ok(known == names.len())
+    }
+}
+
+impl Session {
+    /// Executes a `CREATE VIEW` statement. Returns `false` for any other statement.
+    pub(crate) async fn create_view(&mut self, statement: &Statement) -> Result<bool, Failure> {
+        let Some(Sql::CreateView(create)) = sql_of(statement) else { return Ok(false) };
+        let (name, own, mut views) = (dotted(&create.name), key(&create.name), self.views.clone());
+        let exists = views.0.contains_key(&own);
+        if exists && create.if_not_exists {
+            return Ok(true);
+        } else if exists && !create.or_replace {
             let failure = Failure::usage(format!("view `{name}` already exists"));
             return Err(failure
                 .hint("use CREATE OR REPLACE VIEW to replace it")
                 .with_sqlstate("42P07"));
         }
-        let column = |name: &Ident| TableAliasColumnDef { name: name.clone(), data_type: None };
-        let columns = columns.iter().map(|defined| column(&defined.name)).collect();
-        let key = name.to_lowercase();
-        let mut made = View {
-            name: name.clone(),
-            columns,
-            query: query.clone(),
-            written: written.clone(),
-            uses: BTreeSet::new(),
-            tables: Definitions::new(),
-            time_zone: None,
-        };
-        self.resolve(&mut made, |_| true);
-        self.0.insert(key.clone(), made);
-        self.refresh_readers(&mut vec![key]);
-        Ok(Some(name))
-    }
-
-    /// Computes the query of a view from its definition.
-    fn resolve(&self, view: &mut View, is_wanted: impl Fn(&String) -> bool) {
-        let mut statement = view.written.clone();
-        view.uses = self.substitute(&mut statement, is_wanted);
-        if let Some(expanded) = definition(&statement) {
-            view.query.clone_from(&expanded.query);
+        let columns = create.columns.iter().map(|it| syntax::name(&it.name)).collect();
+        let (query, reads) = (
+            Arc::new(Query::clone(&create.query)),
+            referenced_tables(&statement_of(&create.query)),
+        );
+        views.0.insert(
+            own.clone(),
+            View {
+                name: name.clone(),
+                columns,
+                query,
+                reads,
+                tables: Definitions::new(),
+                time_zone: None,
+            },
+        );
+        if !exists {
+            views.0.values_mut().for_each(|it| it.read_beneath(&own));
+        } else if views.used(&views.0[&own].reads).contains(&own) {
+            return Err(Failure::usage(format!("the view `{name}` would read itself"))
+                .with_sqlstate("42P17"));
         }
-    }
-
-    /// Updates the views that read the last view of `path`, and then their readers. A view keeps its copy of one that has been
-    /// dropped, or that it has replaced.
-    fn refresh_readers(&mut self, path: &mut Vec<String>) {
-        let is_reader = |(key, view): &(&String, &View)| {
-            path.last().is_some_and(|it| view.uses.contains(it))
-                && !path.contains(key)
-                && view.uses.iter().all(|it| it != *key && self.0.contains_key(it))
-        };
-        let readers: Vec<_> = self
-            .0
-            .iter()
-            .filter(is_reader)
-            .map(|(key, view)| (key.clone(), view.clone()))
-            .collect();
-        for (key, mut view) in readers {
-            let uses = view.uses.clone();
-            self.resolve(&mut view, |it| uses.contains(it));
-            self.0.insert(key.clone(), view);
-            path.push(key);
-            self.refresh_readers(path);
-            path.pop();
-        }
-    }
-
-    /// Executes a `DROP VIEW` statement. Returns `false` for any other statement, or if one of the names is not a view
-    /// of this session.
-    pub(crate) fn drop(&mut self, statement: &Statement) -> bool {
-        let Statement::Statement(statement) = statement else { return false };
-        let SqlStatement::Drop { object_type: ObjectType::View, names, .. } = &**statement else {
-            return false;
-        };
-        let names: Vec<String> = names.iter().map(|name| dotted(name).to_lowercase()).collect();
-        let are_ours = names.iter().all(|name| self.0.contains_key(name));
-        if are_ours {
-            self.0.retain(|name, _| !names.contains(name));
-        }
-        are_ours
-    }
-}
-
-fn definition(statement: &Statement) -> Option<&CreateView> {
-    let Statement::Statement(statement) = statement else { return None };
-    if let SqlStatement::CreateView(view) = &**statement { Some(view) } else { None }
-}
-
-struct Expand<'a> {
-    views: BTreeMap<&'a String, &'a View>,
-    found: BTreeSet<String>,
-}
-
-impl VisitorMut for Expand<'_> {
-    type Break = ();
-
-    // A pre-visit would also expand the substituted query, which may read a table with the view's name.
-    fn post_visit_table_factor(&mut self, table: &mut TableFactor) -> ControlFlow<()> {
-        if let TableFactor::Table { name, alias, args: None, .. } = table
-            && let key = dotted(name).to_lowercase()
-            && let Some(view) = self.views.get(&key)
-        {
-            let name = Ident::with_quote('"', &view.name);
-            let mut alias = alias.take().unwrap_or(TableAlias {
-                explicit: true,
-                name,
-                columns: Vec::new(),
-                at: None,
-            });
-            if alias.columns.is_empty() {
-                alias.columns.clone_from(&view.columns);
-            }
-            *table = TableFactor::Derived {
-                lateral: false,
-                subquery: view.query.clone(),
-                alias: Some(alias),
-                sample: None,
-            };
-            self.found.insert(key);
-        }
-        ControlFlow::Continue(())
+        // A view must not depend on the values of this statement's parameters.
+        let (query, mut options) =
+            (parse_query(&format!("SELECT * FROM {}", create.name))?, self.options());
+        options.parameters.clear();
+        let before = std::mem::replace(&mut self.views, views);
+        let checked =
+            self.bind_request(&Request { may_write: false, ..Request::new(&query, options) }).await;
+        let checked = checked.and_then(|it| match it.parameters.len() {
+            0 => Ok(true),
+            _ => Err(Failure::usage("a view cannot have parameters").with_sqlstate("42P02")),
+        });
+        checked.inspect_err(|_| self.views = before)
     }
 }

@@ -153,9 +153,9 @@ impl Column {
             (Origin::Stored, Scalar::Json) => format!("CAST({alias}.{} AS text)", quoted(name)),
             (Origin::Stored, _) => format!("{alias}.{}", quoted(name)),
             // These columns are binary if a record is not UTF-8.
-            (Origin::Log(column), Scalar::Text) => format!("TRY_CAST({alias}.{column} AS text)"),
+            (Origin::Log(column), Scalar::Text) => format!("valid_text({alias}.{column})"),
             (Origin::Log(column), Scalar::Json) => {
-                format!("json_extract(TRY_CAST({alias}.{column} AS text), '$')")
+                format!("CAST(json_extract(valid_text({alias}.{column}), '$') AS text)")
             }
             (Origin::Log(column), _) => format!("{alias}.{column}"),
             (Origin::Document(column), scalar) => {

@@ -225,7 +225,7 @@ impl<'s> Scope<'s> {
     ) -> Result<String> {
         let value = column.value(&self.alias);
         let Some(path) = arguments.text("path") else { return Ok(value) };
-        Ok(format!("json_extract({value}, {})", statement.bind_text(path)?))
+        Ok(format!("CAST(json_extract({value}, {}) AS text)", statement.bind_text(path)?))
     }
 
     /// Returns the arguments of `match` or `bm25`. `options` selects the tokenizer, so that an index never changes a result.

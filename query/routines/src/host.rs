@@ -162,20 +162,19 @@ impl DatabaseHost {
         values: &Vector,
         meter: &mut Meter,
     ) -> Result<(), Failure> {
-        let parameters = match statement {
-            Statement::Sql(sql) => {
-                let places = self.runtime.block_on(Places::of(sql, &self.connection));
-                let planner = (&self.connection, &mut self.session);
-                self.runtime.block_on(places.check_strings(sql, values, planner))?;
-                places.prepare(sql, values, meter)?
+        match statement {
+            Statement::Sql(sql) => self.runtime.block_on(Places::bind(
+                sql,
+                values,
+                (&self.connection, &mut self.session),
+                meter,
+            )),
+            Statement::Command(_) if values.is_empty() => {
+                self.session.bind(Vec::new());
+                Ok(())
             }
-            Statement::Command(_) if values.is_empty() => Vec::new(),
-            Statement::Command(_) => {
-                return Err(Failure::usage("this statement cannot have parameters"));
-            }
-        };
-        self.session.bind(parameters);
-        Ok(())
+            Statement::Command(_) => Err(Failure::usage("this statement cannot have parameters")),
+        }
     }
 
     /// Parses a statement, if the program may run it.
@@ -244,7 +243,9 @@ impl DatabaseHost {
                 return Err(cause.hint("code on the server has a fixed time limit"));
             }
             Err(cause)
-                if cause.message().starts_with("invalid JSON") && cause.advice().is_none() =>
+                if cause.sqlstate() == Some("22P02")
+                    && cause.message().to_lowercase().contains("json")
+                    && cause.advice().is_none() =>
             {
                 return Err(cause.hint(STRING_HINT));
             }

@@ -3,18 +3,19 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use datafusion::arrow::array::{ArrayRef, RecordBatch, StringArray};
-use datafusion::logical_expr::ScalarFunctionArgs;
+use datafusion::arrow::array::{ArrayRef, RecordBatch, StringViewArray};
 use pyralog_batuta::{Cancellation, Error, Host, Limits, Meter, Source, Task, Value};
 use pyralog_client::Rights;
 use pyralog_engine::bridge::run_blocking;
 use pyralog_engine::failure::Failure;
 use pyralog_engine::session::Session;
 use pyralog_engine::settings::Settings;
+use pyralog_sql::functions::Call;
 use pyralog_tables::Connection;
 use pyralog_tables::module::{
     ChangedRows, FunctionBody, Invocation, Language, Modules, Routine, RoutineName, Work,
 };
+use pyralog_values::{Environment, Type};
 use tokio::runtime::Handle;
 
 use crate::host::{DatabaseHost, Isolated, Privileges, sandboxed};
@@ -69,11 +70,9 @@ impl Language for Batuta {
     ) -> Result<FunctionBody, Failure> {
         let program = Program::of(&modules).await?;
         let function = program.part(&name, "function")?;
-        Ok(Box::new(move |call: &ScalarFunctionArgs| {
-            let arrays = call.args.iter().map(|it| it.to_array(call.number_rows));
-            let arrays = arrays.collect::<Result<Vec<_>, _>>()?;
+        Ok(Box::new(move |call: &Call, arrays: &[ArrayRef], rows: usize| {
             let texts =
-                run_blocking(|| apply(program.interpreter.task(), &function, call, &arrays));
+                run_blocking(|| apply(program.interpreter.task(), &function, call, (arrays, rows)));
             texts.map_err(|it| failure(it).within(&name.in_sql()))
         }))
     }
@@ -88,7 +87,14 @@ impl Sandbox {
     ) -> Result<Value, Failure> {
         let meter = &mut Meter::new(Limits::default());
         let columns = arguments.schema_ref().fields().iter().zip(arguments.columns());
-        let columns = columns.map(|(field, array)| values::column(field, array, meter));
+        let columns = columns.map(|(field, array)| {
+            values::column(
+                &Type::of_field(field),
+                array,
+                &Environment::of_schema(arguments.schema_ref()),
+                meter,
+            )
+        });
         let arguments = columns.collect::<Result<Vec<_>, _>>().map_err(failure)?.concat();
         let (mut task, function) =
             (program.task(self.cancellation.clone()), program.part(name, "function")?);
@@ -154,7 +160,7 @@ impl Sandbox {
 
     fn connect(&self) -> Result<DatabaseHost, Failure> {
         let session = Session::confined(self.settings.clone(), self.rights.clone())?;
-        pyralog_tables::install(&session)?;
+
         Ok(DatabaseHost::new(
             Handle::current(),
             (self.connection.clone(), session),
@@ -179,15 +185,20 @@ impl Host for Sandbox {
 fn apply(
     mut task: Task,
     function: &Value,
-    call: &ScalarFunctionArgs,
-    arrays: &[ArrayRef],
-) -> Result<StringArray, Error> {
+    call: &Call,
+    (arrays, rows): (&[ArrayRef], usize),
+) -> Result<StringViewArray, Error> {
     let (meter, mut bytes) = (&mut Meter::new(Limits::default()), 0);
-    let is_document = values::is_document(&call.return_field);
+    let is_document = values::is_document(&call.result);
     let row = |index: usize| {
         let mut arguments = Vec::new();
-        for (field, array) in call.arg_fields.iter().zip(arrays) {
-            arguments.extend(values::column(field, &array.slice(index, 1), meter)?);
+        for (sql_type, array) in call.types.iter().zip(arrays) {
+            arguments.extend(values::column(
+                sql_type,
+                &array.slice(index, 1),
+                &call.environment,
+                meter,
+            )?);
         }
         let result =
             values::call_on_data(&mut task, function, arguments, &mut Isolated("a function"))?;
@@ -196,5 +207,5 @@ fn apply(
         meter.reserve(bytes)?;
         meter.charge(pyralog_batuta::limits::STEPS_PER_CHECK).map(|()| text)
     };
-    (0..call.number_rows).map(row).collect()
+    (0..rows).map(row).collect()
 }

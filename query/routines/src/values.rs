@@ -1,13 +1,11 @@
 //! Converts between Batuta's values and those of SQL, and between their errors.
 
-use datafusion::arrow::array::{Array, RecordBatch};
-use datafusion::arrow::datatypes::{DataType, Field, FieldRef};
-use datafusion::arrow::json::writer::make_encoder;
+use datafusion::arrow::array::{ArrayRef, RecordBatch};
 use pyralog_batuta::{Error, ErrorKind, Host, Map, Meter, Result, Task, Value};
 use pyralog_engine::failure::{Failure, Status};
-use pyralog_engine::{JsonEncoders, padded};
-use pyralog_tables::{JSONB, is_json};
-use serde_json::value::{RawValue, to_raw_value};
+use pyralog_values::column::Reader;
+use pyralog_values::json::Style;
+use pyralog_values::{Datum, Environment, Type};
 
 /// Returns the rows of a batch as maps from column names to values.
 pub(crate) fn rows(batch: &RecordBatch, meter: &mut Meter) -> Result<Vec<Value>> {
@@ -15,7 +13,12 @@ pub(crate) fn rows(batch: &RecordBatch, meter: &mut Meter) -> Result<Vec<Value>>
     let columns = batch.schema_ref().fields().iter().zip(batch.columns());
     for (index, (field, array)) in columns.enumerate() {
         let name = Value::keyword(field.name());
-        for (row, value) in rows.iter_mut().zip(column(field, array, meter)?) {
+        for (row, value) in rows.iter_mut().zip(column(
+            &Type::of_field(field),
+            array,
+            &Environment::of_schema(batch.schema_ref()),
+            meter,
+        )?) {
             row.insert(name.clone(), value, meter)?;
             if row.len() == index {
                 return Err(host_error(format!("the result has two columns named {name}")));
@@ -26,45 +29,29 @@ pub(crate) fn rows(batch: &RecordBatch, meter: &mut Meter) -> Result<Vec<Value>>
 }
 
 /// Returns the values of a column. Decimals stay exact, JSON is parsed, and the types that Batuta lacks become strings.
-pub(crate) fn column(field: &FieldRef, array: &dyn Array, meter: &mut Meter) -> Result<Vec<Value>> {
-    use DataType::{Binary, BinaryView, LargeBinary};
-    let options = JsonEncoders::options().with_explicit_nulls(true);
-    let mut encoder = make_encoder(field, array, &options).map_err(host_error)?;
-    let (data_type, mut json) = (padded::value_type(field.data_type()), Vec::new());
-    let is_document = is_document(field);
-    let value = |row| {
-        if encoder.is_null(row) {
-            return Ok(Value::Nil);
+pub(crate) fn column(
+    sql_type: &Type,
+    array: &ArrayRef,
+    environment: &Environment,
+    meter: &mut Meter,
+) -> Result<Vec<Value>> {
+    let reader = Reader::new(sql_type, array);
+    let value = |row| match reader.get(row) {
+        Datum::Null => Ok(Value::Nil),
+        Datum::Float(float) => Ok(float.into()),
+        Datum::Numeric(number) if number.is_finite() => {
+            Value::from_decimal(&number.to_string(), meter)
         }
-        json.clear();
-        encoder.encode(row, &mut json);
-        let text = String::from_utf8_lossy(&json);
-        if data_type.is_decimal() {
-            return Value::from_decimal(&text, meter);
+        Datum::Numeric(number) => Ok(number.to_f64().into()),
+        Datum::Text(json) if is_document(sql_type) => document(&json, meter),
+        bytes if *sql_type == Type::Bytea => {
+            Ok(pyralog_values::text::to_string(sql_type, &bytes, environment).into())
         }
-        if data_type.is_floating() {
-            // NaN and the infinities are strings.
-            let digits = text.trim_matches('"');
-            let float = match data_type {
-                // The double with the same digits is another number, and would not find its row.
-                DataType::Float32 => digits.parse::<f32>().map(f64::from),
-                _ => digits.parse(),
-            };
-            return Ok(float.unwrap_or(f64::NAN).into());
+        other => {
+            let mut json = String::new();
+            pyralog_values::json::write(sql_type, &other, environment, Style::Result, &mut json);
+            Ok(Value::from_json(&json, meter)?.with_source(&json))
         }
-        Ok(match Value::from_json(&text, meter)? {
-            Value::String(text) if is_document => match document(&text, meter) {
-                // A file can have other strings of the Arrow type that tables use for `jsonb`.
-                Err(error) if error.kind() == ErrorKind::Syntax && !is_json(field) => {
-                    Value::String(text)
-                }
-                document => document?,
-            },
-            Value::String(hex) if matches!(data_type, Binary | LargeBinary | BinaryView) => {
-                format!("\\x{hex}").into()
-            }
-            other => other.with_source(&text),
-        })
     };
     (0..array.len()).map(value).collect()
 }
@@ -87,8 +74,8 @@ pub(crate) fn is_json_null(value: &Value) -> bool {
 }
 
 /// Returns whether a column has JSON documents.
-pub(crate) fn is_document(field: &Field) -> bool {
-    is_json(field) || *padded::value_type(field.data_type()) == JSONB
+pub(crate) fn is_document(sql_type: &Type) -> bool {
+    matches!(sql_type, Type::Json | Type::Jsonb)
 }
 
 /// Returns the text from which SQL reads a value, or `None` for `nil`. The text of a collection is JSON. As a document, even a string
@@ -103,22 +90,6 @@ pub(crate) fn text(value: &Value, is_document: bool, meter: &mut Meter) -> Resul
         Value::Char(letter) => Some(letter.get().to_string()),
         _ => Some(json(value, meter)?),
     })
-}
-
-/// Returns a value as the argument of a statement.
-pub(crate) fn argument(
-    value: &Value,
-    is_document: bool,
-    meter: &mut Meter,
-) -> Result<Box<RawValue>> {
-    use Value::{False, Float, Int, Rational, True};
-    match (text(value, is_document, meter)?, value) {
-        (Some(text), Int(_) | Float(_) | Rational(_) | True | False) if !is_document => {
-            RawValue::from_string(text)
-        }
-        (text, _) => to_raw_value(&text),
-    }
-    .map_err(host_error)
 }
 
 pub(crate) fn json(value: &Value, meter: &mut Meter) -> Result<String> {

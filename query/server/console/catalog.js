@@ -13,10 +13,10 @@ const COMMON_FUNCTIONS = ["count", "sum", "avg", "min", "max", "date_bin", "now"
 
 /** @typedef {{ name: string, type: string, fields: Field[] }} Field A column, or a nested field of one. */
 
-/** Returns the columns in a table's first rows. A plain DESCRIBE could read the whole log. @param {string} table @param {AbortSignal} signal */
+/** Returns the columns in a table's first rows. Without the limit, the whole log could be read. @param {string} table @param {AbortSignal} signal */
 export async function describeTable(table, signal) {
-  const { rows } = await query(`DESCRIBE SELECT * FROM ${quoted(table)} LIMIT 1000`, signal);
-  return rows.map(([name, type]) => toField(name, type));
+  const { columns } = await query(`SELECT * FROM ${quoted(table)} LIMIT 1000`, signal);
+  return columns.map(({ name, type }) => toField(name, type));
 }
 
 /** Parses an Arrow type such as `Struct("a": Int64, "b": List(Utf8))`. @param {string} name @param {string} type @returns {Field} */
@@ -67,8 +67,8 @@ export class Catalog extends EventTarget {
   }
 
   async loadFunctions() {
-    const { rows } = await query("SELECT DISTINCT routine_name FROM information_schema.routines", this.signal);
-    this.functions = [...COMMON_FUNCTIONS, ...rows.map(([name]) => name).sort()];
+    const { rows } = await query("SHOW FUNCTIONS", this.signal);
+    this.functions = [...COMMON_FUNCTIONS, ...new Set(rows.map(([name]) => name).sort())];
     this.dispatchEvent(new Event("change"));
   }
 

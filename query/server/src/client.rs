@@ -34,7 +34,7 @@ impl LocalSession {
         database: Option<String>,
     ) -> Result<Self, Failure> {
         let engine = Session::new(settings.clone())?.with_progress(crate::progress::listener());
-        pyralog_tables::install(&engine)?;
+
         let databases = Databases::new(
             settings.clone(),
             Arc::new(UserAccount(settings.clone())),

@@ -6,10 +6,8 @@ use std::sync::Arc;
 
 use datafusion::arrow::array::RecordBatch;
 use datafusion::arrow::datatypes::SchemaRef;
-use datafusion::arrow::json::writer::make_encoder;
-use datafusion::common::ScalarValue;
 use pyralog_client::{Client, Rights};
-use pyralog_engine::JsonEncoders;
+
 use pyralog_engine::bridge::SharedCell;
 use pyralog_engine::failure::{Failure, Status};
 use pyralog_engine::session::{Session, Sink, parse};
@@ -18,8 +16,11 @@ use pyralog_graphql::{
 };
 use pyralog_tables::{Connection, Isolation, ShortMode, is_not_short};
 
-use crate::arguments::prepare_untyped;
+use pyralog_values::Type;
+
+use crate::arguments;
 use crate::limits::GRAPHQL_SCHEMAS_MAX;
+use crate::output::columns::Columns;
 
 /// The schemas that requests have used, the latest last.
 #[derive(Default)]
@@ -120,14 +121,16 @@ impl<'a> Executor<'a> {
         statement: Statement,
         sink: &mut JsonCells,
     ) -> Result<(), Failure> {
-        let mut sql = parse(&statement.sql)?.swap_remove(0);
+        let sql = parse(&statement.sql)?.swap_remove(0);
         let values = statement.parameters.into_iter().map(|it| match it {
-            Parameter::Null => ScalarValue::Null,
-            Parameter::Boolean(value) => value.into(),
-            Parameter::Integer(value) => value.into(),
-            Parameter::Text(value) => value.into(),
+            Parameter::Null => arguments::untyped(None),
+            Parameter::Boolean(value) => arguments::boolean(value),
+            Parameter::Integer(value) => {
+                pyralog_sql::Parameter { sql_type: Type::BigInt, value: Some(value.into()) }
+            }
+            Parameter::Text(value) => arguments::untyped(Some(value)),
         });
-        self.session.bind(prepare_untyped(&mut sql, values.collect()));
+        self.session.bind(values.collect());
         let sql = pyralog_tables::Statement::Sql(sql);
         self.connection.begin_implicit().await;
         if self.is_short {
@@ -173,21 +176,15 @@ impl Sink for JsonCells {
                 Failure::new(Status::Failure, format!("the result has more than {most} rows"));
             return Err(failure.hint("add a limit, or raise the setting query.max_rows"));
         }
-        let (schema, options) = (batch.schema(), JsonEncoders::options());
-        let columns = schema.fields().iter().zip(batch.columns());
-        let encoders = columns.map(|(field, column)| make_encoder(field, column, &options));
-        let mut encoders = encoders.collect::<Result<Vec<_>, _>>()?;
-        for row in 0..batch.num_rows() {
-            let pushed =
-                self.rows.push(encoders.len(), |column, out| match &mut encoders[column] {
-                    encoder if encoder.is_null(row) => out.extend_from_slice(b"null"),
-                    encoder => encoder.encode(row, out),
-                });
-            if let Err(error) = pushed {
-                return Err(Failure::usage(self.exceeded.insert(error).to_string()));
-            }
-        }
-        Ok(())
+        let (columns, mut cell) = (Columns::of(batch.schema_ref()), String::new());
+        columns.for_each_row(batch, |values| {
+            let pushed = self.rows.push(values.len(), |column, out| {
+                cell.clear();
+                columns.write_json(column, &values[column], &mut cell);
+                out.extend_from_slice(cell.as_bytes());
+            });
+            pushed.map_err(|error| Failure::usage(self.exceeded.insert(error).to_string()))
+        })
     }
 }
 

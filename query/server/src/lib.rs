@@ -5,9 +5,8 @@ pub mod graphql;
 pub mod limits;
 pub mod output;
 
+mod arguments;
 mod server;
-
-use pyralog_engine::arguments;
 
 pub use pyralog_engine::bridge::Bridge;
 pub use pyralog_engine::failure::{Failure, Status};

@@ -204,5 +204,8 @@ pub(crate) const PEER_HANDSHAKE_BYTES_MAX: usize = 8 * CREDENTIALS_BYTES_MAX;
 /// The time for which the system catalog caches the columns of a table. Tools send several catalog queries in a row.
 pub const COLUMNS_KEPT: Duration = Duration::from_secs(10);
 
-/// Maximum number of times that a statement is planned to infer the types of parameters that depend on those of others.
-pub(crate) const INFERENCE_ROUNDS_MAX: usize = 4;
+/// Parameters of a `PostgreSQL` statement. The protocol counts them in two bytes.
+pub(crate) const PARAMETERS_MAX: usize = u16::MAX as usize;
+
+/// Bytes of a type's name that the system catalog parses. The longest, an interval with its fields and precision, has fewer than 64.
+pub(crate) const TYPE_NAME_BYTES_MAX: usize = 256;

@@ -1,22 +1,21 @@
 //! Writes query results in human-readable and machine-readable formats.
 
+pub(crate) mod columns;
 mod csv;
-mod document;
-mod portable;
+mod json;
 pub(crate) mod postgres;
 mod table;
-mod text;
 
 use std::io::{self, Write};
 use std::sync::Arc;
 
 use datafusion::arrow::array::RecordBatch;
-use datafusion::arrow::datatypes::{Schema, SchemaRef};
+use datafusion::arrow::datatypes::{DataType, Schema, SchemaRef};
 use datafusion::arrow::ipc::writer::StreamWriter;
-use datafusion::arrow::json::writer::{LineDelimited, Writer as JsonWriter, WriterBuilder};
+
 use datafusion::parquet::arrow::ArrowWriter;
-use pyralog_engine::padded::Form;
-use pyralog_engine::{JsonEncoders, intervals_as_durations, parquet_properties, with_unique_names};
+use pyralog_engine::{intervals_as_durations, parquet_properties, with_unique_names};
+use pyralog_values::foreign::export;
 
 use crate::limits::HELD_BYTES;
 use pyralog_engine::failure::{Failure, Status};
@@ -42,15 +41,13 @@ pub enum Format {
     Parquet,
     /// An Arrow stream.
     Arrow,
-    /// An Arrow stream without view types, which some Arrow libraries cannot read.
-    PortableArrow,
 }
 
 impl Format {
     /// Returns whether the format is binary, and therefore unsuitable for a terminal.
     #[must_use]
     pub fn is_binary(self) -> bool {
-        matches!(self, Self::Parquet | Self::Arrow | Self::PortableArrow)
+        matches!(self, Self::Parquet | Self::Arrow)
     }
 }
 
@@ -73,8 +70,7 @@ pub struct Printer<W: Write> {
 /// An encoder that writes the current result into a buffer.
 enum Encoder {
     Table(table::Table),
-    Json(JsonWriter<Vec<u8>, LineDelimited>),
-    Document(document::Document),
+    Json(json::Json),
     Csv(csv::Csv),
     Postgres(postgres::Messages),
     Parquet(Box<ArrowWriter<Vec<u8>>>),
@@ -96,9 +92,13 @@ fn unwritable(error: &io::Error) -> Failure {
 }
 
 fn for_parquet(rows: &RecordBatch) -> Result<RecordBatch, Failure> {
-    let (schema, mut columns, _) = Form::Arrow.batch(rows)?.into_parts();
+    let (schema, mut columns, _) = export(rows)?.into_parts();
     let mut fields = with_unique_names(&schema).fields().to_vec();
-    for (field, column) in fields.iter_mut().zip(&mut columns) {
+    let intervals = fields
+        .iter_mut()
+        .zip(&mut columns)
+        .filter(|it| matches!(it.0.data_type(), DataType::Interval(_)));
+    for (field, column) in intervals {
         *column = intervals_as_durations(column)?;
         Arc::make_mut(field).set_data_type(column.data_type().clone());
     }
@@ -120,9 +120,9 @@ impl<W: Write> Printer<W> {
     /// Writes the buffer to `out` if it is full, if output has already started, or if `is_last` is set.
     fn drain(&mut self, is_last: bool) -> Result<(), Failure> {
         let held = match &mut self.encoder {
-            Some(Encoder::Json(writer)) => writer.get_mut(),
+            Some(Encoder::Json(writer)) => &mut writer.text,
             Some(Encoder::Csv(writer)) => &mut writer.text,
-            Some(Encoder::Document(document)) => &mut document.text,
+
             Some(Encoder::Postgres(messages)) => &mut messages.text,
             Some(Encoder::Parquet(writer)) => writer.inner_mut(),
             Some(Encoder::Arrow(writer)) => writer.get_mut(),
@@ -145,31 +145,25 @@ impl<W: Write> Sink for Printer<W> {
         {
             return Ok(()); // The statement has no result.
         }
-        let buffer = Vec::new();
-        let typed =
-            || Form::Arrow.batch(&RecordBatch::new_empty(Arc::clone(schema))).map(|it| it.schema());
+        let (buffer, no_rows) = (Vec::new(), || RecordBatch::new_empty(Arc::clone(schema)));
         self.encoder = Some(match self.format {
             Format::Table => Encoder::Table(table::Table::new(schema, self.width)),
             Format::Csv => Encoder::Csv(csv::Csv::new(schema)),
             Format::Postgres => {
                 Encoder::Postgres(postgres::Messages::new(schema, self.forms.clone()))
             }
-            Format::Document => Encoder::Document(document::Document::new(schema)),
-            Format::Json => {
-                let writer = WriterBuilder::new().with_encoder_factory(Arc::new(JsonEncoders));
-                Encoder::Json(writer.with_explicit_nulls(true).build(buffer))
-            }
+            Format::Document => Encoder::Json(json::Json::document(schema)),
+            Format::Json => Encoder::Json(json::Json::lines(schema)),
             Format::Parquet => {
-                let schema = for_parquet(&RecordBatch::new_empty(Arc::clone(schema)))?.schema();
+                let schema = for_parquet(&no_rows())?.schema();
                 let writer =
                     ArrowWriter::try_new(buffer, schema, Some(parquet_properties().build()))?;
                 Encoder::Parquet(Box::new(writer))
             }
-            Format::Arrow => Encoder::Arrow(Box::new(StreamWriter::try_new(buffer, &*typed()?)?)),
-            Format::PortableArrow => {
-                let schema = portable::batch(&RecordBatch::new_empty(Arc::clone(schema)))?.schema();
-                Encoder::Arrow(Box::new(StreamWriter::try_new(buffer, &schema)?))
-            }
+            Format::Arrow => Encoder::Arrow(Box::new(StreamWriter::try_new(
+                buffer,
+                &export(&no_rows())?.schema(),
+            )?)),
         });
         Ok(())
     }
@@ -184,18 +178,12 @@ impl<W: Write> Sink for Printer<W> {
         }
         match &mut self.encoder {
             Some(Encoder::Table(table)) => table.write(rows)?,
-            Some(Encoder::Json(writer)) => {
-                let schema = with_unique_names(rows.schema_ref());
-                writer.write(&RecordBatch::try_new(schema.into(), rows.columns().to_vec())?)?;
-            }
+            Some(Encoder::Json(writer)) => writer.write(rows)?,
             Some(Encoder::Csv(writer)) => writer.write(rows)?,
-            Some(Encoder::Document(document)) => document.write(rows)?,
+
             Some(Encoder::Postgres(messages)) => messages.write(rows)?,
             Some(Encoder::Parquet(writer)) => writer.write(&for_parquet(rows)?)?,
-            Some(Encoder::Arrow(writer)) if self.format == Format::PortableArrow => {
-                writer.write(&portable::batch(rows)?)?;
-            }
-            Some(Encoder::Arrow(writer)) => writer.write(&Form::Arrow.batch(rows)?)?,
+            Some(Encoder::Arrow(writer)) => writer.write(&export(rows)?)?,
             None => {}
         }
         self.drain(false)
@@ -203,9 +191,8 @@ impl<W: Write> Sink for Printer<W> {
 
     fn end(&mut self) -> Result<(), Failure> {
         match &mut self.encoder {
-            Some(Encoder::Table(table)) => table.finish()?,
-            Some(Encoder::Json(writer)) => writer.finish()?,
-            Some(Encoder::Document(document)) => document.finish(),
+            Some(Encoder::Table(table)) => table.finish(),
+            Some(Encoder::Json(writer)) => writer.finish(),
             Some(Encoder::Postgres(messages)) => messages.finish(),
             Some(Encoder::Csv(_)) | None => {}
             Some(Encoder::Parquet(writer)) => drop(writer.finish()?),
@@ -218,7 +205,7 @@ impl<W: Write> Sink for Printer<W> {
 
     fn flush(&mut self) -> Result<(), Failure> {
         match &mut self.encoder {
-            Some(Encoder::Table(table)) => table.finish()?,
+            Some(Encoder::Table(table)) => table.finish(),
             Some(Encoder::Parquet(writer)) => writer.flush()?,
             _ => {}
         }

@@ -8,6 +8,7 @@ import traceback
 from contextlib import ExitStack
 from pathlib import Path
 
+import agreement
 import cypher
 import dml
 import expressions
@@ -33,7 +34,7 @@ from servers import start_postgres, start_pyralog
 
 JUDGES = {it.__name__: it.judge for it in (dml, expressions, hermitage, faults, migrations, orm, sparql, jena, cypher)}
 JUDGES |= {it.__name__: it.judge for it in (vectors, tensors, tensor_files, text)}
-JUDGES |= {it.__name__: it.judge for it in (zarr_files, neighbors, models)}
+JUDGES |= {it.__name__: it.judge for it in (zarr_files, neighbors, models, agreement)}
 BENCHMARKS = {it.__name__: it.judge for it in (speed, graph_speed, rdf_speed, text_speed, vector_speed)}
 
 
@@ -53,6 +54,7 @@ def main() -> int:
         ("seeds", 20, "dml: the number of scripts"),
         ("statements", 80, "dml: the number of statements in a script"),
         ("expressions", 400, "expressions: the number of random statements"),
+        ("queries", 5000, "agreement: the number of queries"),
         ("datasets", 12, "jena: the number of datasets, each with 25 queries, 2 updates and 100 expressions"),
         ("graphs", 6, "cypher: the number of graphs, each with 80 queries and 9 updates"),
         ("tensors", 1000, "tensors: the number of random expressions"),

@@ -1,18 +1,21 @@
 //! Chooses an index for conditions on columns, and reads rows through it.
 
+use datafusion::arrow::datatypes::Int32Type;
+use datafusion::arrow::datatypes::Int64Type;
+use pyralog_values::cast::{self, Context};
+use pyralog_values::column::Reader;
+use pyralog_values::{Datum, Environment, Numeric, Type};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use datafusion::arrow::array::ArrayRef;
-use datafusion::arrow::compute::cast;
-use datafusion::arrow::datatypes::DataType;
+use datafusion::arrow::array::{ArrayRef, AsArray as _};
 
 use crate::catalog::{Table, push_cells};
 use crate::cell::{self, AFTER, Bytes, KeyRange};
 use crate::column_type::ColumnType;
-use crate::error::{Result, arrow, storage};
+use crate::error::{Result, storage};
 use crate::limits::SCAN_RANGES_MAX;
-use crate::rows::Cells;
+use crate::rows::{Cells, widened};
 use crate::storage::{Entries, Isolation, Transaction};
 
 /// The values that a column can have in the wanted rows.
@@ -37,46 +40,75 @@ pub(crate) struct Access {
     are_keys: bool,
 }
 
+/// Returns whether the values of a column that equal a value of a type all have the key cell that [`equal_cell`] returns.
+pub(crate) fn has_equal_cell(column_type: ColumnType, other: &Type) -> bool {
+    let is_exact = other.digits().is_some() || *other == Type::Numeric;
+    match column_type {
+        // Equal documents and tensors can have different cells, and the other two types have no equality.
+        ColumnType::Jsonb | ColumnType::Json | ColumnType::Xml => false,
+        _ if column_type.is_tensor() => false,
+        _ if *other == Type::Unknown => true,
+        // Several exact numbers can equal one float.
+        ColumnType::SmallInt
+        | ColumnType::Integer
+        | ColumnType::BigInt
+        | ColumnType::Numeric(..)
+        | ColumnType::PlainNumeric => is_exact,
+        ColumnType::Double => other.is_number(),
+        ColumnType::Text | ColumnType::Varchar(_) => matches!(other, Type::Text | Type::Varchar(_)),
+        _ => column_type.sql_type().general() == other.general(),
+    }
+}
+
 /// Returns the key cell that equals the only value of an array, or `None` if no value of the column does.
 pub(crate) fn equal_cell(
     column_type: ColumnType,
-    value: ArrayRef,
-    time_zone: &Arc<str>,
+    (value, source): (&ArrayRef, &Type),
+    environment: &Environment,
 ) -> Result<Option<Vec<u8>>> {
-    let column_type = column_type.unrounded();
-    let (source, target) = (value.data_type().clone(), column_type.arrow(time_zone));
-    let converted = match column_type {
-        _ if value.logical_null_count() > 0 => return Ok(None),
-        ColumnType::Uuid => column_type.assign(value, time_zone)?,
-        ColumnType::Tensor(it) => {
-            ColumnType::Tensor(it.without_shape()).assign(value, time_zone)?
-        }
-        ColumnType::Char(_) => ColumnType::Char(0).assign(value, time_zone)?,
-        _ if source == target || source == DataType::Int64 && target.is_integer() => value,
-        _ if source.is_string() && target.is_string() => cast(&value, &target).map_err(arrow)?,
-        ColumnType::Numeric(..) | ColumnType::PlainNumeric if source.is_string() => {
-            let number = ColumnType::WIDE_NUMERIC.assign(value, time_zone)?;
-            return equal_cell(column_type, number, time_zone);
-        }
-        _ if source.is_string() || target == DataType::Float64 => {
-            column_type.assign(value, time_zone)?
-        }
-        _ => {
-            // A `real` is compared as a double.
-            let original = match ColumnType::of_values(&source)? {
-                _ if column_type == ColumnType::Real => ColumnType::Double,
-                ColumnType::PlainNumeric => ColumnType::WIDE_NUMERIC,
-                other => other,
-            };
-            let value = original.convert(&value, time_zone)?;
-            let is_exact =
-                |it: &ArrayRef| original.convert(it, time_zone).is_ok_and(|it| *it == *value);
-            let converted = column_type.convert(&value, time_zone).ok();
-            let Some(converted) = converted.filter(is_exact) else { return Ok(None) };
-            converted
-        }
-    };
-    Ok(Some(cell::key(Cells::of(&converted).get(0)).into_owned()))
+    if value.logical_null_count() > 0 {
+        return Ok(None);
+    }
+    let mut key = Vec::new();
+    if column_type.is_integer() && matches!(source, Type::Integer | Type::BigInt) {
+        let narrow = value.as_primitive_opt::<Int32Type>().map(|it| it.value(0).into());
+        cell::push_integer(
+            &mut key,
+            narrow.unwrap_or_else(|| value.as_primitive::<Int64Type>().value(0).into()),
+        );
+        return Ok(Some(key));
+    }
+    let convert =
+        |to: &Type| cast::array(value, source, &to.clone().into(), Context::Implicit, environment);
+    let general = column_type.sql_type().general();
+    if general == Type::Numeric || general.is_integer() && *source != Type::Unknown {
+        let numbers = convert(&Type::Numeric)?;
+        let Datum::Numeric(number) = Reader::new(&Type::Numeric, &numbers).get(0) else {
+            return Ok(None);
+        };
+        return Ok(number_cell(column_type, &number));
+    }
+    let converted =
+        if source.general() == general { Arc::clone(value) } else { convert(&general)? };
+    let cells = Cells::of(&converted, column_type)?;
+    Ok(Some(
+        if general == Type::Bpchar { cell::trimmed(cells.get(0)) } else { cell::key(cells.get(0)) }
+            .into_owned(),
+    ))
+}
+
+/// Works like [`equal_cell`] for a column of exact numbers.
+pub(crate) fn number_cell(column_type: ColumnType, number: &Numeric) -> Option<Vec<u8>> {
+    let mut key = Vec::new();
+    if let Some((_, scale)) = column_type.sql_type().digits() {
+        let digits = number
+            .unscaled(scale)
+            .filter(|it| Numeric::from_unscaled(*it, scale).cmp(number).is_eq())?;
+        cell::push_integer(&mut key, digits.to_i128()?);
+    } else {
+        cell::push_numeric(&mut key, (widened(number).ok()?.0, 0));
+    }
+    Some(key)
 }
 
 impl Bounds {

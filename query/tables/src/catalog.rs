@@ -1,14 +1,18 @@
 //! The definitions of a database's tables. They are stored as JSON under keys of the database, so changing them is
 //! transactional.
 
+mod references;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use datafusion::arrow::array::ArrayRef;
 use datafusion::arrow::datatypes::{Field, Schema};
 use datafusion::sql::sqlparser::ast::Expr;
 use pyralog_client::{Permission, Rights, Scope};
 use pyralog_engine::bridge::SharedCell;
 use pyralog_search::{Method, Metric};
+use pyralog_values::{Environment, Type};
 use pyralog_wire::name::user_of;
 use serde::{Deserialize, Serialize};
 
@@ -21,17 +25,22 @@ use crate::graph::{Graph, missing_graph};
 use crate::module::{Module, Modules, Trigger};
 use crate::rules::RowRules;
 use crate::storage::Transaction;
+pub use crate::view::StoredView;
+pub(crate) use references::{ConstraintModes, Reference};
 
 const TABLE_KIND: &str = "table";
 const CATEGORY_KIND: &str = "category";
 const GRAPH_KIND: &str = "graph";
 const MODULE_KIND: &str = "module";
+pub(crate) const VIEW_KIND: &str = "view";
 
 /// The definitions in one state of a database.
 #[derive(Clone, Debug, Default)]
 pub struct Catalog {
     /// The tables, collections and keyspaces, by name.
     pub tables: BTreeMap<String, Arc<Table>>,
+    /// The views, by name.
+    pub views: BTreeMap<String, Arc<StoredView>>,
     /// The schema categories, by name.
     pub(crate) categories: BTreeMap<String, Arc<Category>>,
     /// The graphs, by name.
@@ -247,42 +256,8 @@ pub fn grantees(rights: &Rights) -> impl Iterator<Item = &str> {
     std::iter::once(user_of(&rights.account)).chain(rights.roles.iter().map(String::as_str))
 }
 
-/// A value of a foreign key. If any row has it, the referenced row must exist.
-#[derive(Clone)]
-pub(crate) struct Reference {
-    pub(crate) child: Arc<Table>,
-    /// The position in the child's foreign keys.
-    pub(crate) key: usize,
-    pub(crate) cells: Vec<u8>,
-}
-
-/// The times at which a transaction checks its foreign keys.
-#[derive(Clone, Default)]
-pub(crate) struct ConstraintModes {
-    /// The arguments of the calls of [`Self::set`] that still have an effect.
-    changes: Arc<Vec<(Option<String>, bool)>>,
-    /// Whether further changes of the current statement follow, so that no key is checked yet.
-    pub(crate) is_statement_open: bool,
-}
-
-impl ConstraintModes {
-    /// Sets whether the keys with a name, or all keys, are immediate.
-    pub(crate) fn set(&mut self, name: Option<String>, is_immediate: bool) {
-        let changes = Arc::make_mut(&mut self.changes);
-        changes.retain(|it| name.is_some() && it.0 != name);
-        changes.push((name, is_immediate));
-    }
-
-    pub(crate) fn defers(&self, Reference { child, key, .. }: &Reference) -> bool {
-        let key = &child.foreign_keys[*key];
-        let change =
-            self.changes.iter().rfind(|it| it.0.as_ref().is_none_or(|name| *name == key.name));
-        self.is_statement_open || key.is_deferred && change.is_none_or(|it| !it.1)
-    }
-}
-
 /// Returns the key of a definition.
-fn key(kind: &str, name: &str) -> Vec<u8> {
+pub(crate) fn key(kind: &str, name: &str) -> Vec<u8> {
     let mut key = StorageId::CATALOG.key();
     cell::push_bytes(&mut key, kind.as_bytes());
     cell::push_bytes(&mut key, name.as_bytes());
@@ -297,19 +272,28 @@ impl Catalog {
             let unreadable = |error| {
                 fail("XX001", format!("a definition in the database is unreadable: {error}"))
             };
-            if cell::bytes(cell::cell(&key, 1)).as_deref() == Some(TABLE_KIND.as_bytes()) {
-                let table: Table = serde_json::from_slice(&json).map_err(unreadable)?;
-                catalog.tables.insert(table.name.clone(), Arc::new(table));
-            } else if cell::bytes(cell::cell(&key, 1)).as_deref() == Some(CATEGORY_KIND.as_bytes())
-            {
-                let category: Category = serde_json::from_slice(&json).map_err(unreadable)?;
-                catalog.categories.insert(category.name.clone(), Arc::new(category));
-            } else if cell::bytes(cell::cell(&key, 1)).as_deref() == Some(GRAPH_KIND.as_bytes()) {
-                let graph: Graph = serde_json::from_slice(&json).map_err(unreadable)?;
-                catalog.graphs.insert(graph.name.clone(), Arc::new(graph));
-            } else if cell::bytes(cell::cell(&key, 1)).as_deref() == Some(MODULE_KIND.as_bytes()) {
-                let module: Module = serde_json::from_slice(&json).map_err(unreadable)?;
-                modules.insert(module.name.clone(), module);
+            match cell::text(cell::cell(&key, 1)).as_deref() {
+                Some(TABLE_KIND) => {
+                    let table: Table = serde_json::from_slice(&json).map_err(unreadable)?;
+                    catalog.tables.insert(table.name.clone(), Arc::new(table));
+                }
+                Some(VIEW_KIND) => {
+                    let view: StoredView = serde_json::from_slice(&json).map_err(unreadable)?;
+                    catalog.views.insert(view.name.clone(), Arc::new(view));
+                }
+                Some(CATEGORY_KIND) => {
+                    let category: Category = serde_json::from_slice(&json).map_err(unreadable)?;
+                    catalog.categories.insert(category.name.clone(), Arc::new(category));
+                }
+                Some(GRAPH_KIND) => {
+                    let graph: Graph = serde_json::from_slice(&json).map_err(unreadable)?;
+                    catalog.graphs.insert(graph.name.clone(), Arc::new(graph));
+                }
+                Some(MODULE_KIND) => {
+                    let module: Module = serde_json::from_slice(&json).map_err(unreadable)?;
+                    modules.insert(module.name.clone(), module);
+                }
+                _ => {}
             }
         }
         Ok(Self { modules: Modules::new(modules), ..catalog })
@@ -445,14 +429,26 @@ impl Table {
         }
     }
 
-    pub(crate) fn field(&self, slot: usize, time_zone: &Arc<str>) -> Field {
-        self.columns[slot].column_type.field(self.label(slot), time_zone)
+    pub(crate) fn field(&self, slot: usize) -> Field {
+        self.columns[slot].column_type.sql_type().field(self.label(slot))
     }
 
     /// Returns the columns that users see.
     #[must_use]
-    pub fn schema(&self, time_zone: &Arc<str>) -> Schema {
-        Schema::new(self.visible().map(|(slot, _)| self.field(slot, time_zone)).collect::<Vec<_>>())
+    pub fn schema(&self) -> Schema {
+        Schema::new(self.visible().map(|(slot, _)| self.field(slot)).collect::<Vec<_>>())
+    }
+
+    /// Converts values for storing them in a column.
+    pub(crate) fn assign(
+        &self,
+        slot: usize,
+        values: ArrayRef,
+        source: &Type,
+        environment: &Environment,
+    ) -> Result<ArrayRef> {
+        let assigned = self.columns[slot].column_type.assign(values, source, environment);
+        assigned.map_err(|failure| failure.within(&format!("column `{}`", self.label(slot))))
     }
 
     /// Returns the `jsonb` column whose key an internal column holds, or else `slot` itself.
@@ -462,7 +458,7 @@ impl Table {
             return slot;
         };
         let column = sql
-            .strip_prefix(crate::json::EQUALITY_KEY)
+            .strip_prefix(crate::functions::EQUALITY_KEY)
             .and_then(|it| it.strip_prefix("(\"")?.strip_suffix("\")"));
         column.and_then(|it| self.find_slot(it)).unwrap_or(slot)
     }

@@ -19,7 +19,7 @@ use std::borrow::Cow;
 use std::ops::Range;
 
 use datafusion::arrow::datatypes::{IntervalMonthDayNano, i256};
-use pyralog_engine::{canonical_interval, interval_length, interval_of_length};
+use pyralog_values::time::{canonical_interval, interval_length, interval_of_length};
 
 /// Reference-counted bytes.
 pub(crate) type Bytes = fjall::Slice;

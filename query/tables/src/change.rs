@@ -1,35 +1,31 @@
 //! Plans `INSERT`, `UPDATE` and `DELETE`. Each takes its rows from values, an index lookup or a query.
 
-use std::borrow::Cow;
+use crate::dialect::{
+    has_subquery, indexed_form, last_name, literal, name, parameter, parse_expression, parse_query,
+    quoted,
+};
+use datafusion::arrow::datatypes::Schema;
+use pyralog_engine::failure::Failure;
+use pyralog_engine::session::Description;
+use pyralog_sql::Parameter;
+use pyralog_values::{Declared, Type};
 use std::sync::Arc;
 
-use datafusion::arrow::datatypes::DataType;
 use datafusion::sql::sqlparser::ast::{
     Assignment, AssignmentTarget, ConflictTarget, Expr, FromTable, Ident, Insert, ObjectName,
     OnConflict, OnConflictAction, OnInsert, Query, SelectItem, SetExpr, Statement as Sql,
     TableFactor, TableObject, TableWithJoins, UpdateTableFromKind,
 };
 
-use pyralog_engine::distinct_names;
-use pyralog_engine::statement::{
+use pyralog_sql::syntax::{
     CONFLICT_EXPRESSION, CONFLICT_PREDICATE, INSERT_ALIAS, INSERT_OVERRIDING,
 };
 
-use crate::array_literal::unnested_rows;
 use crate::catalog::{Fill, Identity, Privilege, Table};
-use crate::column_type::ColumnType;
-use crate::dialect::{
-    cast_values, contains, has_subquery, last_name, literal, name, parameter, parse_expression,
-    parse_query, quoted,
-};
 use crate::error::{Result, fail, unsupported};
 use crate::expression::{Expression, Planner, Scope};
-use crate::json::{indexed_form, is_json};
 use crate::lookup::{Lookup, Projection};
-use crate::module::Modules;
-use crate::parameters::alternatives;
 use crate::provider::KEY_COLUMN;
-use crate::sequence;
 
 /// The name under which the query of an `UPDATE` or `DELETE` reads the target with its keys.
 pub(crate) const TARGET: &str = "$target";
@@ -55,6 +51,7 @@ pub(crate) enum Action {
 }
 
 /// A value that is assigned to a column.
+#[expect(clippy::large_enum_variant, reason = "most values are planned")]
 pub(crate) enum Value {
     Default,
     Planned(Expression),
@@ -174,19 +171,14 @@ impl<'a> Clauses<'a> {
         let (alias, key, target) = (quoted(&self.alias), quoted(KEY_COLUMN), quoted(TARGET));
         let mut query = parse_query(&format!("SELECT {alias}.{key} FROM {target} AS {alias}"))?;
         if let SetExpr::Select(select) = &mut *query.body {
-            select.projection.extend(numbered(values.iter().copied()));
+            select
+                .projection
+                .extend(values.iter().map(|it| SelectItem::UnnamedExpr((*it).clone())));
             select.from.extend_from_slice(self.others);
             select.selection = self.condition.cloned();
         }
         Ok(query)
     }
-}
-
-fn numbered<'a>(values: impl Iterator<Item = &'a Expr>) -> impl Iterator<Item = SelectItem> {
-    values.enumerate().map(|(number, expr)| SelectItem::ExprWithAlias {
-        expr: expr.clone(),
-        alias: quoted(&format!("$value{number}")),
-    })
 }
 
 fn is_default(expr: &Expr) -> bool {
@@ -231,9 +223,9 @@ pub(crate) fn columns(insert: &Insert) -> impl Iterator<Item = String> {
         .filter(|it| !it.starts_with(INSERT_ALIAS) && it != INSERT_OVERRIDING)
 }
 
-/// Returns whether an expression can be evaluated only in a query.
-fn needs_query(expr: &Expr, modules: &Modules) -> bool {
-    has_subquery(expr) || contains(expr, |it| sequence::is_call(it) || modules.is_called_by(it))
+/// Returns whether an expression has failed because only a query has its tables or its functions, such as those of sequences.
+fn needs_query(expr: &Expr, failure: &Failure) -> bool {
+    has_subquery(expr) || matches!(failure.sqlstate(), Some("42883" | "42703" | "42P01" | "0A000"))
 }
 
 /// Returns a table whose identity columns accept values.
@@ -263,8 +255,8 @@ pub(crate) fn listed_slots(
     Ok(if slots.is_empty() { table.visible().map(|it| it.0).collect() } else { slots })
 }
 
-/// Checks that a statement may supply values of a type for a column.
-pub(crate) fn check_writable(table: &Table, slot: usize, data_type: &DataType) -> Result<()> {
+/// Checks that a statement may supply values for a column.
+pub(crate) fn check_writable(table: &Table, slot: usize) -> Result<()> {
     let column = &table.columns[slot];
     if matches!(
         column.fill,
@@ -275,10 +267,7 @@ pub(crate) fn check_writable(table: &Table, slot: usize, data_type: &DataType) -
             format!("the column `{}` is generated, and accepts only DEFAULT", table.label(slot)),
         ));
     }
-    column
-        .column_type
-        .accept(data_type)
-        .map_err(|failure| failure.within(&format!("column `{}`", table.label(slot))))
+    Ok(())
 }
 
 /// Checks the number of values of an inserted row. Without a column list, the last columns may be omitted.
@@ -296,30 +285,20 @@ fn plan_value(scope: Scope<'_>, table: &Table, slot: usize, expr: &Expr) -> Resu
     if is_default(expr) {
         return Ok(Value::Default);
     }
-    let value = scope.value(expr)?;
-    // The query server wraps a parameter in `arrow_cast`.
-    let is_computed = |it: &Expr| match it {
-        Expr::Function(call) => last_name(&call.name) != "arrow_cast",
-        other => !matches!(other, Expr::Value(_)),
-    };
-    if table.columns[slot].column_type == ColumnType::Jsonb
-        && matches!(value.field.data_type(), DataType::Utf8 | DataType::Utf8View)
-        && !is_json(&value.field)
-        && alternatives(expr).into_iter().any(is_computed)
-    {
-        let text = format!("text cannot be assigned to the jsonb column `{}`", table.label(slot));
-        return Err(fail("42804", text)
-            .hint("use to_jsonb for a JSON string, or cast the text to jsonb to parse it"));
-    }
-    check_writable(table, slot, value.field.data_type()).map(|()| Value::Planned(value))
+    let column_type = table.columns[slot].column_type;
+    check_writable(table, slot)?;
+    let value = scope.value(expr, column_type)?;
+    let accepted = column_type.accept(&value.sql_type);
+    accepted.map_err(|failure| failure.within(&format!("column `{}`", table.label(slot))))?;
+    Ok(Value::Planned(value))
 }
 
 impl Change {
     pub(crate) fn plan(
         sql: &Sql,
         table: &Arc<Table>,
-        (planner, modules): (&Planner, &Modules),
-        parameters: &[DataType],
+        planner: &Planner,
+        parameters: &[Parameter],
     ) -> Result<Self> {
         let clauses = Clauses::of(sql).ok_or_else(|| unsupported("this form of the statement"))?;
         if table.model.is_rdf() && !matches!(sql, Sql::Delete(_)) {
@@ -339,7 +318,7 @@ impl Change {
             returning,
         };
         if let Sql::Insert(insert) = sql {
-            change.plan_insert(scope, insert, modules)?;
+            change.plan_insert(scope, insert)?;
             return Ok(change);
         }
         let mut queried = Vec::new();
@@ -347,12 +326,14 @@ impl Change {
             let values = assigned(table, assignments)?.into_iter().map(|(slot, expr)| {
                 let is_constant =
                     is_default(expr) || literal(expr).is_some() || parameter(expr).is_some();
-                if is_constant || clauses.others.is_empty() && !needs_query(expr, modules) {
-                    return Ok((slot, plan_value(scope, table, slot, expr)?));
+                if is_constant || clauses.others.is_empty() {
+                    match plan_value(scope, table, slot, expr) {
+                        Err(failure) if needs_query(expr, &failure) => {}
+                        value => return Ok((slot, value?)),
+                    }
                 }
                 queried.push(expr);
-                check_writable(table, slot, &DataType::Null)
-                    .map(|()| (slot, Value::Queried(queried.len())))
+                check_writable(table, slot).map(|()| (slot, Value::Queried(queried.len())))
             });
             change.action = Action::Update(values.collect::<Result<_>>()?);
         }
@@ -363,52 +344,41 @@ impl Change {
         Ok(change)
     }
 
-    fn plan_insert(&mut self, scope: Scope<'_>, insert: &Insert, modules: &Modules) -> Result<()> {
-        let needs_query = |expr| needs_query(expr, modules);
+    fn plan_insert(&mut self, scope: Scope<'_>, insert: &Insert) -> Result<()> {
         let (table, has_list) = (scope.tables[0].1, columns(insert).next().is_some());
         let mut slots = listed_slots(table, columns(insert))?;
         match insert.source.as_deref() {
             None => self.values.push(Vec::new()),
-            Some(query) if let Some(rows) = value_rows(query, table, &slots) => {
-                let width = rows.first().map_or(0, |row| row.len());
+            Some(
+                query @ Query {
+                    body,
+                    with: None,
+                    order_by: None,
+                    limit_clause: None,
+                    fetch: None,
+                    ..
+                },
+            ) if let SetExpr::Values(values) = &**body => {
+                let width = values.rows.first().map_or(0, |row| row.len());
                 check_width(&slots, has_list, width)?;
                 slots.truncate(width);
-                if let [row] = &rows[..]
-                    && row.iter().any(needs_query)
+                values.rows.iter().try_for_each(|row| check_width(&slots, true, row.len()))?;
+                let scope = Scope { tables: &[], ..scope };
+                let plan = |(slot, expr): (&usize, &Expr)| {
+                    plan_value(scope, table, *slot, expr).map_err(|it| (needs_query(expr, &it), it))
+                };
+                match values
+                    .rows
+                    .iter()
+                    .map(|row| slots.iter().zip(row.iter()).map(plan).collect())
+                    .collect()
                 {
-                    let mut query = parse_query("SELECT 1")?;
-                    let given: Vec<_> = slots
-                        .iter()
-                        .copied()
-                        .zip(row.iter())
-                        .filter(|it| !is_default(it.1))
-                        .collect();
-                    if let SetExpr::Select(select) = &mut *query.body {
-                        select.projection = numbered(given.iter().map(|it| it.1)).collect();
-                    }
-                    (self.query, slots) = (Some(query), given.iter().map(|it| it.0).collect());
-                } else if rows.iter().flat_map(|row| row.iter()).any(needs_query) {
-                    if rows.iter().flat_map(|row| row.iter()).any(is_default) {
-                        return Err(unsupported(
-                            "DEFAULT in several rows that have a subquery or call a routine",
-                        ));
-                    }
-                    let types: Vec<_> =
-                        slots.iter().map(|it| table.columns[*it].column_type).collect();
-                    self.query = Some(cast_values(query, &types)?);
-                } else {
-                    let scope = Scope { tables: &[], ..scope };
-                    for row in &rows {
-                        check_width(&slots, true, row.len())?;
-                        let row = slots
-                            .iter()
-                            .zip(row.iter())
-                            .map(|(slot, expr)| plan_value(scope, table, *slot, expr));
-                        self.values.push(row.collect::<Result<_>>()?);
-                    }
+                    Ok(rows) => self.values = rows,
+                    Err((true, _)) => self.query = Some(without_defaults(query, &mut slots)?),
+                    Err((false, failure)) => return Err(failure),
                 }
             }
-            Some(query) => self.query = Some(Box::new(distinct_names(query))),
+            Some(query) => self.query = Some(Box::new(query.clone())),
         }
         let upsert = match &insert.on {
             None => None,
@@ -417,6 +387,44 @@ impl Change {
         };
         self.action = Action::Insert(slots, upsert);
         Ok(())
+    }
+
+    /// Returns the type that each column of the query is converted to.
+    pub(crate) fn targets(&self) -> Vec<Option<Declared>> {
+        let target = |slot: &usize| Some(self.table.columns[*slot].column_type.declared());
+        match &self.action {
+            Action::Insert(slots, _) => slots.iter().map(target).collect(),
+            Action::Update(values) => {
+                let queried = values.iter().filter(|it| matches!(it.1, Value::Queried(_)));
+                [None].into_iter().chain(queried.map(|it| target(&it.0))).collect()
+            }
+            Action::Delete => Vec::new(),
+        }
+    }
+
+    /// Describes a statement with this many parameters, apart from what only its query determines.
+    pub(crate) fn describe(&self, parameters: usize) -> Description {
+        let (assignments, condition) = match &self.action {
+            Action::Insert(_, Some(upsert)) => (&upsert.assignments[..], upsert.condition.as_ref()),
+            Action::Update(assignments) => (&assignments[..], None),
+            _ => (&[][..], None),
+        };
+        let values = self.values.iter().flatten().chain(assignments.iter().map(|it| &it.1));
+        let values =
+            values.filter_map(|it| if let Value::Planned(it) = it { Some(it) } else { None });
+        let looked_up = self.lookup.iter().flat_map(Lookup::expressions);
+        let returned = self.returning.iter().flat_map(|it| &it.expressions);
+        let schema = self
+            .returning
+            .as_ref()
+            .map_or_else(|| Arc::new(Schema::empty()), |it| Arc::clone(&it.schema));
+        Description {
+            parameters: parameter_types(
+                looked_up.chain(values).chain(condition).chain(returned),
+                parameters,
+            ),
+            schema,
+        }
     }
 
     /// Returns the privileges that the statement needs.
@@ -434,36 +442,36 @@ impl Change {
     }
 }
 
-/// Returns the rows of a query that only lists values for these slots.
-fn value_rows<'q>(
-    query: &'q Query,
-    table: &Table,
-    slots: &[usize],
-) -> Option<Vec<Cow<'q, [Expr]>>> {
-    let needs_cast = |position: usize, data_type: &_| {
-        let target = slots.get(position).map(|slot| table.columns[*slot].column_type);
-        match (ColumnType::from_sql(data_type), target) {
-            (Ok(ColumnType::Text | ColumnType::UNLIMITED_VARCHAR), Some(target))
-                if target.is_text() =>
-            {
-                false
-            }
-            (cast, target) => cast.ok() != target,
+/// Returns the type that the first of some expressions to use it gives each parameter.
+pub(crate) fn parameter_types<'a>(
+    expressions: impl Iterator<Item = &'a Expression>,
+    count: usize,
+) -> Vec<Type> {
+    let mut types = vec![Type::Unknown; count];
+    for (number, inferred) in expressions.flat_map(|it| &it.parameters) {
+        if let Some(known @ Type::Unknown) = types.get_mut(*number) {
+            *known = inferred.general();
         }
-    };
-    let Query { body, with: None, order_by: None, limit_clause: None, fetch: None, .. } = query
-    else {
-        return None;
-    };
-    match &**body {
-        SetExpr::Values(values) => {
-            Some(values.rows.iter().map(|row| Cow::Borrowed(&row[..])).collect())
-        }
-        SetExpr::Select(select) => {
-            Some(unnested_rows(select, needs_cast)?.into_iter().map(Cow::Owned).collect())
-        }
-        _ => None,
     }
+    types
+}
+
+/// Removes the columns that are `DEFAULT` in every row from a list of values and from their slots.
+fn without_defaults(query: &Query, slots: &mut Vec<usize>) -> Result<Box<Query>> {
+    let mut query = Box::new(query.clone());
+    let SetExpr::Values(values) = &mut *query.body else { return Ok(query) };
+    for position in (0..slots.len()).rev() {
+        let defaults = values.rows.iter().filter(|row| is_default(&row[position])).count();
+        if defaults == values.rows.len() {
+            slots.remove(position);
+            values.rows.iter_mut().for_each(|row| drop(row.remove(position)));
+        } else if defaults > 0 {
+            return Err(unsupported(
+                "DEFAULT in some of several rows that have a subquery or call a routine",
+            ));
+        }
+    }
+    Ok(query)
 }
 
 impl Upsert {

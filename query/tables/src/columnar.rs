@@ -44,6 +44,9 @@ use crate::limits::{
 use crate::provider::{ScanOutput, TableScan};
 use crate::storage::{Isolation, Snapshot, Transaction};
 
+/// The end of the name of a file, with the version of its representation. Files of other versions are removed.
+const SUFFIX: &str = ".v2.parquet";
+
 /// The columnar files of a database.
 pub(crate) struct Columnar {
     /// The directory, or `None` if the database is encrypted.
@@ -53,7 +56,7 @@ pub(crate) struct Columnar {
     writing: Arc<Mutex<()>>,
 }
 
-/// A file named `GENERATION-ID-OFFSET-ROWS.parquet`. Its columns are named by slot, so that they survive a rename.
+/// A file named `GENERATION-ID-OFFSET-ROWS` and [`SUFFIX`]. Its columns are named by slot, so that they survive a rename.
 struct ColumnarFile {
     path: PathBuf,
     origin: Origin,
@@ -115,12 +118,12 @@ impl ColumnarFile {
     fn new(folder: &Path, snapshot: &Snapshot, id: StorageId, rows: u64) -> Self {
         let origin = Origin::of(snapshot);
         let path =
-            folder.join(format!("{}-{}-{}-{rows}.parquet", origin.generation, id.0, origin.offset));
+            folder.join(format!("{}-{}-{}-{rows}{SUFFIX}", origin.generation, id.0, origin.offset));
         Self { path, origin, id, rows, is_obsolete: AtomicBool::new(false) }
     }
 
     fn parse(path: PathBuf) -> Option<Self> {
-        let name = path.file_name()?.to_str()?.strip_suffix(".parquet")?;
+        let name = path.file_name()?.to_str()?.strip_suffix(SUFFIX)?;
         let [generation, id, offset, rows] = name.split('-').collect::<Vec<_>>()[..] else {
             return None;
         };
@@ -216,7 +219,8 @@ impl Columnar {
             .map(|slot| col(column_name(Some(*slot))).sort(true, false))
             .collect();
         let output = by_slot(
-            &TableScan { table: Arc::clone(&table), has_keys: true, ..scan.clone() }.output(),
+            &TableScan { table: Arc::clone(&table), has_keys: true, columns: None, ..scan.clone() }
+                .output(),
         );
         let rows = output.partition(move || Access::all(&table).peek(&transaction, &table));
         let source = StreamingTable::try_new(Arc::clone(&output.schema), vec![rows])?;
@@ -295,7 +299,8 @@ fn column_name(slot: Option<usize>) -> String {
 /// Returns the same columns under their names in a file.
 fn by_slot(output: &ScanOutput) -> ScanOutput {
     let fields = output.slots.iter().zip(output.schema.fields());
-    let fields = fields.map(|(slot, field)| field.as_ref().clone().with_name(column_name(*slot)));
+    let fields = fields
+        .map(|(slot, field)| field.as_ref().clone().with_name(column_name(slot.map(|it| it.0))));
     ScanOutput {
         slots: output.slots.clone(),
         schema: Arc::new(Schema::new(fields.collect::<Vec<_>>())),

@@ -1,5 +1,6 @@
 //! The state of one client: its database and its open transaction.
 
+mod attach;
 mod attempts;
 mod compound;
 mod control;
@@ -17,13 +18,14 @@ mod routines;
 mod run_point;
 mod schema;
 mod short;
+mod views;
 mod write;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use async_recursion::async_recursion as boxed;
-use datafusion::arrow::array::{ArrayRef, RecordBatch, StringArray};
+use datafusion::arrow::array::{ArrayRef, RecordBatch, StringViewArray};
 use pyralog_client::{Rights, Scope};
 use pyralog_engine::failure::Status;
 use pyralog_engine::session::{Session, Sink};
@@ -38,11 +40,9 @@ use crate::statement::{Command, Statement};
 use crate::storage::{Isolation, Transaction};
 pub use control::TransactionStatus;
 use control::{Modes, OpenTransaction};
-pub use locks::without_locks;
 pub use point_cypher::PointCypher;
 pub use rdf::{RdfAction, RdfCommand};
 pub use readable::{ReadableCatalog, ReadableEdge, ReadableTable};
-pub(crate) use routines::is_stored_function;
 pub use run_point::PointRequest;
 pub(crate) use short::not_short;
 pub use short::{ShortMode, is_not_short};
@@ -62,7 +62,7 @@ pub enum Interface {
 pub struct Connection {
     databases: Arc<Databases>,
     interface: Interface,
-    has_postgres_names: bool,
+
     state: Arc<Mutex<State>>,
 }
 
@@ -93,15 +93,9 @@ impl Connection {
         Self {
             databases,
             interface,
-            has_postgres_names: false,
+
             state: Arc::new(Mutex::new(State { database, ..State::default() })),
         }
-    }
-
-    /// Makes the queries on tables name their result columns as `PostgreSQL` does.
-    #[must_use]
-    pub fn with_postgres_names(self) -> Self {
-        Self { has_postgres_names: true, ..self }
     }
 
     /// Selects a database that must exist.
@@ -149,6 +143,7 @@ impl Connection {
             }
             Statement::Sql(sql) => Box::pin(self.read(session, sql, sink)).await.map(|()| None),
         };
+        session.set_now(None);
         if result.as_ref().is_err_and(|failure| failure.status() != Status::Ok) {
             self.fail().await;
         }
@@ -185,7 +180,7 @@ impl Connection {
                 let mut names = BTreeSet::from_iter(self.databases.names().await?);
                 names.insert(DEFAULT_DATABASE.to_owned());
                 names.retain(|it| rights.show(Scope::Log, &log_name(it)));
-                let names: ArrayRef = Arc::new(StringArray::from_iter_values(names));
+                let names: ArrayRef = Arc::new(StringViewArray::from_iter_values(names));
                 return Ok(Outcome::table(
                     "SELECT",
                     RecordBatch::try_from_iter([("name", names)]).map_err(arrow)?,
@@ -236,13 +231,6 @@ impl Connection {
                 "VACUUM"
             }
         }))
-    }
-
-    /// Returns whether the connection has selected a database that exists and is not the default one.
-    pub async fn has_own_database(&self) -> bool {
-        let name = self.state.lock().await.database.clone();
-        let Some(name) = name.filter(|it| it != DEFAULT_DATABASE) else { return false };
-        matches!(self.databases.find(&name).await, Ok(Some(_)))
     }
 
     /// Opens the selected database. Returns `None` if there is none, or if it is the default database and has no log yet.
@@ -306,7 +294,7 @@ impl State {
 }
 
 impl View {
-    /// Returns the tables on which a user has a privilege.
+    /// Returns the tables on which a user has a privilege, and the views that read only these.
     pub(crate) fn visible(&self, rights: &Rights) -> Catalog {
         let mut catalog = (*self.transaction.catalog).clone();
         catalog.tables.retain(|_, table| {
@@ -314,6 +302,9 @@ impl View {
                 .iter()
                 .any(|it| self.database.authorize(rights, table, &[*it]).is_ok())
         });
+        while let Some(name) = catalog.broken_view().map(str::to_owned) {
+            catalog.views.remove(&name);
+        }
         catalog
     }
 }

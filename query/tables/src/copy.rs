@@ -1,12 +1,13 @@
-//! Parses the input of `COPY … FROM`, in `PostgreSQL`'s text and CSV formats.
+//! Parses the input of `COPY … FROM`, in `PostgreSQL`'s text and CSV formats. A CSV file is split like one that a query reads.
 
 pub(crate) mod syntax;
 
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use datafusion::arrow::array::{ArrayBuilder as _, ArrayRef, BinaryBuilder, StringArray};
+use datafusion::arrow::array::{ArrayBuilder as _, ArrayRef, BinaryViewBuilder};
 use datafusion::sql::sqlparser::ast::{Ident, ObjectName};
+use pyralog_engine::{CellSplitter, CsvRules};
 use pyralog_formats::text::without_bom;
 
 use crate::error::{Result, fail, too_large};
@@ -48,14 +49,18 @@ pub(crate) struct CopyFormat {
     pub(crate) delimiter: u8,
     pub(crate) null: String,
     pub(crate) has_header: bool,
+    /// Whether the input is a file, as people save them, instead of the data of a client.
+    pub(crate) is_file: bool,
+    pub(crate) states_delimiter: bool,
 }
 
 /// A parser that receives its input in arbitrary pieces.
 pub(crate) struct CopyParser {
     format: CopyFormat,
+    splitter: Option<CellSplitter>,
     /// The input after the last complete line.
     rest: Vec<u8>,
-    columns: Vec<BinaryBuilder>,
+    columns: Vec<BinaryViewBuilder>,
     bytes: usize,
     field: Vec<u8>,
     /// The number of records so far, including the header.
@@ -67,9 +72,14 @@ pub(crate) struct CopyParser {
 
 impl CopyParser {
     pub(crate) fn new(format: CopyFormat, width: usize) -> Self {
-        let columns = (0..width).map(|_| BinaryBuilder::new()).collect();
+        let columns = (0..width).map(|_| BinaryViewBuilder::new()).collect();
+        let delimiter = format.states_delimiter.then_some(format.delimiter);
+        let rules = |quoting| CsvRules { delimiter, quoting, null: format.null.clone(), width };
+        let splitter =
+            format.quoting.filter(|_| format.is_file).map(|it| CellSplitter::new(rules(it)));
         Self {
             format,
+            splitter,
             rest: Vec::new(),
             columns,
             bytes: 0,
@@ -82,11 +92,29 @@ impl CopyParser {
 
     /// Parses a piece of input, or the end of the input for `None`. Returns a batch of text columns when one is full.
     pub(crate) fn push(&mut self, piece: Option<&[u8]>) -> Result<Option<Vec<ArrayRef>>> {
-        self.numbers.truncate(self.columns.first().map_or(0, BinaryBuilder::len));
+        self.numbers.truncate(self.columns.first().map_or(0, BinaryViewBuilder::len));
         let mut input = std::mem::take(&mut self.rest);
         input.extend_from_slice(piece.unwrap_or_default());
         let mut rest = &input[..];
-        while let Some(len) = self.line_length(rest) {
+        if let Some(mut splitter) = self.splitter.take() {
+            let text = match str::from_utf8(rest) {
+                Ok(text) => text,
+                Err(error) if piece.is_some() && error.error_len().is_none() => {
+                    rest.utf8_chunks().next().map_or("", |it| it.valid())
+                }
+                Err(_) => {
+                    return Err(
+                        fail("22021", "the file is not valid UTF-8").hint("convert it with iconv")
+                    );
+                }
+            };
+            let len = splitter.split(text, piece.is_none(), |cells| self.row(cells))?;
+            rest = if piece.is_some() { &rest[len..] } else { &[] };
+            self.splitter = Some(splitter);
+        }
+        while self.splitter.is_none()
+            && let Some(len) = self.line_length(rest)
+        {
             self.line(&rest[..len])?;
             rest = &rest[len + 1..];
         }
@@ -101,7 +129,7 @@ impl CopyParser {
         }
         input.drain(..input.len() - rest.len());
         self.rest = input;
-        let rows = self.columns.first().map_or(0, BinaryBuilder::len);
+        let rows = self.columns.first().map_or(0, BinaryViewBuilder::len);
         if rows == 0 || piece.is_some() && rows < BATCH_ROWS && self.bytes < BATCH_BYTES {
             return Ok(None);
         }
@@ -110,8 +138,8 @@ impl CopyParser {
             fail("22021", format!("the input up to record {} is not valid UTF-8", self.records))
                 .hint("convert the file with iconv")
         };
-        let text = |column: &mut BinaryBuilder| {
-            StringArray::try_from_binary(column.finish()).map(|it| Arc::new(it) as ArrayRef)
+        let text = |column: &mut BinaryViewBuilder| {
+            column.finish().to_string_view().map(|it| Arc::new(it) as ArrayRef)
         };
         self.columns
             .iter_mut()
@@ -119,6 +147,34 @@ impl CopyParser {
             .collect::<std::result::Result<_, _>>()
             .map(Some)
             .map_err(invalid)
+    }
+
+    /// Adds a row of a CSV file. Spreadsheets pad rows with empty cells.
+    fn row(&mut self, cells: &[Option<&str>]) -> Result<()> {
+        let (width, is_blank) =
+            (self.columns.len(), |it: &Option<&str>| it.is_none_or(|it| it.trim().is_empty()));
+        self.records += 1;
+        if cells.iter().flatten().any(|it| self.records == 1 && it.contains('\0')) {
+            return Err(fail("22021", "the input is not text in UTF-8")
+                .hint("decompress it, or convert it with iconv"));
+        }
+        self.has_ended |= width > 1 && cells == [Some("\\.")];
+        if self.has_ended
+            || width > 1 && matches!(cells, [only] if is_blank(only))
+            || self.format.has_header && self.records == 1
+        {
+            return Ok(());
+        } else if cells.len() < width {
+            return Err(malformed(self.records, &format!("fewer than {width} fields")));
+        } else if !cells[width..].iter().all(is_blank) {
+            return Err(malformed(self.records, &format!("more than {width} fields")));
+        }
+        self.numbers.push(self.records);
+        for (column, cell) in self.columns.iter_mut().zip(cells) {
+            self.bytes += cell.map_or(0, str::len);
+            column.append_option(*cell);
+        }
+        Ok(())
     }
 
     /// Returns the position of the first line break that is not within quotes.
@@ -184,10 +240,7 @@ impl CopyParser {
         let mut rest = Some(line);
         let width = self.columns.len();
         let record = self.records;
-        let malformed = |problem: &str| {
-            fail("22P04", format!("record {record} has {problem}"))
-                .hint("check FORMAT, DELIMITER and the column list")
-        };
+        let malformed = |problem: &str| malformed(record, problem);
         for column in &mut self.columns {
             let text = rest.ok_or_else(|| malformed(&format!("fewer than {width} fields")))?;
             let (len, value) = self
@@ -233,6 +286,11 @@ impl CopyFormat {
     }
 }
 
+fn malformed(record: u64, problem: &str) -> pyralog_engine::failure::Failure {
+    fail("22P04", format!("record {record} has {problem}"))
+        .hint("check FORMAT, DELIMITER and the column list")
+}
+
 /// Decodes what follows a backslash, and returns its length.
 fn unescape(text: &[u8], out: &mut Vec<u8>) -> usize {
     let number = |digits: &[u8], radix: u32| {
@@ -264,14 +322,21 @@ mod tests {
     fn parse(is_csv: bool, input: &[u8], piece: usize) -> Result<Vec<Option<String>>> {
         let (quoting, null) = if is_csv { (Some((b'"', b'"')), "") } else { (None, "\\N") };
         let mut parser = CopyParser::new(
-            CopyFormat { quoting, delimiter: b',', null: null.into(), has_header: false },
+            CopyFormat {
+                quoting,
+                delimiter: b',',
+                null: null.into(),
+                has_header: false,
+                is_file: false,
+                states_delimiter: true,
+            },
             2,
         );
         input.chunks(piece).try_for_each(|piece| parser.push(Some(piece)).map(drop))?;
         let columns = parser.push(None)?.unwrap_or_default();
         Ok(columns
             .iter()
-            .flat_map(|it| it.as_string::<i32>().iter().map(|it| it.map(str::to_owned)))
+            .flat_map(|it| it.as_string_view().iter().map(|it| it.map(str::to_owned)))
             .collect())
     }
 
@@ -287,6 +352,24 @@ mod tests {
             parse(false, b"\\N,\\\\N\n\\,\\t\\101\\x41,\n\\.\nz", 3),
             expected([None, Some(",\tAA"), Some("\\N"), Some("")])
         );
+    }
+
+    #[test]
+    fn a_file_is_read_as_a_spreadsheet_saves_it() {
+        let (quoting, null) = (Some((b'"', b'"')), String::new());
+        let format = CopyFormat {
+            quoting,
+            delimiter: b',',
+            null,
+            has_header: true,
+            is_file: true,
+            states_delimiter: false,
+        };
+        let mut parser = CopyParser::new(format, 2);
+        parser.push(Some("\u{feff}sep=;\ra;b\r1,5;\"\";\r2;\r\r\r".as_bytes())).unwrap();
+        let columns = parser.push(None).unwrap().unwrap();
+        let cells: Vec<_> = columns.iter().flat_map(|it| it.as_string_view().iter()).collect();
+        assert_eq!(cells, [Some("1,5"), Some("2"), Some(""), None]);
     }
 
     quickcheck! {

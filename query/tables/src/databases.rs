@@ -1,6 +1,8 @@
 //! The databases of a cluster, and those that this process has open.
 
-use std::collections::BTreeMap;
+use pyralog_values::Environment;
+use pyralog_values::time::Zone;
+use std::collections::{BTreeMap, HashMap};
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -45,7 +47,7 @@ pub struct Databases {
     pub(crate) open: SharedCell<BTreeMap<String, Arc<OpenDatabase>>>,
     /// Admits one task that opens a database.
     opening: Mutex<()>,
-    planners: SharedCell<BTreeMap<Arc<str>, Arc<Planner>>>,
+    planners: SharedCell<HashMap<Zone, Arc<Planner>>>,
     /// Signals a commit with change events.
     pub(crate) events: Notify,
     language: OnceLock<&'static dyn Language>,
@@ -142,16 +144,16 @@ impl Databases {
         self.language.get().copied().ok_or_else(|| fail("0A000", "this program runs no modules"))
     }
 
-    pub(crate) fn planner(&self, time_zone: &Arc<str>) -> Result<Arc<Planner>> {
-        if let Some(planner) = self.planners.read(|all| all.get(time_zone).cloned()) {
+    pub(crate) fn planner(&self, environment: Environment) -> Result<Arc<Planner>> {
+        if let Some(planner) = self.planners.read(|all| all.get(&environment.zone).cloned()) {
             return Ok(planner);
         }
-        let planner = Arc::new(Planner::new(self.settings.clone(), time_zone)?);
+        let planner = Arc::new(Planner::new(self.settings.clone(), environment)?);
         self.planners.change(|all| {
             if all.len() >= PLANNERS_MAX {
                 all.clear();
             }
-            all.insert(Arc::clone(time_zone), Arc::clone(&planner));
+            all.insert(environment.zone, Arc::clone(&planner));
         });
         Ok(planner)
     }

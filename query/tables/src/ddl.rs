@@ -8,10 +8,10 @@ mod define;
 mod instants;
 pub(crate) mod migrate;
 mod redefine;
+mod view;
 
 use std::sync::Arc;
 
-use datafusion::arrow::datatypes::Schema;
 use datafusion::sql::sqlparser::ast::{
     Action as SqlAction, CascadeOption, CreateIndex, CreateTable, Expr, GrantObjects, Grantee,
     GranteeName, IndexType, ObjectName, ObjectType, Privileges, Statement as Sql, Truncate,
@@ -55,7 +55,7 @@ impl<'a> Ddl<'a> {
     pub(crate) fn execute(&mut self, sql: &Sql) -> Result<&'static str> {
         let tag = match sql {
             Sql::CreateTable(create) => {
-                self.create_table(create, Model::Relational, None).map(|_| "CREATE TABLE")?
+                self.create_table(create, Model::Relational, &[]).map(|_| "CREATE TABLE")?
             }
             Sql::CreateIndex(create) => self.create_index(create).map(|()| "CREATE INDEX")?,
             Sql::AlterTable(alter) => self.alter_table(alter).map(|()| "ALTER TABLE")?,
@@ -68,6 +68,9 @@ impl<'a> Ddl<'a> {
                 .iter()
                 .try_for_each(|name| self.drop_index(&last_name(name), *if_exists, *cascade))
                 .map(|()| "DROP INDEX")?,
+            Sql::Drop { object_type: ObjectType::View, if_exists, names, .. } => {
+                self.drop_views(names, *if_exists).map(|()| "DROP VIEW")?
+            }
             Sql::Grant(it) if !it.with_grant_option => self
                 .grant(&it.privileges, it.objects.as_ref(), &it.grantees, true)
                 .map(|()| "GRANT")?,
@@ -76,6 +79,7 @@ impl<'a> Ddl<'a> {
                 .map(|()| "REVOKE")?,
             _ => return Err(unsupported("this form of the statement")),
         };
+        self.check_views(view::cascades(sql))?;
         self.transaction.catalog.check_graphs()?;
         self.transaction.catalog.check_categories().map(|()| tag)
     }
@@ -107,10 +111,11 @@ impl<'a> Ddl<'a> {
         wanted.map(|name| self.transaction.table(name)).collect()
     }
 
-    /// Returns whether a table or index has this name.
+    /// Returns whether a table, a view or an index has this name.
     fn is_taken(&self, name: &str) -> bool {
         let mut tables = self.transaction.catalog.tables.values();
-        tables.any(|table| table.name == name || table.has_index(name))
+        self.transaction.catalog.views.contains_key(name)
+            || tables.any(|table| table.name == name || table.has_index(name))
     }
 
     fn unused(&self, name: String) -> Result<String> {
@@ -126,7 +131,7 @@ impl<'a> Ddl<'a> {
         &mut self,
         create: &CreateTable,
         model: Model,
-        queried: Option<&Schema>,
+        queried: &[(String, ColumnType)],
     ) -> Result<Option<Arc<Table>>> {
         let name = table_name(&create.name)?;
         if create.if_not_exists && self.is_taken(&name) {
@@ -154,13 +159,10 @@ impl<'a> Ddl<'a> {
             indexes: vec![Index::internal(Vec::new(), true)],
             ..Table::default()
         };
-        for field in
-            queried.filter(|_| create.columns.is_empty()).iter().flat_map(|schema| schema.fields())
-        {
-            let name = Some(field.name().clone());
+        for (name, column_type) in queried.iter().filter(|_| create.columns.is_empty()) {
             table.add_column(Column {
-                name,
-                column_type: ColumnType::of_field(field)?,
+                name: Some(name.clone()),
+                column_type: *column_type,
                 is_required: false,
                 fill: Fill::Null,
             })?;

@@ -1,34 +1,25 @@
-//! Names and literals as `PostgreSQL` reads them, and the additions to the engine's dialect that tables need.
+//! Names, literals and other parts of syntax trees.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::ops::ControlFlow;
-use std::sync::Arc;
 
 use datafusion::common::ScalarValue;
-use datafusion::execution::FunctionRegistry as _;
 use datafusion::sql::parser::Statement;
+use datafusion::sql::sqlparser::ast::VisitorMut;
 use datafusion::sql::sqlparser::ast::{
-    DataType as SqlType, Expr, Ident, ObjectName, Query, SelectItem, SetExpr, Statement as Sql,
-    TableFactor, UnaryOperator, Value, VisitorMut,
+    Expr, Ident, ObjectName, Query, SelectItem, Statement as Sql, UnaryOperator, Value,
 };
-use pyralog_engine::session::{Session, parse};
-pub(crate) use pyralog_engine::statement::binary;
-use pyralog_engine::statement::{KEYSPACE_SCHEMA, call, visit};
-use pyralog_engine::tensors::Budget;
-use pyralog_engine::walk::visit_expressions;
+use pyralog_engine::session::parse;
+use pyralog_sql::Parameter;
+use pyralog_sql::syntax::{KEYSPACE_SCHEMA, call, visit};
+pub(crate) use pyralog_sql::syntax::{binary, name};
+use pyralog_sql::walk::visit_expressions;
+use pyralog_values::{Datum, Numeric, Type};
 
-use crate::catalog::{Catalog, Model, Table};
-use crate::column_type::ColumnType;
 use crate::error::{Result, fail, too_large};
+use crate::expression::Scope;
+use crate::functions::EQUALITY_KEY;
 use crate::limits::NAME_BYTES_MAX;
-use crate::scalar::decimal::Decimal;
-use crate::typing::{TypingPlanner, tensors};
-use crate::{space, uuid};
-
-/// Returns the name that an identifier stands for.
-pub(crate) fn name(ident: &Ident) -> String {
-    if ident.quote_style.is_some() { ident.value.clone() } else { ident.value.to_lowercase() }
-}
 
 /// Returns the name of a table or column without its qualifier.
 pub(crate) fn last_name(object: &ObjectName) -> String {
@@ -71,11 +62,6 @@ pub(crate) fn quoted(name: &str) -> Ident {
     Ident::with_quote('"', name)
 }
 
-/// Moves an expression out of a syntax tree, and leaves `NULL`.
-pub(crate) fn take(expr: &mut Expr) -> Expr {
-    std::mem::replace(expr, Expr::value(Value::Null))
-}
-
 /// Parses a query that this crate has written.
 pub(crate) fn parse_query(sql: &str) -> Result<Box<Query>> {
     match parse(sql)?.pop() {
@@ -92,28 +78,6 @@ pub(crate) fn parse_expression(sql: &str) -> Result<Expr> {
         Some([SelectItem::UnnamedExpr(expr)]) => Ok(expr.clone()),
         _ => Err(fail("XX001", format!("{sql:?} is not an expression"))),
     }
-}
-
-/// Casts the rows of `VALUES` to the types of their columns, because a query would give them a common type. The casts have no length
-/// or scale, which the assignment checks.
-pub(crate) fn cast_values(query: &Query, types: &[ColumnType]) -> Result<Box<Query>> {
-    let mut query = Box::new(query.clone());
-    let SetExpr::Values(values) = &mut *query.body else { return Ok(query) };
-    for (position, column_type) in types.iter().enumerate() {
-        let unlimited = match *column_type {
-            it if it.is_text() => ColumnType::Text,
-            it if it.is_decimal() => ColumnType::PlainNumeric,
-            other => other,
-        };
-        let cast = parse_expression(&format!("CAST(NULL AS {unlimited})"))?;
-        for value in values.rows.iter_mut().filter_map(|row| row.get_mut(position)) {
-            let operand = std::mem::replace(value, cast.clone());
-            if let Expr::Cast { expr, .. } = value {
-                **expr = operand;
-            }
-        }
-    }
-    Ok(query)
 }
 
 /// Returns whether any part of an expression satisfies a condition.
@@ -137,8 +101,12 @@ pub(crate) fn parameter(expr: &Expr) -> Option<usize> {
     name.strip_prefix('$')?.parse::<usize>().ok()?.checked_sub(1)
 }
 
-/// Returns the value of a literal. A number with a point is a decimal.
-pub(crate) fn literal(expr: &Expr) -> Option<ScalarValue> {
+/// Returns the value of a literal, with the type that the binder gives it.
+pub(crate) fn literal(expr: &Expr) -> Option<Parameter> {
+    let text = |text: Option<&String>| Parameter {
+        sql_type: Type::Unknown,
+        value: Some(ScalarValue::Utf8View(text.cloned())),
+    };
     match expr {
         Expr::UnaryOp { op: UnaryOperator::Minus, expr } => match &**expr {
             Expr::Value(value) if let Value::Number(digits, _) = &value.value => {
@@ -148,111 +116,69 @@ pub(crate) fn literal(expr: &Expr) -> Option<ScalarValue> {
         },
         Expr::Value(value) => match &value.value {
             Value::Number(digits, _) => number(digits),
-            Value::SingleQuotedString(text) | Value::EscapedStringLiteral(text) => {
-                Some(text.as_str().into())
+            Value::SingleQuotedString(it) | Value::EscapedStringLiteral(it) => Some(text(Some(it))),
+            Value::DollarQuotedString(it) => Some(text(Some(&it.value))),
+            Value::Boolean(value) => {
+                Some(Parameter { sql_type: Type::Boolean, value: Some((*value).into()) })
             }
-            Value::DollarQuotedString(text) => Some(text.value.as_str().into()),
-            Value::Boolean(value) => Some((*value).into()),
-            Value::Null => Some(ScalarValue::Null),
+            Value::Null => Some(text(None)),
             _ => None,
         },
         _ => None,
     }
 }
 
-/// Returns the value of a number. Only one with an exponent beyond the range of decimals is a double.
-pub(crate) fn number(text: &str) -> Option<ScalarValue> {
-    if let Ok(integer) = text.parse::<i64>() {
-        return Some(integer.into());
-    }
-    let number = Decimal::parse(&text.replace('_', "")).ok()?;
-    let Some(column_type) = number.column_type() else {
-        let double =
-            text.parse::<f64>().ok().filter(|it| it.is_normal() && text.contains(['e', 'E']));
-        return double.map(Into::into);
-    };
-    let array = Decimal::write([Ok(Some(number))].into_iter(), column_type).ok()?;
-    ScalarValue::try_from_array(&array, 0).ok()
-}
-
-/// Translates a `PostgreSQL` expression that the engine lacks. It does not descend into operands.
-pub(crate) fn adapt_expression(expr: &mut Expr) {
-    match expr {
-        Expr::Cast { data_type, .. } if data_type.to_string().eq_ignore_ascii_case("xml") => {
-            *data_type = SqlType::Text;
+fn number(text: &str) -> Option<Parameter> {
+    match text.parse::<i64>().map(|it| (it, i32::try_from(it))) {
+        Ok((_, Ok(it))) => Some(Parameter { sql_type: Type::Integer, value: Some(it.into()) }),
+        Ok((it, _)) => Some(Parameter { sql_type: Type::BigInt, value: Some(it.into()) }),
+        Err(_) => {
+            let number: Numeric = text.parse().ok()?;
+            let sql_type = number.decimal_type();
+            Parameter::new(&Datum::Numeric(number), sql_type).ok()
         }
-        Expr::Function(function) if last_name(&function.name) == "gen_random_uuid" => {
-            *expr = call("uuid", Vec::new());
-        }
-        _ => {}
     }
 }
 
-/// Adapts the expressions of a statement that uses tables. `alias.field` of a collection or keyspace becomes a field of
-/// its document or value.
-pub(crate) fn adapt(statement: &mut Statement, catalog: &Catalog) {
-    struct Adapter<'a> {
-        catalog: &'a Catalog,
-        /// The collections and keyspaces by alias. `None` marks an alias that also has another meaning.
-        aliases: BTreeMap<String, Option<&'a Table>>,
-        is_collecting: bool,
-    }
-    impl VisitorMut for Adapter<'_> {
+/// Returns the names of the functions that a statement calls.
+pub(crate) fn called_functions(statement: &mut Statement) -> BTreeSet<String> {
+    struct Calls(BTreeSet<String>);
+    impl VisitorMut for Calls {
         type Break = ();
 
-        fn pre_visit_table_factor(&mut self, factor: &mut TableFactor) -> ControlFlow<()> {
-            if let TableFactor::Table { name: table, alias, .. } = factor {
-                let written = last_name(table);
-                let found = self.catalog.find(pyralog_engine::moment::split(&written).0);
-                let is_keyspace =
-                    table.0[0].as_ident().is_some_and(|it| it.value == KEYSPACE_SCHEMA);
-                let found = found.map(Arc::as_ref).or(is_keyspace.then(|| &*space::DEFINITION));
-                let found =
-                    found.filter(|it| matches!(it.model, Model::Collection | Model::Keyspace));
-                let known = self
-                    .aliases
-                    .entry(alias.as_ref().map_or(written, |it| name(&it.name)))
-                    .or_insert(found);
-                *known = known.filter(|known| found.is_some_and(|it| it.model == known.model));
-            }
-            ControlFlow::Continue(())
-        }
-
-        fn post_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
-            if self.is_collecting {
-                adapt_expression(expr);
-                crate::sequence::adapt(expr);
-            } else if let Expr::CompoundIdentifier(names) = expr
-                && let Some(Some(table)) = self.aliases.get(&name(&names[0]))
-                && !names[1].value.starts_with('$')
-                && table.find_slot(&name(&names[1])).is_none()
-            {
-                names.insert(1, quoted(table.label(Table::CONTENT_SLOT)));
+        fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
+            if let Expr::Function(function) = expr {
+                self.0.insert(last_name(&function.name));
             }
             ControlFlow::Continue(())
         }
     }
-    let mut adapter = Adapter { catalog, aliases: BTreeMap::new(), is_collecting: true };
-    visit(statement, &mut adapter);
-    adapter.is_collecting = false;
-    visit(statement, &mut adapter);
+    let mut calls = Calls(BTreeSet::new());
+    visit(statement, &mut calls);
+    calls.0
 }
 
-/// Adds the functions for documents, graphs, tensors, file references and UUIDs, and the planner for the types of tables, to a new session.
-///
-/// # Errors
-/// Fails if the engine rejects them.
-pub fn install(session: &Session) -> Result<()> {
-    let mut context = session.context().clone();
-    let own = crate::graph::schema::functions().into_iter().chain([uuid::cast_function()]);
-    let own =
-        own.chain(tensors::syntax::placeholders()).chain(crate::file_reference::functions(session));
-    pyralog_documents::interrupt_with(pyralog_engine::bridge::check_time_limit);
-    for function in pyralog_documents::functions().into_iter().chain(own) {
-        context.register_udf(function);
-    }
-    let planner =
-        Arc::new(TypingPlanner { sum: context.udaf("sum")?, budget: Budget::of(session) });
-    context.register_relation_planner(Arc::clone(&planner) as _)?;
-    Ok(context.register_expr_planner(planner)?)
+/// Returns whether a query calls a function such as `random()`.
+pub(crate) fn is_volatile(query: &Query) -> bool {
+    let is_volatile = |name: &str| {
+        name == "nextval"
+            || pyralog_sql::functions::built_in()
+                .named(name)
+                .iter()
+                .any(|it| it.volatility == pyralog_sql::functions::Volatility::Volatile)
+    };
+    let find = |expr: &Expr| match expr {
+        Expr::Function(call) if is_volatile(&last_name(&call.name)) => ControlFlow::Break(()),
+        _ => ControlFlow::Continue(()),
+    };
+    visit_expressions(query, find).is_break()
+}
+
+/// Returns the expression that an index on an expression stores.
+pub(crate) fn indexed_form(scope: Scope<'_>, expr: &Expr) -> Result<Expr> {
+    let (expr, value) = match scope.slot(expr) {
+        Some(slot) => (Expr::Identifier(quoted(scope.tables[0].1.label(slot))), scope.column(slot)),
+        None => (expr.clone(), scope.plan(expr)?),
+    };
+    Ok(if value.sql_type == Type::Jsonb { call(EQUALITY_KEY, vec![expr]) } else { expr })
 }

@@ -1,6 +1,9 @@
 //! Failures with the SQLSTATE codes that `PostgreSQL` uses for them.
 
+use pyralog_engine::bridge::SharedCell;
+use std::collections::BTreeSet;
 use std::fmt::Display;
+use std::sync::LazyLock;
 
 use datafusion::arrow::error::ArrowError;
 use datafusion::common::DataFusionError;
@@ -48,6 +51,23 @@ pub(crate) fn storage(error: impl Display) -> Failure {
 
 pub(crate) fn arrow(error: ArrowError) -> Failure {
     DataFusionError::from(error).into()
+}
+
+/// Converts the failure of a function's body.
+#[expect(clippy::needless_pass_by_value, reason = "it is passed to `map_err`")]
+pub(crate) fn for_function(failure: Failure) -> pyralog_values::Error {
+    // The codes of failures are constants of this program, so few are ever kept.
+    static CODES: LazyLock<SharedCell<BTreeSet<&'static str>>> = LazyLock::new(SharedCell::default);
+    let (wanted, mut code) =
+        (failure.sqlstate().unwrap_or(if failure.is_refusal() { "42501" } else { "58000" }), "");
+    CODES.change(|all| {
+        code = all.get(wanted).copied().unwrap_or_else(|| wanted.to_owned().leak());
+        all.insert(code);
+    });
+    pyralog_values::Error {
+        hint: failure.advice().map(Into::into),
+        ..pyralog_values::Error::new(code, failure.message())
+    }
 }
 
 /// The fields by which `PostgreSQL` drivers identify a violated constraint.

@@ -1,13 +1,12 @@
 //! Executes a planned change on batches of rows.
 
+use pyralog_sql::Parameter;
+use pyralog_values::{Environment, Type};
 use std::collections::HashSet;
 use std::sync::Arc;
 
-use datafusion::arrow::array::{ArrayRef, AsArray as _, RecordBatch, UInt64Array};
-use datafusion::arrow::compute::cast;
-use datafusion::arrow::datatypes::{DataType, SchemaRef};
-use datafusion::common::ScalarValue;
-use datafusion::logical_expr::LogicalPlan;
+use datafusion::arrow::array::{ArrayRef, AsArray as _, Int64Array, RecordBatch};
+use datafusion::arrow::datatypes::SchemaRef;
 use pyralog_engine::failure::Failure;
 use pyralog_engine::session::Sink;
 
@@ -17,7 +16,6 @@ use crate::change::{Action, Change, Upsert, Value, check_width, check_writable};
 use crate::error::{Result, arrow, fail, storage, too_large};
 use crate::expression::Inputs;
 use crate::limits::{PENDING_REFERENCES_MAX, RETURNED_BYTES_MAX};
-use crate::typing::origin;
 use crate::writer::Writer;
 
 /// The result of a statement that has not been written to a sink.
@@ -35,11 +33,9 @@ pub struct Outcome {
 pub(crate) struct Execution<'a> {
     change: &'a Change,
     writer: Writer<'a>,
-    parameters: &'a [ScalarValue],
+    parameters: &'a [Parameter],
     /// Whether the statement lists the inserted columns.
     pub(crate) has_column_list: bool,
-    /// For each column of the query, whether it is computed from a log or a file.
-    are_from_logs: Vec<bool>,
     /// The keys of the changed rows, if the statement can reach a row twice.
     pub(crate) seen: Option<HashSet<Bytes>>,
     count: u64,
@@ -73,7 +69,7 @@ impl Outcome {
         let batch = count.and_then(|it| {
             RecordBatch::try_from_iter([(
                 "count",
-                Arc::new(UInt64Array::from(vec![it])) as ArrayRef,
+                Arc::new(Int64Array::from(vec![it.cast_signed()])) as ArrayRef,
             )])
             .ok()
         });
@@ -95,11 +91,7 @@ impl Outcome {
 }
 
 impl<'a> Execution<'a> {
-    pub(crate) fn new(
-        change: &'a Change,
-        writer: Writer<'a>,
-        parameters: &'a [ScalarValue],
-    ) -> Self {
+    pub(crate) fn new(change: &'a Change, writer: Writer<'a>, parameters: &'a [Parameter]) -> Self {
         let seen =
             matches!(&change.action, Action::Insert(_, Some(it)) if !it.assignments.is_empty())
                 .then(HashSet::new);
@@ -108,7 +100,7 @@ impl<'a> Execution<'a> {
             writer,
             parameters,
             has_column_list: false,
-            are_from_logs: Vec::new(),
+
             seen,
             count: 0,
             returned: Default::default(),
@@ -133,28 +125,12 @@ impl<'a> Execution<'a> {
             Value::Default => {
                 self.writer.defaults(table, slot, inputs.rows[0].len()).map(|it| (slot, it))
             }
-            Value::Planned(expression) => expression.evaluate(inputs).map(|it| (slot, it)),
-            Value::Queried(position) => self.queried(slot, queried, *position),
+            Value::Planned(expression) => {
+                expression.assign(table, slot, inputs).map(|it| (slot, it))
+            }
+            Value::Queried(position) => Ok((slot, Arc::clone(&queried[*position]))),
         };
         assignments.map(evaluate).collect()
-    }
-
-    /// Prepares values of the query for a column. The doubles of a log keep all their digits, as in a cast.
-    fn queried(
-        &self,
-        slot: usize,
-        columns: &[ArrayRef],
-        position: usize,
-    ) -> Result<(usize, ArrayRef)> {
-        let (values, column_type) =
-            (&columns[position], self.change.table.columns[slot].column_type);
-        if self.are_from_logs.get(position) == Some(&true)
-            && column_type.is_decimal()
-            && values.data_type().is_floating()
-        {
-            return Ok((slot, cast(values, &DataType::Utf8).map_err(arrow)?));
-        }
-        Ok((slot, Arc::clone(values)))
     }
 
     /// Inserts the rows of `VALUES`.
@@ -168,13 +144,13 @@ impl<'a> Execution<'a> {
         self.insert(rows)
     }
 
-    /// Inserts rows that have these values in the first of the listed columns.
-    pub(crate) fn insert_columns(&mut self, columns: &[ArrayRef], count: usize) -> Result<()> {
+    /// Inserts rows that have these texts in the first of the listed columns.
+    pub(crate) fn insert_texts(&mut self, columns: &[ArrayRef], count: usize) -> Result<()> {
         let rows = self.new_rows(columns, count)?;
         self.insert(rows)
     }
 
-    /// Returns the position of the row whose values made [`Self::insert_columns`] fail, if a single row did.
+    /// Returns the position of the row whose values made [`Self::insert_texts`] fail, if a single row did.
     pub(crate) fn find_invalid(
         &mut self,
         columns: &[ArrayRef],
@@ -188,8 +164,15 @@ impl<'a> Execution<'a> {
 
     fn new_rows(&mut self, columns: &[ArrayRef], count: usize) -> Result<Vec<Bytes>> {
         let Action::Insert(slots, _) = &self.change.action else { return Ok(Vec::new()) };
+        let environment = Environment {
+            now_us: Some(self.writer.transaction.time_us),
+            ..self.writer.planner.environment
+        };
+        let assign = |slot, texts| {
+            self.change.table.assign(slot, Arc::clone(texts), &Type::Unknown, &environment)
+        };
         let values =
-            slots.iter().zip(0..columns.len()).map(|(slot, it)| self.queried(*slot, columns, it));
+            slots.iter().zip(columns).map(|(slot, texts)| Ok((*slot, assign(*slot, texts)?)));
         let values = values.collect::<Result<_>>()?;
         self.writer.new_rows(&self.change.table, values, count)
     }
@@ -297,14 +280,13 @@ impl<'a> Execution<'a> {
             Action::Insert(_, Some(upsert)) => &upsert.assignments,
             _ => return Ok(()),
         };
-        let (one, zone) = ([Bytes::empty()], &self.writer.planner.time_zone);
+        let one = [Bytes::empty()];
         for (slot, value) in assignments {
             if let Value::Planned(value) = value
                 && value.slots().next().is_none()
                 && !value.is_volatile()
             {
-                let column_type = self.change.table.columns[*slot].column_type;
-                column_type.assign(value.evaluate(self.inputs(&one))?, zone)?;
+                value.assign(&self.change.table, *slot, self.inputs(&one))?;
             }
         }
         Ok(())
@@ -325,21 +307,20 @@ impl<'a> Execution<'a> {
 }
 
 impl Sink for Execution<'_> {
-    fn planned(&mut self, plan: &LogicalPlan) {
-        self.are_from_logs = origin::are_from_logs(plan);
-    }
-
     fn begin(&mut self, schema: &SchemaRef) -> Result<()> {
         let Action::Insert(slots, _) = &self.change.action else { return Ok(()) };
         check_width(slots, self.has_column_list, schema.fields().len())?;
-        slots.iter().zip(schema.fields()).try_for_each(|(slot, field)| {
-            check_writable(&self.change.table, *slot, field.data_type())
-        })
+        slots
+            .iter()
+            .take(schema.fields().len())
+            .try_for_each(|slot| check_writable(&self.change.table, *slot))
     }
 
     fn write(&mut self, batch: &RecordBatch) -> Result<()> {
-        if matches!(self.change.action, Action::Insert(..)) {
-            return self.insert_columns(batch.columns(), batch.num_rows());
+        if let Action::Insert(slots, _) = &self.change.action {
+            let values = slots.iter().copied().zip(batch.columns().iter().cloned()).collect();
+            let rows = self.writer.new_rows(&self.change.table, values, batch.num_rows())?;
+            return self.insert(rows);
         }
         let keys = batch.column(0).as_binary::<i32>().iter().flatten();
         let are_first = keys.map(|key| self.is_first(key.into())).collect::<Result<Vec<_>>>()?;

@@ -1,43 +1,41 @@
-//! Expressions over encoded rows. The engine plans them, so they mean the same as in a query, but they run without a plan.
+//! Expressions over encoded rows. The binder gives them the same meaning as in a query, but they run without a plan.
 
+use std::collections::HashMap;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use datafusion::arrow::array::{
     ArrayRef, AsArray as _, BooleanArray, RecordBatch, RecordBatchOptions,
 };
-use datafusion::arrow::compute::cast;
-use datafusion::arrow::datatypes::{DataType, Field, FieldRef, SchemaRef};
-use datafusion::common::tree_node::TreeNode as _;
-use datafusion::common::{DFSchema, ScalarValue, TableReference};
+use datafusion::arrow::datatypes::{Field, SchemaRef};
+use datafusion::common::tree_node::{Transformed, TreeNode as _};
+use datafusion::common::{Column, DFSchema, ScalarValue, TableReference};
 use datafusion::execution::SessionState;
+use datafusion::logical_expr::Expr as Logical;
 use datafusion::logical_expr::expr_rewriter::unnormalize_col;
-use datafusion::logical_expr::simplify::SimplifyContext;
-use datafusion::logical_expr::{
-    EmptyRelation, Expr as Logical, LogicalPlan, Projection, Volatility,
-};
-use datafusion::optimizer::simplify_expressions::ExprSimplifier;
 use datafusion::physical_expr::PhysicalExpr;
-use datafusion::sql::sqlparser::ast::{Expr, ExprWithAlias, Value};
-use pyralog_engine::ExpandRowComparisons;
+use datafusion::sql::sqlparser::ast::{Expr, ObjectName, Value};
 use pyralog_engine::session::Session;
 use pyralog_engine::settings::Settings;
-use pyralog_engine::walk::{visit_expressions_mut, walk_mut};
+use pyralog_sql::functions::{Declaration, Functions};
+use pyralog_sql::walk::visit_expressions_mut;
+use pyralog_sql::{Binder, Catalog, NOW, Options, Parameter, Relation, Typed};
+use pyralog_values::cast::{self, Context};
+use pyralog_values::{Environment, Type};
 
 use crate::catalog::Table;
-use crate::cell::Bytes;
+use crate::cell::{Bytes, cell};
 use crate::column_type::ColumnType;
-use crate::dialect::{self, adapt_expression, has_subquery, literal, parameter, quoted};
+use crate::dialect::{self, has_subquery, literal, parameter};
 use crate::error::{Result, arrow, fail, unsupported};
-use crate::{rows, typing};
+use crate::rows;
 
-/// The name of the input that holds the time of the transaction.
-const NOW: &str = "$now";
-
-/// The engine's planner for one time zone.
+/// The settings and the functions of the expressions in one time zone.
 pub(crate) struct Planner {
     pub(crate) state: SessionState,
-    pub(crate) time_zone: Arc<str>,
+    /// It has no time, because the expressions are kept for later statements.
+    pub(crate) environment: Environment,
+    functions: Functions,
 }
 
 /// The names that an expression can use.
@@ -46,7 +44,8 @@ pub(crate) struct Scope<'a> {
     pub(crate) planner: &'a Planner,
     /// The tables with their aliases. [`Inputs::rows`] has their rows in the same order.
     pub(crate) tables: &'a [(&'a str, &'a Table)],
-    pub(crate) parameters: &'a [DataType],
+    /// Those that have a value become constants.
+    pub(crate) parameters: &'a [Parameter],
 }
 
 /// The values on which an expression is evaluated.
@@ -54,7 +53,7 @@ pub(crate) struct Scope<'a> {
 pub(crate) struct Inputs<'a> {
     /// The rows of each table of the scope. The length of the first is that of the result.
     pub(crate) rows: [&'a [Bytes]; 2],
-    pub(crate) parameters: &'a [ScalarValue],
+    pub(crate) parameters: &'a [Parameter],
     pub(crate) time_us: i64,
 }
 
@@ -66,50 +65,88 @@ pub(crate) struct Expression {
     computation: Option<(Arc<dyn PhysicalExpr>, SchemaRef)>,
     /// The form in which the optimizer passes this expression to a scan.
     pub(crate) logical: Option<Logical>,
-    pub(crate) field: FieldRef,
+    pub(crate) sql_type: Type,
+    /// The zero-based number and the inferred type of each parameter.
+    pub(crate) parameters: Vec<(usize, Type)>,
+    environment: Environment,
 }
 
 #[derive(Clone, Debug)]
 enum Input {
-    Cell { table: usize, slot: usize, data_type: DataType },
-    Parameter(usize),
+    Cell {
+        table: usize,
+        slot: usize,
+        column_type: ColumnType,
+    },
+    /// A parameter, and the type as which it is read if it has none.
+    Parameter(usize, Type),
     Constant(ScalarValue),
-    Now(Arc<str>),
+    Now,
 }
 
 impl Planner {
-    pub(crate) fn new(settings: Settings, time_zone: &Arc<str>) -> Result<Self> {
+    pub(crate) fn new(settings: Settings, environment: Environment) -> Result<Self> {
         // Its expressions are kept for later statements, so they have no deadline.
-        let mut session = Session::new(Settings { threads: 1, time: None, ..settings })?;
-        session.set_time_zone(time_zone)?;
-        dialect::install(&session)?;
+        let session = Session::new(Settings { threads: 1, time: None, ..settings })?;
         Ok(Self {
-            state: crate::json::extend(session.context().state()),
-            time_zone: Arc::clone(time_zone),
+            state: session.context().state(),
+            environment: Environment { now_us: None, ..environment },
+            functions: crate::functions::of_session(&session),
         })
     }
 }
 
-impl Scope<'_> {
-    /// Plans an expression whose result is assigned to a column or compared with one.
-    pub(crate) fn value(self, expr: &Expr) -> Result<Expression> {
-        let input = match (literal(expr), parameter(expr)) {
-            (Some(value), _) => (value.data_type(), Input::Constant(value)),
-            (_, Some(number)) if number < self.parameters.len() => {
-                (self.parameters[number].clone(), Input::Parameter(number))
+impl Catalog for Planner {
+    fn relation(&self, _: &ObjectName) -> pyralog_values::Result<Option<Relation>> {
+        Ok(None)
+    }
+
+    fn functions(&self, name: &str) -> Vec<Arc<Declaration>> {
+        [self.functions.named(name), pyralog_engine::functions().named(name)].concat()
+    }
+}
+
+impl<'a> Scope<'a> {
+    /// Plans an expression whose result is assigned to a column or compared with one. A string literal keeps its unknown type.
+    pub(crate) fn value(self, expr: &Expr, column_type: ColumnType) -> Result<Expression> {
+        let general = column_type.sql_type().general();
+        if let Some(Parameter { sql_type, value: Some(value) }) = literal(expr) {
+            return Ok(self.input(Input::Constant(value), sql_type));
+        }
+        if let Some((number, Parameter { sql_type, .. })) =
+            parameter(expr).and_then(|it| Some((it, self.parameters.get(it)?)))
+        {
+            let parameters =
+                vec![(number, if *sql_type == Type::Unknown { general } else { sql_type.clone() })];
+            return Ok(Expression {
+                parameters,
+                ..self.input(Input::Parameter(number, sql_type.clone()), sql_type.clone())
+            });
+        }
+        self.bind(expr, |binder, expr| match binder.expression(expr)? {
+            typed if typed.sql_type == Type::Unknown && typed.literal().is_none() => {
+                binder.convert(typed, &general.into(), Context::Implicit)
             }
-            _ => return self.plan(expr),
-        };
-        Ok(Expression::input(input.1, Field::new("", input.0, true)))
+            typed => Ok(typed),
+        })
     }
 
     /// Returns the expression that reads a column of the first table.
     pub(crate) fn column(self, slot: usize) -> Expression {
-        let field = self.tables[0].1.field(slot, &self.planner.time_zone);
-        Expression::input(
-            Input::Cell { table: 0, slot, data_type: field.data_type().clone() },
-            field,
-        )
+        let column_type = self.tables[0].1.columns[slot].column_type;
+        self.input(Input::Cell { table: 0, slot, column_type }, column_type.sql_type())
+    }
+
+    fn input(self, input: Input, sql_type: Type) -> Expression {
+        let environment = self.planner.environment;
+        Expression {
+            inputs: vec![input],
+            computation: None,
+            logical: None,
+            sql_type,
+            parameters: Vec::new(),
+            environment,
+        }
     }
 
     /// Returns the slot of the first table that an expression names.
@@ -118,166 +155,127 @@ impl Scope<'_> {
         match expr {
             Expr::Nested(inner) => self.slot(inner),
             Expr::Identifier(column) => table.find_slot(&dialect::name(column)),
-            Expr::CompoundIdentifier(names) => match &names[..] {
-                [qualifier, column] if dialect::name(qualifier) == *alias => {
-                    table.find_slot(&dialect::name(column))
-                }
-                _ => None,
-            },
+            Expr::CompoundIdentifier(names)
+                if let [qualifier, column] = &names[..]
+                    && dialect::name(qualifier) == *alias =>
+            {
+                table.find_slot(&dialect::name(column))
+            }
             _ => None,
         }
     }
 
     pub(crate) fn condition(self, expr: &Expr) -> Result<Expression> {
-        let condition = self.plan(expr)?;
-        match condition.field.data_type() {
-            DataType::Boolean | DataType::Null => Ok(condition),
-            _ => Err(fail("42804", format!("{expr} is not a condition"))),
-        }
+        self.bind(expr, Binder::condition)
     }
 
+    /// Plans an expression that has no context, so that an unknown type becomes text.
     pub(crate) fn plan(self, expr: &Expr) -> Result<Expression> {
-        if has_subquery(expr) {
-            return Err(unsupported(format!("the subquery in {expr}")));
-        }
-        let is_named = |it: &Expr| {
-            matches!(it, Expr::Value(value) if matches!(value.value, Value::Placeholder(_)))
-                && parameter(it).is_none()
-        };
-        if dialect::contains(expr, is_named) {
-            return Err(fail(
-                "42601",
-                format!("{expr} has a placeholder that is not of the form $1"),
-            ));
-        }
-        let (state, (schema, inputs)) = (&self.planner.state, self.schema()?);
-        let logical = state.create_logical_expr_from_sql_expr(
-            ExprWithAlias {
-                expr: resolve(expr, self.tables, &self.planner.time_zone),
-                alias: None,
-            },
-            &schema,
-        )?;
-        let logical =
-            self.analyze(logical, &schema).map_err(|failure| match failure.sqlstate() {
-                Some("42803") => {
-                    fail("42803", format!("{expr} cannot be evaluated for a single row"))
-                }
-                _ => failure,
-            })?;
-        let mut used: Vec<_> = logical
-            .column_refs()
-            .into_iter()
-            .map(|it| schema.index_of_column(it))
-            .collect::<datafusion::common::Result<_>>()?;
-        used.sort_unstable();
-        let fields = used.iter().map(|index| schema.qualified_field(*index));
-        let fields =
-            fields.map(|(qualifier, field)| (qualifier.cloned(), Arc::clone(field))).collect();
-        let schema = DFSchema::new_with_metadata(fields, std::collections::HashMap::new())?;
-        let physical = state.create_physical_expr(
-            pyralog_engine::guard_operands(logical.clone(), &schema)?,
-            &schema,
-        )?;
-        Ok(Expression {
-            inputs: used.into_iter().map(|index| inputs[index].clone()).collect(),
-            field: physical.return_field(schema.as_arrow())?,
-            computation: Some((physical, Arc::clone(schema.inner()))),
-            logical: Some(unnormalize_col(logical)),
+        self.bind(expr, |binder, expr| match binder.expression(expr)? {
+            typed if typed.sql_type == Type::Unknown => binder.cast(typed, &Type::Text),
+            typed => Ok(typed),
         })
     }
 
-    /// Returns a column for each possible input.
-    fn schema(self) -> Result<(Arc<DFSchema>, Vec<Input>)> {
-        let (zone, mut fields, mut inputs) = (&self.planner.time_zone, Vec::new(), Vec::new());
-        for (table, (alias, definition)) in self.tables.iter().enumerate() {
-            for (slot, _) in definition.visible() {
-                let field = definition.field(slot, zone);
-                inputs.push(Input::Cell { table, slot, data_type: field.data_type().clone() });
-                fields.push((Some(TableReference::bare(*alias)), Arc::new(field)));
-            }
-        }
-        for (number, data_type) in self.parameters.iter().enumerate() {
-            inputs.push(Input::Parameter(number));
-            fields.push((
-                None,
-                Arc::new(Field::new(format!("${}", number + 1), data_type.clone(), true)),
-            ));
-        }
-        inputs.push(Input::Now(Arc::clone(zone)));
-        fields.push((None, Arc::new(Field::new(NOW, ColumnType::TimestampTz.arrow(zone), true))));
-        Ok((
-            Arc::new(DFSchema::new_with_metadata(fields, std::collections::HashMap::new())?),
-            inputs,
-        ))
+    /// Plans an expression with an explicit cast.
+    pub(crate) fn cast(self, expr: &Expr, to: &Type) -> Result<Expression> {
+        self.bind(expr, |binder, expr| binder.expression(expr).and_then(|it| binder.cast(it, to)))
     }
 
-    /// Applies the engine's analyzer rules, and simplifies the result.
-    fn analyze(self, logical: Logical, schema: &Arc<DFSchema>) -> Result<Logical> {
-        let state = &self.planner.state;
-        let needs_query = |it: &Logical| match it {
-            Logical::ScalarFunction(call) => call.func.signature().volatility == Volatility::Stable,
-            _ => matches!(
-                it,
-                Logical::AggregateFunction(_) | Logical::WindowFunction(_) | Logical::Unnest(_)
-            ),
-        };
-        if logical.exists(|it| Ok(needs_query(it)))? {
-            return Err(fail("42803", ""));
+    fn bind(
+        self,
+        expr: &Expr,
+        bind: impl FnOnce(&mut Binder<'a>, &Expr) -> pyralog_values::Result<Typed>,
+    ) -> Result<Expression> {
+        if has_subquery(expr) {
+            return Err(unsupported(format!("the subquery in {expr}")));
         }
-        let input = LogicalPlan::EmptyRelation(EmptyRelation {
-            produce_one_row: true,
-            schema: Arc::clone(schema),
+        let ((expr, numbers), environment) = (self.renumbered(expr)?, self.planner.environment);
+        let parameters = numbers.iter().map(|it| self.parameters[*it].clone()).collect();
+        let mut binder = Binder::new(self.planner, Options { environment, parameters });
+        for (alias, table) in self.tables {
+            let columns = table
+                .visible()
+                .map(|(slot, name)| (name.to_owned(), table.columns[slot].column_type.sql_type()));
+            binder.add_row(alias, &columns.collect::<Vec<_>>());
+        }
+        let Typed { expr, sql_type } = bind(&mut binder, &expr)?;
+        let parameters: Vec<_> = numbers.into_iter().zip(binder.parameter_types()).collect();
+        if let Logical::Literal(value, _) = &expr {
+            let constant = self.input(Input::Constant(value.clone()), sql_type);
+            return Ok(Expression { logical: Some(expr), parameters, ..constant });
+        }
+        let expr = expr.transform_up(|it| match it {
+            Logical::Placeholder(it) => {
+                Ok(Transformed::yes(Logical::Column(Column::from_name(it.id))))
+            }
+            other => Ok(Transformed::no(other)),
         });
-        let plan = LogicalPlan::Projection(Projection::try_new(vec![logical], Arc::new(input))?);
-        let plan = state.analyzer().execute_and_check(plan, state.config_options(), |_, _| {})?;
-        let (LogicalPlan::Projection(projection), [LogicalPlan::EmptyRelation(_)]) =
-            (&plan, &plan.inputs()[..])
-        else {
-            return Err(fail("42803", ""));
-        };
-        let context = SimplifyContext::builder().with_schema(Arc::clone(schema));
-        let simplifier = ExprSimplifier::new(
-            context.with_config_options(Arc::clone(state.config_options())).build(),
-        );
-        let analyzed = projection.expr[0].clone().unalias_nested().data;
-        Ok(pyralog_engine::limit_folding(|| simplifier.simplify(analyzed))?)
-    }
-}
-
-/// Normalizes the names of an expression, and replaces its parameters and the current time with inputs.
-fn resolve(expr: &Expr, tables: &[(&str, &Table)], time_zone: &Arc<str>) -> Expr {
-    let mut expr = crate::json::syntax::adapted(expr);
-    let flow = visit_expressions_mut(&mut expr, |expr| {
-        adapt_expression(expr);
-        match expr {
-            Expr::Identifier(column) => *column = quoted(&dialect::name(column)),
-            Expr::CompoundIdentifier(names) => {
-                // The names of nested fields keep their case.
-                let has_table = tables.iter().any(|it| it.0 == dialect::name(&names[0]));
-                for part in names.iter_mut().take(1 + usize::from(has_table)) {
-                    *part = quoted(&dialect::name(part));
-                }
-            }
-            _ if parameter(expr).is_some() => *expr = Expr::Identifier(quoted(&expr.to_string())),
-            _ => {}
+        let expr = expr?.data;
+        let (mut used, mut fields, mut inputs) =
+            (Vec::from_iter(expr.column_refs()), Vec::new(), Vec::new());
+        used.sort_unstable();
+        for column in used {
+            let unknown = || fail("XX000", format!("the expression has no input {column}"));
+            let (input, sql_type) = self.source(column, &parameters).ok_or_else(unknown)?;
+            fields.push((
+                column.relation.clone(),
+                Arc::new(Field::new(&column.name, sql_type.arrow(), true)),
+            ));
+            inputs.push(input);
         }
-        ControlFlow::<()>::Continue(())
-    });
-    let flows = [
-        flow,
-        walk_mut(&mut expr, &mut ExpandRowComparisons::ByValue),
-        walk_mut(&mut expr, &mut typing::mark(time_zone, &[], Expr::Identifier(quoted(NOW)))),
-    ];
-    debug_assert!(flows.iter().all(ControlFlow::is_continue));
-    expr
+        let schema = DFSchema::new_with_metadata(fields, HashMap::new())?;
+        let (logical, physical) = pyralog_engine::row_expression(expr, &schema)?;
+        let (computation, logical) =
+            (Some((physical, Arc::clone(schema.inner()))), Some(unnormalize_col(logical)));
+        Ok(Expression { inputs, computation, logical, sql_type, parameters, environment })
+    }
+
+    /// Numbers the parameters of an expression from 1, and returns their own numbers. A statement can have thousands of
+    /// expressions and parameters, which must not all be copied for each.
+    fn renumbered(self, expr: &Expr) -> Result<(Expr, Vec<usize>)> {
+        let (mut expr, mut numbers, mut known) = (expr.clone(), Vec::new(), HashMap::new());
+        let flow = visit_expressions_mut(&mut expr, |expr| {
+            match (parameter(expr), expr) {
+                (Some(number), _) if number >= self.parameters.len() => {
+                    return ControlFlow::Break(number + 1);
+                }
+                (Some(number), Expr::Value(value)) => {
+                    let new = known.entry(number).or_insert_with(|| {
+                        numbers.push(number);
+                        numbers.len()
+                    });
+                    value.value = Value::Placeholder(format!("${new}"));
+                }
+                _ => {}
+            }
+            ControlFlow::Continue(())
+        });
+        flow.break_value().map_or(Ok((expr, numbers)), |it| {
+            Err(fail("42P02", format!("there is no parameter ${it}")))
+        })
+    }
+
+    fn source(self, column: &Column, parameters: &[(usize, Type)]) -> Option<(Input, Type)> {
+        match column.relation.as_ref().map(TableReference::table) {
+            Some(alias) => {
+                let table = self.tables.iter().position(|it| it.0 == alias)?;
+                let slot = self.tables[table].1.find_slot(&column.name)?;
+                let column_type = self.tables[table].1.columns[slot].column_type;
+                Some((Input::Cell { table, slot, column_type }, column_type.sql_type()))
+            }
+            None if column.name == NOW => Some((Input::Now, Type::TimestampTz)),
+            None => {
+                let position =
+                    column.name.strip_prefix('$')?.parse::<usize>().ok()?.checked_sub(1)?;
+                let (number, sql_type) = parameters.get(position)?;
+                Some((Input::Parameter(*number, sql_type.clone()), sql_type.clone()))
+            }
+        }
+    }
 }
 
 impl Expression {
-    fn input(input: Input, field: Field) -> Self {
-        Self { inputs: vec![input], computation: None, logical: None, field: Arc::new(field) }
-    }
-
     /// Returns the slots that the expression reads.
     pub(crate) fn slots(&self) -> impl Iterator<Item = usize> {
         self.inputs.iter().filter_map(|input| {
@@ -287,29 +285,47 @@ impl Expression {
 
     /// Returns whether the result depends on anything but the row and the parameters.
     pub(crate) fn is_volatile(&self) -> bool {
-        self.inputs.iter().any(|it| matches!(it, Input::Now(_)))
+        self.inputs.iter().any(|it| matches!(it, Input::Now))
             || self.logical.as_ref().is_some_and(Logical::is_volatile)
     }
 
-    /// Returns the number of the parameter that the expression is.
-    pub(crate) fn parameter(&self) -> Option<usize> {
-        match (&self.computation, &self.inputs[..]) {
-            (None, [Input::Parameter(number)]) => Some(*number),
-            _ => None,
-        }
+    pub(crate) fn environment(&self, values: Inputs<'_>) -> Environment {
+        Environment { now_us: Some(values.time_us), ..self.environment }
     }
 
     pub(crate) fn evaluate(&self, values: Inputs<'_>) -> Result<ArrayRef> {
         let count = values.rows[0].len();
         let columns = self.inputs.iter().map(|input| match input {
-            Input::Cell { table, slot, data_type } => rows::decode_cells(
-                values.rows[*table].iter().map(|row| crate::cell::cell(row, *slot)),
-                data_type,
+            Input::Cell { table, slot, column_type } => rows::decode_cells(
+                values.rows[*table].iter().map(|row| cell(row, *slot)),
+                *column_type,
             ),
-            Input::Parameter(number) => Ok(values.parameters[*number].to_array_of_size(count)?),
+            Input::Parameter(number, wanted) => {
+                let Some(Parameter { sql_type, value: Some(value) }) =
+                    values.parameters.get(*number)
+                else {
+                    return Err(fail("42P02", format!("there is no value for ${}", number + 1)));
+                };
+                if *sql_type != Type::Unknown || *wanted == Type::Unknown {
+                    return Ok(value.to_array_of_size(count)?);
+                }
+                // The text must be valid even if there is no row.
+                let read = cast::array(
+                    &value.to_array()?,
+                    sql_type,
+                    &wanted.clone().into(),
+                    Context::Implicit,
+                    &self.environment(values),
+                )?;
+                Ok(if count == 1 {
+                    read
+                } else {
+                    ScalarValue::try_from_array(&read, 0)?.to_array_of_size(count)?
+                })
+            }
             Input::Constant(value) => Ok(value.to_array_of_size(count)?),
-            Input::Now(zone) => {
-                Ok(ScalarValue::TimestampMicrosecond(Some(values.time_us), Some(Arc::clone(zone)))
+            Input::Now => {
+                Ok(ScalarValue::TimestampMicrosecond(Some(values.time_us), Some("UTC".into()))
                     .to_array_of_size(count)?)
             }
         });
@@ -321,9 +337,19 @@ impl Expression {
         Ok(physical.evaluate(&batch)?.into_array(count)?)
     }
 
+    /// Evaluates the expression, and converts the results for a column.
+    pub(crate) fn assign(
+        &self,
+        table: &Table,
+        slot: usize,
+        values: Inputs<'_>,
+    ) -> Result<ArrayRef> {
+        table.assign(slot, self.evaluate(values)?, &self.sql_type, &self.environment(values))
+    }
+
     /// Evaluates a condition.
     pub(crate) fn test(&self, values: Inputs<'_>) -> Result<BooleanArray> {
-        Ok(cast(&self.evaluate(values)?, &DataType::Boolean).map_err(arrow)?.as_boolean().clone())
+        Ok(self.evaluate(values)?.as_boolean().clone())
     }
 }
 

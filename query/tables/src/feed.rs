@@ -4,15 +4,15 @@
 //! them to the feed with a conditional append. Each record names its position in the outbox, so the last record of the feed
 //! shows which events it already has, whichever process appended it.
 
+use pyralog_values::Environment;
+use pyralog_values::column::Reader;
+use pyralog_values::json::{self, Style};
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
-use datafusion::arrow::json::writer::make_encoder;
 use pyralog_client::{
     ClientError, ConditionalConfig, ConditionalOutcome, LogChanges, Offset, Record, StartFrom,
     StateLog,
 };
-use pyralog_engine::JsonEncoders;
 use pyralog_state::replay;
 use pyralog_wire::message::{FetchFrom, ReadLevel};
 
@@ -20,7 +20,7 @@ use crate::catalog::Table;
 use crate::cell::{self, Bytes, StorageId};
 use crate::column_type::ColumnType;
 use crate::databases::create_log;
-use crate::error::{Result, arrow, is_conflict};
+use crate::error::{Result, is_conflict};
 use crate::limits::{BATCH_BYTES, BATCH_ROWS};
 use crate::rows::decode_cells;
 use crate::storage::{Database, Isolation};
@@ -76,23 +76,29 @@ fn encode(log: &str, table: &Table, operation: &str, [key, before, after]: [&str
 /// Returns some columns of a row as a JSON object.
 fn object(table: &Table, slots: &[usize], row: Option<&Bytes>) -> Result<String> {
     let Some(row) = row else { return Ok("null".to_owned()) };
-    let (zone, options) = (Arc::from("UTC"), JsonEncoders::options());
+
     let members = slots.iter().map(|slot| {
-        let (column, cell, mut json) = (&table.columns[*slot], cell::cell(row, *slot), Vec::new());
-        let field = Arc::new(column.column_type.field("", &zone));
-        let values = || decode_cells([cell].into_iter(), field.data_type());
+        let (column, cell) = (&table.columns[*slot], cell::cell(row, *slot));
+        let mut json =
+            format!("{}:", serde_json::Value::from(column.name.as_deref().unwrap_or("_row")));
         match column.column_type {
-            _ if cell == cell::NULL => json.extend(b"null"),
+            _ if cell == cell::NULL => json.push_str("null"),
             ColumnType::Json | ColumnType::Jsonb => {
-                json.extend(&*cell::bytes(cell).unwrap_or_default());
+                json.push_str(&cell::text(cell).unwrap_or_default());
             }
-            _ => make_encoder(&field, &values()?, &options).map_err(arrow)?.encode(0, &mut json),
+            other => {
+                let (values, sql_type) =
+                    (decode_cells([cell].into_iter(), other)?, other.sql_type());
+                json::write(
+                    &sql_type,
+                    &Reader::new(&sql_type, &values).get(0),
+                    &Environment::default(),
+                    Style::Export,
+                    &mut json,
+                );
+            }
         }
-        Ok(format!(
-            "{}:{}",
-            serde_json::Value::from(column.name.as_deref().unwrap_or("_row")),
-            String::from_utf8_lossy(&json)
-        ))
+        Ok(json)
     });
     Ok(format!("{{{}}}", members.collect::<Result<Vec<_>>>()?.join(",")))
 }

@@ -12,9 +12,8 @@ pub(crate) mod schema;
 pub(crate) mod syntax;
 mod values;
 
-use datafusion::common::{DataFusionError, TableReference};
+use datafusion::common::DataFusionError;
 use pyralog_engine::failure::Failure;
-use pyralog_engine::statement::{CYPHER_STATEMENT, GRAPH_PATTERN};
 use pyralog_graph::{Error, ErrorClass};
 use serde::{Deserialize, Serialize};
 
@@ -65,11 +64,6 @@ impl Graph {
     pub(crate) fn is_native(&self) -> bool {
         self.vertices.is_empty()
     }
-}
-
-/// Returns whether a name is that of a function which the parser has put in place of the syntax for graphs.
-pub(crate) fn is_internal_function(name: &TableReference) -> bool {
-    [CYPHER_STATEMENT, GRAPH_PATTERN].contains(&name.table())
 }
 
 pub(crate) fn missing_graph(name: &str) -> Failure {

@@ -4,11 +4,12 @@ mod maintenance;
 pub(crate) mod syntax;
 mod table_export;
 
+use pyralog_values::Environment;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use async_recursion::async_recursion as boxed;
-use datafusion::arrow::array::{ArrayRef, Int64Array, RecordBatch, StringArray};
+use datafusion::arrow::array::{ArrayRef, Int64Array, RecordBatch, StringViewArray};
 use datafusion::arrow::compute::cast;
 use datafusion::arrow::datatypes::{DataType, Field, Schema, SchemaRef, TimeUnit};
 use pyralog_client::{Permission, Scope};
@@ -16,7 +17,7 @@ use pyralog_engine::iceberg::{
     IcebergDefinition, IcebergTable, LogExport, is_commit_conflict, location_url,
 };
 use pyralog_engine::session::Session;
-use pyralog_engine::statement::dotted;
+use pyralog_sql::syntax::dotted;
 
 use crate::catalog::Privilege;
 use crate::connection::Interface;
@@ -54,11 +55,13 @@ struct TableStatus {
 
 /// Returns the columns of `SHOW ICEBERG TABLES`.
 pub(crate) fn status_columns() -> SchemaRef {
-    let texts = ["name", "source", "location"].map(|it| (it, DataType::Utf8));
+    let texts = ["name", "source", "location"].map(|it| (it, DataType::Utf8View));
     let numbers = ["rows", "files", "bytes", "lag"].map(|it| (it, DataType::Int64));
     let time = DataType::Timestamp(TimeUnit::Microsecond, Some("UTC".into()));
-    let all =
-        texts.into_iter().chain(numbers).chain([("committed_at", time), ("error", DataType::Utf8)]);
+    let all = texts
+        .into_iter()
+        .chain(numbers)
+        .chain([("committed_at", time), ("error", DataType::Utf8View)]);
     Arc::new(Schema::new(
         all.map(|(name, data_type)| Field::new(name, data_type, true)).collect::<Vec<_>>(),
     ))
@@ -143,8 +146,8 @@ impl IcebergCatalog<'_> {
             follower.log_id(),
             table.number
         );
-        let planner = self.databases.planner(&"UTC".into())?;
-        let scan = TableScan { database, planner, transaction, table, has_keys: false };
+        let planner = self.databases.planner(Environment::default())?;
+        let scan = TableScan::new(&database, &planner, transaction, table);
         Ok(Source::Table(Box::new(TableExport { scan, id })))
     }
 
@@ -318,7 +321,7 @@ impl IcebergCatalog<'_> {
         }
         let mut columns = Vec::<ArrayRef>::new();
         for index in 0..3 {
-            columns.push(Arc::new(StringArray::from_iter_values(
+            columns.push(Arc::new(StringViewArray::from_iter_values(
                 rows.iter().map(|it| &it.texts[index]),
             )));
         }
@@ -328,7 +331,8 @@ impl IcebergCatalog<'_> {
                 rows.iter().map(|it| it.numbers[index].map(u64::cast_signed)).collect();
             columns.push(cast(&numbers, schema.field(columns.len()).data_type())?);
         }
-        columns.push(Arc::new(rows.iter().map(|it| it.error.as_ref()).collect::<StringArray>()));
+        columns
+            .push(Arc::new(rows.iter().map(|it| it.error.as_ref()).collect::<StringViewArray>()));
         Ok(RecordBatch::try_new(schema, columns)?)
     }
 

@@ -44,7 +44,7 @@ pub(crate) struct Images {
     pub(crate) graphs: Entries<pyralog_graph::Image>,
     pub(crate) stores: Entries<pyralog_rdf::Image>,
     /// By name and time zone, which the values of a `timestamptz` have.
-    pub(crate) mapped: BTreeMap<(String, Arc<str>), MappedEntry>,
+    pub(crate) mapped: BTreeMap<(String, String), MappedEntry>,
 }
 
 pub(crate) struct Entry<I: TableImage> {

@@ -11,14 +11,11 @@
 pub mod catalog;
 pub mod limits;
 pub mod module;
-pub mod uuid;
 
 mod access;
-mod array_literal;
 mod category;
 mod cell;
 mod change;
-mod clock;
 mod column_type;
 mod columnar;
 mod connection;
@@ -31,58 +28,45 @@ mod error;
 mod execution;
 mod expression;
 mod feed;
-mod file_reference;
+mod functions;
 mod graph;
 mod iceberg;
 mod images;
-mod json;
 mod lookup;
 mod maintenance;
 mod model_function;
-mod names;
-mod parameters;
 mod point;
 mod provider;
-mod qualifiers;
 mod rdf;
 mod rewrite;
 mod row_assignment;
 mod rows;
 mod rules;
-mod scalar;
 mod search;
-mod select;
 mod sequence;
 mod shared_read;
 mod space;
 mod statement;
 mod storage;
 mod temporary;
-mod typing;
-mod whole_row;
+mod view;
 mod writer;
 
 pub use category::syntax::SchemaCommand;
 pub use column_type::{ColumnType, TimeType};
 pub use connection::{
     Connection, CopyInput, Interface, PointCypher, PointRequest, RdfAction, RdfCommand, ShortMode,
-    TransactionStatus, is_not_short, without_locks,
+    TransactionStatus, is_not_short,
 };
 pub use connection::{ReadableCatalog, ReadableEdge, ReadableTable};
 pub use copy::CopyFrom;
 pub use databases::{DEFAULT_DATABASE, DatabaseOptions, Databases, LOG_PREFIX};
-pub use dialect::install;
 pub use execution::Outcome;
 pub use graph::syntax::GraphCommand;
 pub use iceberg::IcebergCatalog;
 pub use iceberg::syntax::IcebergCommand;
-pub use json::{JSONB, MIXED_TYPES, is_json};
 pub use point::Shape;
-pub use pyralog_engine::padded::TYPE_KEY;
-pub use pyralog_engine::parse_bytea;
-pub use qualifiers::check_qualifiers;
 pub use rdf::NOT_ACCEPTABLE;
-pub use scalar::format_float;
 pub use search::EarlySearch;
 pub use shared_read::{Arrival, SharedRead};
 pub use statement::{
@@ -90,4 +74,3 @@ pub use statement::{
     unsupported_statement,
 };
 pub use storage::Isolation;
-pub use typing::{POSTGRES_TYPES, has_no_tables, uses_tensors};

@@ -215,10 +215,10 @@ pub const INDEXED_OBJECT_BYTES_MAX: usize = 512;
 pub const NUMERIC_DIGITS_MAX: u8 = 38;
 
 /// Digits of a `numeric` without a declared precision. They fit in 256 bits.
-pub const WIDE_NUMERIC_DIGITS: u8 = 76;
+pub const WIDE_NUMERIC_DIGITS: usize = 76;
 
 /// Decimal places of a `numeric` without a declared scale.
-pub const WIDE_NUMERIC_SCALE: i8 = 44;
+pub const WIDE_NUMERIC_SCALE: u8 = 44;
 
 /// Schema categories of a database. Every commit looks at each of them.
 pub const CATEGORIES_MAX: usize = 100;
@@ -340,3 +340,6 @@ const _: () =
     assert!(STAGING_BYTES + ((ROW_BYTES_MAX + 2 * KEY_BYTES_MAX) as u64) < APPEND_BYTES_MAX);
 const _: () = assert!(APPEND_BYTES_MAX < BUFFERED_BYTES_MAX);
 const _: () = assert!(((ROW_BYTES_MAX + KEY_BYTES_MAX) as u64) < APPEND_BYTES_MAX);
+
+/// The nesting of a `jsonb` constant that an index looks up. Each level takes a frame of the stack.
+pub const KEY_DEPTH_MAX: usize = 64;

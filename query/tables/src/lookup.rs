@@ -1,30 +1,28 @@
 //! Conditions that select a few rows of one table through an index, and select lists that need no query plan.
 
+use crate::dialect::{contains, last_name, name};
+use pyralog_sql::Binder;
 use std::sync::Arc;
 
 use datafusion::arrow::array::{RecordBatch, RecordBatchOptions};
-use datafusion::arrow::datatypes::{Schema, SchemaRef};
+use datafusion::arrow::datatypes::SchemaRef;
 use datafusion::sql::sqlparser::ast::{
     BinaryOperator, Expr, SelectItem, SelectItemQualifiedWildcardKind,
 };
-use pyralog_engine::{padded, tensors};
 
-use crate::access::{Access, Bound, Bounds, equal_cell};
+use crate::access::{Access, Bound, Bounds, equal_cell, has_equal_cell};
 use crate::catalog::Table;
 use crate::cell::{self, Bytes};
-use crate::dialect::{contains, last_name, parameter};
 use crate::error::{Result, arrow, unsupported};
-use crate::expression::{Expression, Inputs, Planner, Scope};
+use crate::expression::{Expression, Inputs, Scope};
 use crate::limits::POINT_ROWS_MAX;
 use crate::storage::{Isolation, Transaction};
 
 /// A condition whose equalities cover the first column of an index.
 pub(crate) struct Lookup {
     /// The columns that equal a value that does not depend on the row.
-    pub(crate) equalities: Vec<(usize, Expression)>,
+    equalities: Vec<(usize, Expression)>,
     others: Vec<Expression>,
-    /// The strings that `others` compare with a column, which must be valid even if the index yields no row.
-    strings: Vec<(usize, Expression)>,
 }
 
 /// A [`Lookup`] with the values of its equalities.
@@ -37,7 +35,7 @@ pub(crate) struct BoundLookup<'a> {
 
 /// A select list or a `RETURNING` clause.
 pub(crate) struct Projection {
-    expressions: Vec<Expression>,
+    pub(crate) expressions: Vec<Expression>,
     pub(crate) schema: SchemaRef,
 }
 
@@ -54,46 +52,19 @@ fn conjuncts(expr: &Expr) -> Vec<&Expr> {
 impl Lookup {
     /// Plans a condition. Returns `None` if it needs a query plan, which also reports any error in it.
     pub(crate) fn plan(scope: Scope<'_>, condition: &Expr) -> Option<Self> {
-        let (table, mut lookup) = (
-            scope.tables[0].1,
-            Self { equalities: Vec::new(), others: Vec::new(), strings: Vec::new() },
-        );
+        let (table, mut lookup) =
+            (scope.tables[0].1, Self { equalities: Vec::new(), others: Vec::new() });
         let equality = |column: &Expr, value: &Expr| {
             let slot = scope.slot(column).filter(|_| {
                 !contains(value, |it| {
                     matches!(it, Expr::Identifier(_) | Expr::CompoundIdentifier(_))
                 })
             })?;
-            let value = scope.value(value).ok().filter(|it| {
-                !it.logical.as_ref().is_some_and(datafusion::prelude::Expr::is_volatile)
-            })?;
-            let (source, target) =
-                (value.field.data_type(), table.field(slot, &scope.planner.time_zone));
-            let source = if *padded::value_type(source) == padded::NUMBER {
-                &padded::NUMBER
-            } else {
-                source
-            };
-            let target = padded::value_type(target.data_type());
-            // Several exact numbers can equal one float.
-            let is_comparable = source.is_string()
-                || source.is_null()
-                || source == target
-                || tensors::type_of(source).is_some_and(|it| {
-                    table.columns[slot].column_type.has_cells_of(crate::ColumnType::Tensor(it))
-                })
-                || source.is_numeric()
-                    && target.is_numeric()
-                    && (target.is_floating() || !source.is_floating());
-            // Only a string without a type loses its trailing blanks.
-            let keeps_blanks = value.logical.is_some()
-                && matches!(table.columns[slot].column_type, crate::ColumnType::Char(_));
-            // Equal documents can have different cells.
-            (is_comparable
-                && !keeps_blanks
-                && !table.columns[slot].column_type.is_tensor()
-                && table.columns[slot].column_type != crate::ColumnType::Jsonb)
-                .then_some((slot, value))
+            let column_type = table.columns[slot].column_type;
+            let value = scope.value(value, column_type).ok()?;
+            let is_volatile =
+                value.logical.as_ref().is_some_and(datafusion::prelude::Expr::is_volatile);
+            (!is_volatile && has_equal_cell(column_type, &value.sql_type)).then_some((slot, value))
         };
         for conjunct in conjuncts(condition) {
             if let Expr::BinaryOp { left, op: BinaryOperator::Eq, right } = conjunct
@@ -101,14 +72,6 @@ impl Lookup {
             {
                 lookup.equalities.push(equality);
             } else {
-                if let Expr::BinaryOp { left, op: BinaryOperator::Eq, right } = conjunct
-                    && let Some(slot) = scope.slot(left).filter(|_| parameter(right).is_some())
-                    && let value = scope.value(right).ok()?
-                    && value.field.data_type().is_string()
-                    && !table.columns[slot].column_type.is_tensor()
-                {
-                    lookup.strings.push((slot, value));
-                }
                 lookup.others.push(scope.condition(conjunct).ok()?);
             }
         }
@@ -117,22 +80,17 @@ impl Lookup {
         lookup.equalities.iter().any(is_indexed).then_some(lookup)
     }
 
-    pub(crate) fn bind(
-        &self,
-        table: &Table,
-        planner: &Planner,
-        inputs: Inputs<'_>,
-    ) -> Result<BoundLookup<'_>> {
+    pub(crate) fn expressions(&self) -> impl Iterator<Item = &Expression> {
+        self.equalities.iter().map(|it| &it.1).chain(&self.others)
+    }
+
+    pub(crate) fn bind(&self, table: &Table, inputs: Inputs<'_>) -> Result<BoundLookup<'_>> {
         let (mut bounds, mut cells, one) = (Bounds::default(), Vec::new(), [Bytes::empty()]);
-        for (slot, value) in &self.strings {
-            let column_type = table.columns[*slot].column_type;
-            column_type.convert(&value.evaluate(inputs.on(&one))?, &planner.time_zone)?;
-        }
         for (slot, value) in &self.equalities {
             let Some(cell) = equal_cell(
                 table.columns[*slot].column_type,
-                value.evaluate(inputs.on(&one))?,
-                &planner.time_zone,
+                (&value.evaluate(inputs.on(&one))?, &value.sql_type),
+                &value.environment(inputs),
             )?
             else {
                 return Ok(BoundLookup { lookup: self, cells, access: None });
@@ -177,17 +135,16 @@ impl BoundLookup<'_> {
 impl Projection {
     pub(crate) fn plan(scope: Scope<'_>, items: &[SelectItem]) -> Result<Self> {
         let ((alias, table), mut columns) = (scope.tables[0], Vec::new());
-        let named = |expr: &Expr, name: Option<&str>| match scope.slot(expr) {
-            Some(slot) => Ok((name.unwrap_or(table.label(slot)).to_owned(), scope.column(slot))),
-            None => scope
-                .plan(expr)
-                .map(|planned| (name.map_or_else(|| expr.to_string(), str::to_owned), planned)),
+        let planned = |expr: &Expr| {
+            scope.slot(expr).map_or_else(|| scope.plan(expr), |slot| Ok(scope.column(slot)))
         };
         for item in items {
             match item {
-                SelectItem::UnnamedExpr(expr) => columns.push(named(expr, None)?),
+                SelectItem::UnnamedExpr(expr) => {
+                    columns.push((Binder::column_name(expr), planned(expr)?));
+                }
                 SelectItem::ExprWithAlias { expr, alias } => {
-                    columns.push(named(expr, Some(&alias.value))?);
+                    columns.push((name(alias), planned(expr)?));
                 }
                 SelectItem::QualifiedWildcard(
                     SelectItemQualifiedWildcardKind::ObjectName(name),
@@ -201,10 +158,8 @@ impl Projection {
                 ),
             }
         }
-        let fields = columns
-            .iter()
-            .map(|(name, it)| it.field.as_ref().clone().with_name(name).with_nullable(true));
-        let schema = Arc::new(Schema::new(fields.collect::<Vec<_>>()));
+        let fields = columns.iter().map(|(name, it)| it.sql_type.field(name));
+        let schema = Arc::new(scope.planner.environment.schema(fields.collect()));
         Ok(Self { schema, expressions: columns.into_iter().map(|it| it.1).collect() })
     }
 

@@ -1,5 +1,6 @@
 //! Background work: relays change feeds, and removes dropped tables, expired keys and old history.
 
+use pyralog_values::Environment;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -153,7 +154,7 @@ impl Databases {
     }
 
     async fn clean(&self, database: &OpenDatabase, dropped: DroppedTables) -> Result<()> {
-        let (storage, planner) = (&database.storage, self.planner(&"UTC".into())?);
+        let (storage, planner) = (&database.storage, self.planner(Environment::default())?);
         let (latest, kept) = (
             storage.follower.snapshot().await?,
             database.history().await?.max(TRANSACTION_TIME_MAX),

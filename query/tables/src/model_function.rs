@@ -4,11 +4,13 @@
 //! prepared statement keeps that name, so [`Call::of`] finds the call again among the tables of any later statement. The model then
 //! supplies the rows through [`provider`].
 
+use pyralog_sql::Parameter;
 use std::fmt::{self, Write as _};
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use crate::graph::call::is_function;
 use datafusion::arrow::array::RecordBatch;
 use datafusion::arrow::datatypes::SchemaRef;
 use datafusion::catalog::streaming::StreamingTable;
@@ -22,10 +24,10 @@ use datafusion::sql::sqlparser::ast::{
     Expr, FunctionArg, FunctionArgExpr, Ident, TableAlias, TableFactor, VisitorMut,
 };
 use pyralog_engine::failure::Failure;
-use pyralog_engine::statement::try_visit;
+use pyralog_sql::syntax::{GRAPH_PATTERN, try_visit};
 use tokio::sync::mpsc;
 
-use crate::dialect::{last_name, name, quoted};
+use crate::dialect::{last_name, literal, name, parameter, quoted};
 use crate::error::{Result, fail};
 
 /// The functions, each with its usage.
@@ -84,16 +86,20 @@ impl Call {
         quoted(&text)
     }
 
-    fn parse(function: &str, arguments: &[FunctionArg]) -> Option<Self> {
+    fn parse(function: &str, arguments: &[FunctionArg], parameters: &[Parameter]) -> Option<Self> {
         use FunctionArg::Unnamed;
         let [
             Unnamed(FunctionArgExpr::Expr(Expr::Identifier(object))),
-            Unnamed(FunctionArgExpr::Expr(Expr::Value(query))),
+            Unnamed(FunctionArgExpr::Expr(query)),
         ] = arguments
         else {
             return None;
         };
-        let query = query.value.clone().into_string()?;
+        let query = literal(query)
+            .or_else(|| parameters.get(parameter(query)?).cloned())?
+            .value?
+            .try_as_str()??
+            .to_owned();
         Some(Self { function: function.to_owned(), object: name(object), query })
     }
 }
@@ -132,10 +138,33 @@ impl Drop for CancelOnDrop {
     }
 }
 
+/// Returns whether a statement has a graph pattern, or calls a table function of a data model.
+pub(crate) fn calls_models(statement: &Statement) -> bool {
+    struct Search;
+    impl VisitorMut for Search {
+        type Break = ();
+
+        fn pre_visit_table_factor(&mut self, factor: &mut TableFactor) -> ControlFlow<()> {
+            match factor {
+                TableFactor::Table { name, args: Some(_), .. }
+                    if let name = last_name(name)
+                        && (name == GRAPH_PATTERN
+                            || is_function(&name)
+                            || FUNCTIONS.iter().any(|it| it.0 == name)) =>
+                {
+                    ControlFlow::Break(())
+                }
+                _ => ControlFlow::Continue(()),
+            }
+        }
+    }
+    try_visit(&mut statement.clone(), &mut Search).is_err()
+}
+
 /// Replaces each call in a statement with the name that encodes it. The default alias is the name of the function.
-pub(crate) fn name_calls(statement: &mut Statement) -> Result<()> {
-    struct NameCalls;
-    impl VisitorMut for NameCalls {
+pub(crate) fn name_calls(statement: &mut Statement, parameters: &[Parameter]) -> Result<()> {
+    struct NameCalls<'a>(&'a [Parameter]);
+    impl VisitorMut for NameCalls<'_> {
         type Break = Failure;
 
         fn pre_visit_table_factor(&mut self, factor: &mut TableFactor) -> ControlFlow<Failure> {
@@ -143,7 +172,7 @@ pub(crate) fn name_calls(statement: &mut Statement) -> Result<()> {
                 && let Some((function, usage)) = FUNCTIONS.iter().find(|it| it.0 == last_name(name))
                 && let Some(arguments) = args.take()
             {
-                let Some(call) = Call::parse(function, &arguments.args) else {
+                let Some(call) = Call::parse(function, &arguments.args, self.0) else {
                     let text = format!("the function takes a name and a string: {usage}");
                     return ControlFlow::Break(fail("42883", text));
                 };
@@ -158,7 +187,7 @@ pub(crate) fn name_calls(statement: &mut Statement) -> Result<()> {
             ControlFlow::Continue(())
         }
     }
-    try_visit(statement, &mut NameCalls)
+    try_visit(statement, &mut NameCalls(parameters))
 }
 
 /// Returns a table whose every scan calls `evaluate` on a thread that may block.

@@ -5,24 +5,23 @@
 
 pub(crate) mod syntax;
 
+use datafusion::arrow::array::{ArrayRef, StringViewArray};
+use pyralog_sql::functions::Call;
+use pyralog_values::Type;
 use std::any::Any;
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
 use async_trait::async_trait;
-use datafusion::arrow::array::{RecordBatch, RecordBatchOptions, StringArray};
+use datafusion::arrow::array::{RecordBatch, RecordBatchOptions};
 use datafusion::arrow::datatypes::{Schema, SchemaRef};
-use datafusion::logical_expr::ScalarFunctionArgs;
-use datafusion::sql::sqlparser::ast::Expr;
 use pyralog_client::Rights;
 use pyralog_engine::settings::Settings;
 use serde::{Deserialize, Serialize};
 
 use crate::catalog::Table;
 use crate::cell::Bytes;
-use crate::column_type::ColumnType;
 use crate::connection::Connection;
-use crate::dialect::last_name;
 use crate::error::{Result, arrow, too_large};
 use crate::limits::{BATCH_ROWS, TRIGGER_BYTES_MAX};
 use crate::rows;
@@ -41,8 +40,9 @@ pub trait Language: Send + Sync {
     async fn function(&self, modules: Arc<Modules>, name: RoutineName) -> Result<FunctionBody>;
 }
 
-/// A function that returns the text of its result for each row.
-pub type FunctionBody = Box<dyn Fn(&ScalarFunctionArgs) -> Result<StringArray> + Send + Sync>;
+/// A function that gets a call, its arguments and the number of rows, and returns the text of the result for each row.
+pub type FunctionBody =
+    Box<dyn Fn(&Call, &[ArrayRef], usize) -> Result<StringViewArray> + Send + Sync>;
 
 /// The modules in one state of a database.
 #[derive(Debug, Default)]
@@ -227,14 +227,6 @@ impl Modules {
         self.all.values().flat_map(|module| &module.routines)
     }
 
-    /// Returns whether an expression is the call of a function that a module defines.
-    pub(crate) fn is_called_by(&self, expr: &Expr) -> bool {
-        let Expr::Function(call) = expr else { return false };
-        let mut functions =
-            self.routines().filter(|it| matches!(it.kind, RoutineKind::Function { .. }));
-        functions.any(|it| it.name.in_sql() == last_name(&call.name))
-    }
-
     /// Returns the supervisors that list a routine, once for each time that they do.
     pub fn supervisors_of<'a>(
         &'a self,
@@ -322,14 +314,14 @@ impl TriggerQueue {
 
     /// Removes and decodes all changes.
     pub(crate) fn take(&mut self) -> Result<Vec<ChangedRows>> {
-        let (changes, zone) = (std::mem::take(self).changes, Arc::from("UTC"));
+        let changes = std::mem::take(self).changes;
         let runs =
             changes.chunk_by(|a, b| Arc::ptr_eq(&a.table, &b.table) && a.operation == b.operation);
         let decode = |run: &[RowChange]| -> Result<ChangedRows> {
             let RowChange { table, operation, .. } = &run[0];
-            let schema = Arc::new(table.schema(&zone));
-            let types = schema.fields().iter().map(|it| it.data_type().clone());
-            let columns: Vec<_> = table.visible().map(|it| it.0).zip(types).collect();
+            let schema = Arc::new(table.schema());
+            let columns: Vec<_> =
+                table.visible().map(|it| (it.0, table.columns[it.0].column_type)).collect();
             let side = |side: usize| -> Result<Option<RecordBatch>> {
                 let rows: Vec<_> = run.iter().filter_map(|it| it.rows[side].clone()).collect();
                 if rows.is_empty() {
@@ -351,5 +343,5 @@ impl TriggerQueue {
 
 /// Returns the columns of the result of a procedure or a program.
 pub(crate) fn result_columns() -> SchemaRef {
-    Arc::new(Schema::new(vec![ColumnType::Json.field("result", &"UTC".into())]))
+    Arc::new(Schema::new(vec![Type::Json.field("result")]))
 }

@@ -1,26 +1,26 @@
 //! Point statements: those that reach a few rows of one table through an index. They run without the engine's optimizer,
 //! from plans that are cached by the shape of the statement.
 
+use pyralog_engine::session::Description;
+use pyralog_sql::Parameter;
+use pyralog_values::{Environment, Type};
 use std::collections::HashMap;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use datafusion::arrow::datatypes::DataType;
-use datafusion::common::ScalarValue;
 use datafusion::sql::sqlparser::ast::{
-    BinaryOperator, Expr, LimitClause, LockClause, LockType, Query, SelectItem, SetExpr,
-    Statement as Sql, Value,
+    BinaryOperator, Expr, LimitClause, LockClause, LockType, Query, SetExpr, Statement as Sql,
+    Value,
 };
 use pyralog_engine::bridge::SharedCell;
-use pyralog_engine::walk::{visit_expressions, visit_expressions_mut};
+use pyralog_sql::walk::visit_expressions_mut;
 
 use crate::catalog::Table;
-use crate::change::{Change, Clauses, plain_table};
-use crate::dialect::{contains, literal, parameter, parse_query, table_name};
+use crate::change::{Change, Clauses, parameter_types, plain_table};
+use crate::dialect::{literal, parse_query, table_name};
 use crate::expression::{Planner, Scope};
 use crate::limits::{PLAN_SQL_BYTES_MAX, PLANS_MAX};
 use crate::lookup::{Lookup, Projection};
-use crate::parameters::assigned_parameters;
 use crate::search::point::{NearestSelect, distance_operands, sort_key};
 
 /// A statement on one table whose varying literals have been replaced with further parameters.
@@ -30,7 +30,7 @@ pub struct Shape {
     text: String,
     pub(crate) table: String,
     /// The values of the further parameters.
-    pub(crate) literals: Vec<ScalarValue>,
+    pub(crate) literals: Vec<Parameter>,
 }
 
 /// The plan of a point statement.
@@ -56,8 +56,8 @@ pub(crate) struct PlanCache(SharedCell<HashMap<String, Vec<CachedPlan>>>);
 #[derive(Clone)]
 struct CachedPlan {
     table: Arc<Table>,
-    parameters: Vec<DataType>,
-    time_zone: Arc<str>,
+    parameters: Vec<Type>,
+    environment: Environment,
     /// `None` if the statement is not a point statement.
     plan: Option<Arc<PointPlan>>,
 }
@@ -66,11 +66,15 @@ struct CachedPlan {
 struct Lifter {
     /// The number of the statement's own parameters.
     first: usize,
-    literals: Vec<ScalarValue>,
+    literals: Vec<Parameter>,
+}
+
+fn is_string(expr: &Expr) -> bool {
+    literal(expr).is_some_and(|it| it.sql_type == Type::Unknown)
 }
 
 impl Lifter {
-    /// Lifts a literal whose type does not matter, because it is converted to the type of a column.
+    /// Lifts a literal that is assigned to a column or compared with one. It keeps its type.
     fn value(&mut self, expr: &mut Expr) {
         match literal(expr) {
             Some(value) => {
@@ -97,7 +101,7 @@ impl Lifter {
                 self.operand(left);
                 self.operand(right);
             }
-            _ if matches!(literal(expr), Some(ScalarValue::Int64(_))) => self.value(expr),
+            _ if literal(expr).is_some_and(|it| it.sql_type.is_integer()) => self.value(expr),
             _ => {}
         }
     }
@@ -115,7 +119,7 @@ impl Lifter {
     }
 
     fn text(&mut self, expr: &mut Expr) {
-        if matches!(literal(expr), Some(ScalarValue::Utf8(_))) {
+        if is_string(expr) {
             self.value(expr);
         }
     }
@@ -129,7 +133,7 @@ impl Lifter {
             }
             Expr::BinaryOp { left, op: BinaryOperator::Eq, right }
                 if matches!(**left, Expr::Identifier(_) | Expr::CompoundIdentifier(_))
-                    && matches!(literal(right), Some(ScalarValue::Utf8(_))) =>
+                    && is_string(right) =>
             {
                 self.value(right);
             }
@@ -177,25 +181,6 @@ impl Shape {
             },
             _ => return None,
         }
-        // Some functions need constant arguments.
-        let has_argument = |expr: &Expr| {
-            let is_call = matches!(
-                expr,
-                Expr::Function(_)
-                    | Expr::Interval(_)
-                    | Expr::AtTimeZone { .. }
-                    | Expr::AnyOp { .. }
-                    | Expr::AllOp { .. }
-            );
-            if is_call && contains(expr, |it| parameter(it).is_some()) {
-                ControlFlow::Break(())
-            } else {
-                ControlFlow::Continue(())
-            }
-        };
-        if parameters > 0 && visit_expressions(&sql, has_argument).is_break() {
-            return None;
-        }
         Some(Self { text: sql.to_string(), sql, table, literals: lifter.literals })
     }
 
@@ -218,36 +203,33 @@ impl PointPlan {
         sql: &Sql,
         table: &Arc<Table>,
         planner: &Planner,
-        parameters: &[DataType],
+        parameters: &[Parameter],
     ) -> Option<Self> {
         if let Sql::Query(query) = sql {
             return Self::select(query, table, planner, parameters);
         }
-        let change =
-            Change::plan(sql, table, (planner, &crate::module::Modules::default()), parameters)
-                .ok()?;
+        let change = Change::plan(sql, table, planner, parameters).ok()?;
         (change.lookup.is_some() || change.query.is_none()).then_some(Self::Change(change))
     }
 
-    /// Returns the parameters that are assigned to or compared with a column, each with the column's slot.
-    pub(crate) fn typed_parameters(&self, shape: &Shape, table: &Table) -> Vec<(usize, usize)> {
-        let lookup = match self {
-            Self::Select(select) => Some(&select.lookup),
-            Self::Nearest(_) => None,
-            Self::Change(change) => change.lookup.as_ref(),
-        };
-        let compared = lookup
-            .iter()
-            .flat_map(|it| &it.equalities)
-            .filter_map(|(slot, value)| Some((value.parameter()?, *slot)));
-        compared.chain(assigned_parameters(&shape.sql, table).unwrap_or_default()).collect()
+    /// Describes a statement that has this many parameters of its own.
+    pub(crate) fn describe(&self, count: usize) -> Description {
+        match self {
+            Self::Select(PointSelect { lookup, projection, .. }) => {
+                let parameters =
+                    parameter_types(lookup.expressions().chain(&projection.expressions), count);
+                Description { parameters, schema: Arc::clone(&projection.schema) }
+            }
+            Self::Nearest(select) => select.describe(count),
+            Self::Change(change) => change.describe(count),
+        }
     }
 
     fn select(
         query: &Query,
         table: &Table,
         planner: &Planner,
-        parameters: &[DataType],
+        parameters: &[Parameter],
     ) -> Option<Self> {
         let select = query.body.as_select()?;
         let [from] = &select.from[..] else { return None };
@@ -268,9 +250,7 @@ impl PointPlan {
         (plain.limit_clause, plain.locks, plain.order_by) =
             (query.limit_clause.clone(), query.locks.clone(), query.order_by.clone());
         let scope = Scope { planner, tables: &[(&plain_table(from)?.1, table)], parameters };
-        // The engine names computed columns in its own way.
-        let is_named = |item: &SelectItem| !matches!(item, SelectItem::UnnamedExpr(expr) if scope.slot(expr).is_none());
-        if *plain != *query || !select.projection.iter().all(is_named) {
+        if *plain != *query {
             return None;
         }
         let lock = match query.locks[..] {
@@ -297,23 +277,25 @@ impl PlanCache {
         shape: &Shape,
         table: &Arc<Table>,
         planner: &Planner,
-        parameters: Vec<DataType>,
+        parameters: Vec<Type>,
     ) -> Option<Arc<PointPlan>> {
         let fits = |it: &&CachedPlan| {
             Arc::ptr_eq(&it.table, table)
                 && it.parameters == parameters
-                && it.time_zone == planner.time_zone
+                && it.environment == planner.environment
         };
         if let Some(plan) =
             self.0.read(|all| Some(all.get(&shape.text)?.iter().find(fits)?.plan.clone()))
         {
             return plan;
         }
-        let plan = PointPlan::new(&shape.sql, table, planner, &parameters).map(Arc::new);
+        let open: Vec<_> =
+            parameters.iter().map(|it| Parameter { sql_type: it.clone(), value: None }).collect();
+        let plan = PointPlan::new(&shape.sql, table, planner, &open).map(Arc::new);
         let cached = CachedPlan {
             table: Arc::clone(table),
             parameters,
-            time_zone: Arc::clone(&planner.time_zone),
+            environment: planner.environment,
             plan: plan.clone(),
         };
         self.0.change(|all| {

@@ -1,5 +1,10 @@
 //! A table as the engine reads it: through an index, from its columnar file, or by a scan of the LSM tree.
 
+mod filters;
+mod keys;
+
+use crate::column_type::ColumnType;
+use datafusion::logical_expr::{Expr, TableProviderFilterPushDown, TableType};
 use std::fmt;
 use std::sync::Arc;
 
@@ -7,13 +12,9 @@ use async_trait::async_trait;
 use datafusion::arrow::array::{BinaryArray, RecordBatch, RecordBatchOptions};
 use datafusion::arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use datafusion::catalog::{Session, TableProvider};
-use datafusion::common::ScalarValue;
 use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::execution::{SendableRecordBatchStream, TaskContext};
-use datafusion::logical_expr::utils::{split_binary, split_conjunction};
-use datafusion::logical_expr::{
-    BinaryExpr, Expr, Like, Operator, TableProviderFilterPushDown, TableType,
-};
+use datafusion::logical_expr::utils::split_conjunction;
 use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
 use datafusion::physical_plan::streaming::{PartitionStream, StreamingTableExec};
 use datafusion::physical_plan::union::UnionExec;
@@ -22,12 +23,10 @@ use datafusion::physical_plan::{
 };
 use pyralog_engine::bridge::run_blocking;
 use pyralog_engine::error::external;
-use pyralog_engine::padded::UNPADDED;
 
-use crate::access::{Access, Bound, Bounds, equal_cell};
+use crate::access::{Access, Bounds};
 use crate::catalog::Table;
-use crate::cell::{self, AFTER, Bytes};
-use crate::column_type::ColumnType;
+use crate::cell::Bytes;
 use crate::connection::{ShortMode, not_short};
 use crate::databases::OpenDatabase;
 use crate::derived::rows_of;
@@ -49,12 +48,14 @@ pub(crate) struct TableScan {
     pub(crate) table: Arc<Table>,
     /// Whether the last column is [`KEY_COLUMN`].
     pub(crate) has_keys: bool,
+    /// The only columns, if a view reads the table.
+    pub(crate) columns: Option<Vec<String>>,
 }
 
-/// The columns of a scan: for each field, its slot, or `None` for the key.
+/// The columns of a scan: for each field, its slot and its type, or `None` for the key.
 #[derive(Clone)]
 pub(crate) struct ScanOutput {
-    pub(crate) slots: Vec<Option<usize>>,
+    pub(crate) slots: Vec<Option<(usize, ColumnType)>>,
     pub(crate) schema: SchemaRef,
 }
 
@@ -113,15 +114,35 @@ impl TableProvider for TableScan {
 }
 
 impl TableScan {
+    /// Returns the scan of the columns that users see.
+    pub(crate) fn new(
+        database: &Arc<OpenDatabase>,
+        planner: &Arc<Planner>,
+        transaction: Transaction,
+        table: Arc<Table>,
+    ) -> Self {
+        Self {
+            database: Arc::clone(database),
+            planner: Arc::clone(planner),
+            transaction,
+            table,
+            has_keys: false,
+            columns: None,
+        }
+    }
+
     pub(crate) fn output(&self) -> ScanOutput {
         let slots: Vec<_> = self
             .table
             .visible()
-            .map(|(slot, _)| Some(slot))
+            .filter(|(_, name)| {
+                self.columns.as_ref().is_none_or(|all| all.iter().any(|it| it == name))
+            })
+            .map(|(slot, _)| Some((slot, self.table.columns[slot].column_type)))
             .chain(self.has_keys.then_some(None))
             .collect();
         let fields = slots.iter().map(|slot| match slot {
-            Some(slot) => self.table.field(*slot, &self.planner.time_zone),
+            Some((slot, _)) => self.table.field(*slot),
             None => Field::new(KEY_COLUMN, DataType::Binary, true),
         });
         ScanOutput { schema: Arc::new(Schema::new(fields.collect::<Vec<_>>())), slots }
@@ -205,106 +226,6 @@ impl TableScan {
         let name = index.name.as_deref().unwrap_or("internal");
         format!("IndexScanExec: table={}, index={name} ({})", table.name, columns.join(", "))
     }
-
-    /// Returns the bound that a condition puts on a column or an indexed expression.
-    fn bound(&self, condition: &Expr) -> Option<(usize, Bound)> {
-        match condition {
-            Expr::BinaryExpr(BinaryExpr { op: Operator::Or, .. }) => {
-                let (mut slots, mut all) = (Vec::new(), std::collections::BTreeSet::new());
-                for alternative in split_binary(condition, Operator::Or) {
-                    let (slot, Bound::Values(cells)) = self.bound(alternative)? else {
-                        return None;
-                    };
-                    slots.push(slot);
-                    all.extend(cells);
-                }
-                slots.iter().all(|slot| *slot == slots[0]).then(|| (slots[0], Bound::Values(all)))
-            }
-            Expr::BinaryExpr(BinaryExpr { left, op, right }) => {
-                let slot = self.slot(left)?;
-                let (cell, after) = (self.cell(slot, right)?, |cell| cell::with_prefix(cell).end);
-                let bound = match op {
-                    Operator::Eq => Bound::Values([cell].into()),
-                    // The engine orders -0 below 0, but they have one cell.
-                    _ if !self.has_plain_order(slot) => return None,
-                    Operator::GtEq => Bound::from(cell),
-                    Operator::Gt => Bound::from(after(cell)),
-                    Operator::Lt => Bound::until(cell),
-                    Operator::LtEq => Bound::until(after(cell)),
-                    _ => return None,
-                };
-                Some((slot, bound))
-            }
-            Expr::InList(list) if !list.negated => {
-                let slot = self.slot(&list.expr)?;
-                Some((
-                    slot,
-                    Bound::Values(
-                        list.list.iter().map(|it| self.cell(slot, it)).collect::<Option<_>>()?,
-                    ),
-                ))
-            }
-            Expr::Like(Like {
-                negated: false,
-                case_insensitive: false,
-                escape_char: None,
-                expr,
-                pattern,
-            }) => {
-                let pattern = pattern.as_literal()?.try_as_str()??;
-                let prefix = pattern.split(['%', '_', '\\']).next().filter(|it| !it.is_empty())?;
-                let mut start = Vec::new();
-                cell::push_bytes(&mut start, prefix.as_bytes());
-                start.pop();
-                Some((
-                    self.slot(expr)?,
-                    Bound::Range(start.clone()..[&start[..], &[AFTER]].concat()),
-                ))
-            }
-            _ => None,
-        }
-    }
-
-    fn has_plain_order(&self, slot: usize) -> bool {
-        !matches!(self.table.columns[slot].column_type, ColumnType::Real | ColumnType::Double)
-    }
-
-    /// Returns the slot that stores the value of an expression.
-    pub(crate) fn slot(&self, expr: &Expr) -> Option<usize> {
-        match expr {
-            Expr::Column(column) => self.table.find_slot(&column.name),
-            Expr::ScalarFunction(call) if call.name() == UNPADDED => self
-                .slot(&call.args[0])
-                .filter(|it| self.table.columns[*it].column_type.is_decimal()),
-            Expr::Cast(cast) if cast.field.data_type().is_string() => {
-                self.slot(&cast.expr).filter(|slot| {
-                    self.table.field(*slot, &self.planner.time_zone).data_type().is_string()
-                })
-            }
-            _ => {
-                let rules = self.table.rules(&self.planner).ok()?;
-                let mut fills = self.table.columns.iter().zip(&rules.fills);
-                fills.position(|(column, fill)| {
-                    column.name.is_none()
-                        && fill.as_ref().is_some_and(|it| it.logical.as_ref() == Some(expr))
-                })
-            }
-        }
-    }
-
-    fn cell(&self, slot: usize, literal: &Expr) -> Option<Vec<u8>> {
-        let column_type = match self.table.columns[slot].column_type {
-            // The engine compares the text as it is.
-            ColumnType::Uuid | ColumnType::Char(_) => ColumnType::Text,
-            other => other,
-        };
-        equal_cell(
-            column_type,
-            ScalarValue::to_array(literal.as_literal()?).ok()?,
-            &self.planner.time_zone,
-        )
-        .ok()?
-    }
 }
 
 impl ScanOutput {
@@ -340,10 +261,7 @@ impl ScanOutput {
     }
 
     pub(crate) fn batch(&self, keys: &[Bytes], rows: &[Bytes]) -> Result<RecordBatch> {
-        let fields = self.slots.iter().zip(self.schema.fields());
-        let stored: Vec<_> = fields
-            .filter_map(|(slot, field)| Some(((*slot)?, field.data_type().clone())))
-            .collect();
+        let stored: Vec<_> = self.slots.iter().flatten().copied().collect();
         let mut columns = rows::decode(rows, &stored)?;
         if let Some(position) = self.slots.iter().position(Option::is_none) {
             columns.insert(position, Arc::new(BinaryArray::from_iter_values(keys)));

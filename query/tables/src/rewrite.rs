@@ -35,7 +35,7 @@ impl Sink for Rewrites {
     }
 
     fn write(&mut self, batch: &RecordBatch) -> Result<()> {
-        let [stages, plans] = [0, 1].map(|column| batch.column(column).as_string::<i32>());
+        let [stages, plans] = [0, 1].map(|column| batch.column(column).as_string_view());
         for (stage, plan) in stages.iter().flatten().zip(plans.iter().flatten()) {
             let initial = (stage == "initial_logical_plan").then_some("initial");
             if let Some(rule) = stage.strip_prefix("logical_plan after ").or(initial)

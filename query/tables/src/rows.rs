@@ -3,20 +3,20 @@
 use std::sync::Arc;
 
 use datafusion::arrow::array::{
-    Array, ArrayRef, AsArray as _, BinaryArray, BooleanArray, Decimal256Array, LargeStringArray,
-    PrimitiveArray, StringArray,
+    Array, ArrayRef, AsArray as _, BinaryArray, BinaryViewArray, BooleanArray, LargeBinaryArray,
+    PrimitiveArray, StringViewArray,
 };
 use datafusion::arrow::datatypes::{
-    ArrowPrimitiveType, DataType, Date32Type, Decimal128Type, Decimal256Type, Float32Type,
-    Float64Type, Int16Type, Int32Type, Int64Type, IntervalMonthDayNanoType, Time64MicrosecondType,
-    TimestampMicrosecondType,
+    ArrowPrimitiveType, DataType, Date32Type, Decimal128Type, Decimal256Type, DecimalType as _,
+    Float32Type, Float64Type, Int16Type, Int32Type, Int64Type, IntervalMonthDayNanoType,
+    Time64MicrosecondType, TimestampMicrosecondType, i256,
 };
-use pyralog_engine::padded;
-use pyralog_engine::tensors::{self, TensorColumn};
+use pyralog_values::Numeric;
 
 use crate::cell::{self, Bytes, NULL};
-use crate::error::{Result, arrow};
-use crate::limits::{BATCH_ROWS, SCAN_BATCH_BYTES};
+use crate::column_type::ColumnType;
+use crate::error::{Result, arrow, fail};
+use crate::limits::{BATCH_ROWS, SCAN_BATCH_BYTES, WIDE_NUMERIC_DIGITS, WIDE_NUMERIC_SCALE};
 
 /// The cells of one column.
 pub(crate) struct Cells {
@@ -84,38 +84,37 @@ macro_rules! with_primitive {
 
 impl Cells {
     /// Encodes an array that has the Arrow type of a column.
-    pub(crate) fn of(array: &dyn Array) -> Self {
+    pub(crate) fn of(array: &dyn Array, column_type: ColumnType) -> Result<Self> {
         fn primitive<T: ArrowPrimitiveType<Native: Ordered>>(array: &dyn Array) -> Cells {
             Cells::collect(array.as_primitive::<T>().iter(), |out, it| {
                 cell::push_integer(out, it.to_integer());
             })
         }
-        match array.data_type() {
+        Ok(match array.data_type() {
+            _ if column_type == ColumnType::PlainNumeric => {
+                let numbers = array
+                    .as_string_view()
+                    .iter()
+                    .map(|it| it.map(|it| widened(&it.parse()?)).transpose());
+                Self::collect(numbers.collect::<Result<Vec<_>>>()?.into_iter(), cell::push_numeric)
+            }
             DataType::Boolean => Self::collect(array.as_boolean().iter(), |out, it| {
                 cell::push_integer(out, it.into());
             }),
-            DataType::Utf8 => Self::collect(array.as_string::<i32>().iter(), |out, it| {
-                cell::push_bytes(out, it.as_bytes());
-            }),
-            DataType::LargeUtf8 => Self::collect(array.as_string::<i64>().iter(), |out, it| {
-                cell::push_bytes(out, it.as_bytes());
-            }),
+            DataType::Utf8View => Self::collect(
+                array.as_string_view().iter().map(|it| it.map(str::as_bytes)),
+                cell::push_bytes,
+            ),
             DataType::Binary => Self::collect(array.as_binary::<i32>().iter(), cell::push_bytes),
             DataType::Interval(_) => Self::collect(
                 array.as_primitive::<IntervalMonthDayNanoType>().iter(),
                 cell::push_interval,
             ),
-            _ if let Some(tensors) = TensorColumn::of(array) => {
-                Self::collect((0..array.len()).map(|row| tensors.bytes(row)), cell::push_tensor)
-            }
-            _ if let Some((values, scales)) = padded::parts(array) => {
-                let numbers = values.as_primitive::<Decimal256Type>().iter().zip(scales.values());
-                let numbers =
-                    numbers.map(|(value, scale)| Some((value?, (*scale).try_into().ok()?)));
-                Self::collect(numbers, cell::push_numeric)
+            DataType::LargeBinary => {
+                Self::collect(array.as_binary::<i64>().iter(), cell::push_tensor)
             }
             other => with_primitive!(other, primitive(array)),
-        }
+        })
     }
 
     pub(crate) fn collect<T>(
@@ -142,10 +141,34 @@ impl Cells {
     }
 }
 
+/// Returns the digits and the scale that the cell of a plain numeric has.
+pub(crate) fn widened(number: &Numeric) -> Result<(i256, u8)> {
+    let (scale, largest) = (
+        u32::from(WIDE_NUMERIC_SCALE),
+        Decimal256Type::MAX_FOR_EACH_PRECISION[WIDE_NUMERIC_DIGITS],
+    );
+    let is_exact = |it: &i256| {
+        number.scale() <= scale || Numeric::from_unscaled(*it, scale).cmp(number).is_eq()
+    };
+    let Some(digits) =
+        number.unscaled(scale).filter(|it| (-largest..=largest).contains(it) && is_exact(it))
+    else {
+        let (code, shown) =
+            (if number.is_finite() { "22003" } else { "0A000" }, number.to_string());
+        let whole = WIDE_NUMERIC_DIGITS - usize::from(WIDE_NUMERIC_SCALE);
+        return Err(fail(
+            code,
+            format!("{shown:.100} is out of range for a column of type numeric"),
+        )
+        .hint(format!("it holds {whole} digits before the point and {scale} after it")));
+    };
+    Ok((digits, u8::try_from(number.scale().min(scale)).unwrap_or(WIDE_NUMERIC_SCALE)))
+}
+
 /// Decodes cells into an array that has the Arrow type of their column.
 pub(crate) fn decode_cells<'a>(
     cells: impl Iterator<Item = &'a [u8]>,
-    data_type: &DataType,
+    column_type: ColumnType,
 ) -> Result<ArrayRef> {
     fn primitive<T: ArrowPrimitiveType<Native: Ordered>>(
         integers: &mut dyn Iterator<Item = Option<i128>>,
@@ -154,7 +177,15 @@ pub(crate) fn decode_cells<'a>(
         let array: PrimitiveArray<T> = integers.map(|it| it.map(T::Native::from_integer)).collect();
         Arc::new(array.with_data_type(data_type.clone()))
     }
-    Ok(match data_type {
+    Ok(match &column_type.sql_type().arrow() {
+        _ if column_type == ColumnType::PlainNumeric => {
+            let text = |(digits, scale): (i256, u8)| {
+                Numeric::from_unscaled(digits, WIDE_NUMERIC_SCALE.into())
+                    .round(scale.into())
+                    .to_string()
+            };
+            Arc::new(cells.map(|it| cell::numeric(it).map(text)).collect::<StringViewArray>())
+        }
         DataType::Boolean => {
             Arc::new(cells.map(|it| Some(cell::integer(it)? != 0)).collect::<BooleanArray>())
         }
@@ -162,33 +193,22 @@ pub(crate) fn decode_cells<'a>(
         DataType::Interval(_) => Arc::new(
             cells.map(cell::interval).collect::<PrimitiveArray<IntervalMonthDayNanoType>>(),
         ),
-        DataType::Utf8 => {
-            Arc::new(StringArray::try_from_binary(cells.map(cell::bytes).collect()).map_err(arrow)?)
-        }
-        DataType::LargeUtf8 => Arc::new(
-            LargeStringArray::try_from_binary(cells.map(cell::bytes).collect()).map_err(arrow)?,
+        DataType::Utf8View => Arc::new(
+            cells.map(cell::bytes).collect::<BinaryViewArray>().to_string_view().map_err(arrow)?,
         ),
-        _ if let Some(tensor_type) = tensors::type_of(data_type) => {
-            tensors::from_bytes(tensor_type, cells.map(cell::tensor).collect())
-        }
-        DataType::Struct(_) => {
-            let numbers: Vec<_> = cells.map(cell::numeric).collect();
-            let values: Decimal256Array = numbers.iter().map(|it| it.map(|it| it.0)).collect();
-            let scales = numbers.iter().map(|it| it.map(|it| u32::from(it.1))).collect();
-            padded::with_widths(Arc::new(values.with_data_type(padded::NUMBER)), scales)
-        }
+        DataType::LargeBinary => Arc::new(cells.map(cell::tensor).collect::<LargeBinaryArray>()),
         other => with_primitive!(other, primitive(&mut cells.map(cell::integer), other)),
     })
 }
 
-/// Decodes some columns of rows. Each column is a slot and its Arrow type.
-pub(crate) fn decode(rows: &[Bytes], columns: &[(usize, DataType)]) -> Result<Vec<ArrayRef>> {
+/// Decodes some columns of rows. Each column is a slot and its type.
+pub(crate) fn decode(rows: &[Bytes], columns: &[(usize, ColumnType)]) -> Result<Vec<ArrayRef>> {
     let width = columns.iter().map(|(slot, _)| slot + 1).max().unwrap_or(0);
     let padded =
         rows.iter().flat_map(|row| cell::cells(row).chain(std::iter::repeat(NULL)).take(width));
     let cells: Vec<&[u8]> = padded.collect();
-    let column = |(slot, data_type): &(usize, DataType)| {
-        decode_cells(cells.iter().skip(*slot).step_by(width).copied(), data_type)
+    let column = |(slot, column_type): &(usize, ColumnType)| {
+        decode_cells(cells.iter().skip(*slot).step_by(width).copied(), *column_type)
     };
     columns.iter().map(column).collect()
 }

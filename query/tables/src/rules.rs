@@ -2,10 +2,12 @@
 
 use std::sync::Arc;
 
-use datafusion::arrow::array::{ArrayRef, AsArray as _};
-use datafusion::arrow::datatypes::DataType;
+use datafusion::arrow::array::ArrayRef;
 use datafusion::common::tree_node::{TreeNode as _, TreeNodeRecursion};
 use datafusion::logical_expr::Expr as Logical;
+use pyralog_sql::functions::Call;
+use pyralog_values::column::Reader;
+use pyralog_values::{Environment, Type, text};
 
 use crate::catalog::{Fill, Table};
 use crate::cell::{self, Bytes, NULL};
@@ -18,7 +20,7 @@ use crate::rows::{self, Cells};
 /// The planned expressions of a table.
 #[derive(Debug)]
 pub(crate) struct RowRules {
-    time_zone: Arc<str>,
+    environment: Environment,
     /// The default or generation expression of each slot.
     pub(crate) fills: Vec<Option<Expression>>,
     /// The expressions of [`Table::checks`], in the same order.
@@ -32,18 +34,17 @@ impl Table {
     /// Fails if an expression is invalid for its purpose.
     pub(crate) fn rules(&self, planner: &Planner) -> Result<Arc<RowRules>> {
         if let Some(rules) =
-            self.rules.read(|it| it.clone().filter(|it| it.time_zone == planner.time_zone))
+            self.rules.read(|it| it.clone().filter(|it| it.environment == planner.environment))
         {
             return Ok(rules);
         }
         let scope = Scope { planner, tables: &[(&self.name, self)], parameters: &[] };
         let fills = self.columns.iter().map(|column| {
             let fill = match &column.fill {
-                Fill::Default(sql) => {
-                    Scope { tables: &[], ..scope }.value(&parse_expression(sql)?)?
-                }
+                Fill::Default(sql) => Scope { tables: &[], ..scope }
+                    .value(&parse_expression(sql)?, column.column_type)?,
                 Fill::Generated(sql) => {
-                    let fill = scope.plan(&parse_expression(sql)?)?;
+                    let fill = scope.value(&parse_expression(sql)?, column.column_type)?;
                     if fill.is_volatile()
                         || fill
                             .slots()
@@ -62,11 +63,11 @@ impl Table {
                 }
                 _ => return Ok(None),
             };
-            column.column_type.accept(fill.field.data_type()).map(|()| Some(fill))
+            Ok(Some(fill))
         });
         let checks = self.checks.values().map(|sql| scope.condition(&parse_expression(sql)?));
         let (fills, checks) = (fills.collect::<Result<_>>()?, checks.collect::<Result<_>>()?);
-        let rules = Arc::new(RowRules { time_zone: Arc::clone(&planner.time_zone), fills, checks });
+        let rules = Arc::new(RowRules { environment: planner.environment, fills, checks });
         self.rules.change(|known| *known = Some(Arc::clone(&rules)));
         Ok(rules)
     }
@@ -75,16 +76,15 @@ impl Table {
     fn uses_time_zone(&self, expression: &Expression) -> bool {
         let is_zoned =
             |slot: usize| self.columns[slot].column_type.unrounded() == ColumnType::TimestampTz;
-        let mut is_used = matches!(expression.field.data_type(), DataType::Timestamp(_, Some(_)));
+        let mut is_used = expression.sql_type == Type::TimestampTz;
         let visit = |node: &Logical| {
             match node {
                 Logical::IsNull(it) | Logical::IsNotNull(it) if it.try_as_col().is_some() => {
                     return Ok(TreeNodeRecursion::Jump);
                 }
                 Logical::Column(it) => is_used |= self.find_slot(&it.name).is_some_and(is_zoned),
-                // A conversion has the name of its result type.
-                Logical::ScalarFunction(it) => {
-                    is_used |= it.name().ends_with(" with time zone");
+                _ if let Some((call, _)) = Call::of(node) => {
+                    is_used |= call.result == Type::TimestampTz;
                 }
                 _ => {}
             }
@@ -100,18 +100,19 @@ impl Table {
         slots: &[usize],
         cells: impl Iterator<Item = &'a [u8]>,
     ) -> String {
-        let zone = Arc::from("UTC");
         let values = slots.iter().zip(cells).map(|(slot, cell)| {
-            let array = rows::decode_cells(
-                [cell].into_iter(),
-                &self.columns[*slot].column_type.arrow(&zone),
-            )
-            .ok();
-            let text = array
-                .filter(|_| cell != NULL)
-                .and_then(|array| ColumnType::Text.convert(&array, &zone).ok());
-            text.map_or("null".to_owned(), |it| {
-                it.as_string::<i32>().value(0).chars().take(64).collect()
+            let column_type = self.columns[*slot].column_type;
+            let (array, sql_type) =
+                (rows::decode_cells([cell].into_iter(), column_type), column_type.sql_type());
+            array.ok().filter(|_| cell != NULL).map_or("null".to_owned(), |array| {
+                format!(
+                    "{:.64}",
+                    text::to_string(
+                        &sql_type,
+                        &Reader::new(&sql_type, &array).get(0),
+                        &Environment::default()
+                    )
+                )
             })
         });
         let names: Vec<_> = slots.iter().map(|slot| self.label(*slot)).collect();
@@ -125,7 +126,8 @@ impl Table {
 }
 
 impl RowRules {
-    /// Assigns values to some slots of the rows in `inputs`, computes the generated columns, and checks the result.
+    /// Puts values, which have the types of their columns, in some slots of the rows in `inputs`,
+    /// computes the generated columns, and checks the result.
     pub(crate) fn apply(
         &self,
         table: &Table,
@@ -133,11 +135,8 @@ impl RowRules {
         values: Vec<(usize, ArrayRef)>,
     ) -> Result<Vec<Bytes>> {
         let old = inputs.rows[0];
-        let encode = |slot: usize, values| {
-            let assigned = table.columns[slot].column_type.assign(values, &self.time_zone);
-            let assigned = assigned
-                .map_err(|failure| failure.within(&format!("column `{}`", table.label(slot))))?;
-            Ok::<_, pyralog_engine::failure::Failure>(Some(Cells::of(&assigned)))
+        let encode = |slot: usize, values: ArrayRef| {
+            Cells::of(&values, table.columns[slot].column_type).map(Some)
         };
         let automatic = table.columns.iter().enumerate().map(|(slot, column)| match column.fill {
             Fill::Dropped => Some(Cells::collect(old.iter().map(|_| None), cell::push_integer)),
@@ -161,7 +160,7 @@ impl RowRules {
             let generated =
                 table.columns.iter().zip(&self.fills).enumerate().map(|(slot, fill)| match fill {
                     (column, Some(fill)) if matches!(column.fill, Fill::Generated(_)) => {
-                        encode(slot, fill.evaluate(inputs.on(&rows))?)
+                        encode(slot, fill.assign(table, slot, inputs.on(&rows))?)
                     }
                     _ => Ok(None),
                 });

@@ -6,18 +6,18 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use datafusion::arrow::array::{ArrayRef, AsArray as _, StringArray};
-use datafusion::arrow::compute::cast;
-use datafusion::arrow::datatypes::{DataType, Field};
-use datafusion::logical_expr::{ScalarUDF, Volatility};
-use datafusion::sql::sqlparser::ast::{DataType as SqlType, Expr};
-use pyralog_engine::Function;
+use datafusion::sql::sqlparser::ast::{
+    DataType, Expr, FunctionArg, FunctionArgExpr, FunctionArguments, VisitorMut,
+};
 use pyralog_engine::bridge::{SharedCell, wait_for};
+use pyralog_sql::functions::{Arguments, Functions};
+use pyralog_values::Datum;
+use std::ops::ControlFlow;
 
 use crate::catalog::{Catalog, Fill, Identity, Privilege, Table};
 use crate::cell::StorageId;
 use crate::dialect::last_name;
-use crate::error::{Result, arrow, fail};
+use crate::error::{Result, fail, for_function};
 use crate::storage::Database;
 
 /// The functions that need a transaction.
@@ -114,43 +114,23 @@ impl Catalog {
         }
     }
 
-    /// Returns the function `pg_get_serial_sequence`.
-    #[must_use]
-    pub fn serial_sequence_function(self) -> ScalarUDF {
-        function("pg_get_serial_sequence", DataType::Utf8, move |arguments| {
-            let [table, column] = arguments else {
-                return Err(wrong_arguments("pg_get_serial_sequence"));
-            };
-            let table = self
-                .tables
-                .get(&relation_name(table))
-                .ok_or_else(|| fail("42P01", format!("there is no table `{table}`")))?;
-            let slot = table.slot(column)?;
-            let name = table.sequence_name(slot);
-            let is_plain = name.chars().all(|it| matches!(it, 'a'..='z' | '0'..='9' | '_'));
-            let name = if is_plain { name } else { crate::dialect::quoted(&name).to_string() };
-            Ok(matches!(table.columns[slot].fill, Fill::Identity(_))
-                .then(|| format!("public.{name}")))
-        })
+    /// Returns the result of `pg_get_serial_sequence`.
+    fn serial_sequence(&self, table: &str, column: &str) -> Result<Option<String>> {
+        let table = self
+            .tables
+            .get(&relation_name(table))
+            .ok_or_else(|| fail("42P01", format!("there is no table `{table}`")))?;
+        let slot = table.slot(column)?;
+        let name = table.sequence_name(slot);
+        let is_plain = name.chars().all(|it| matches!(it, 'a'..='z' | '0'..='9' | '_'));
+        let name = if is_plain { name } else { crate::dialect::quoted(&name).to_string() };
+        Ok(matches!(table.columns[slot].fill, Fill::Identity(_)).then(|| format!("public.{name}")))
     }
 }
 
 /// Returns whether an expression is a call of a function that needs [`Sequences`].
 pub(crate) fn is_call(expr: &Expr) -> bool {
     matches!(expr, Expr::Function(call) if FUNCTIONS.contains(&&*last_name(&call.name)))
-}
-
-/// Removes the schema from the name of a function, and the cast from the name of a sequence.
-pub(crate) fn adapt(expr: &mut Expr) {
-    match expr {
-        Expr::Function(call)
-            if call.name.0.len() == 2 && call.name.0[0].to_string() == "pg_catalog" =>
-        {
-            drop(call.name.0.remove(0));
-        }
-        Expr::Cast { expr: name, data_type: SqlType::Regclass, .. } => *expr = (**name).clone(),
-        _ => {}
-    }
 }
 
 /// Returns the name that a text such as `public."Users"` stands for.
@@ -161,23 +141,33 @@ fn relation_name(text: &str) -> String {
     quoted.map_or_else(|| text.to_lowercase(), |it| it.replace("\"\"", "\""))
 }
 
-fn wrong_arguments(name: &str) -> pyralog_engine::failure::Failure {
-    fail("42883", format!("the function {name} does not take these arguments"))
-}
-
 impl Sequences {
-    pub(crate) fn functions(self) -> Vec<ScalarUDF> {
-        let (catalog, this) = (self.view.visible(&self.rights), Arc::new(self));
-        let functions = FUNCTIONS.map(|name| {
+    pub(crate) fn functions(self) -> Functions {
+        let (catalog, this, mut all) =
+            (self.view.visible(&self.rights), Arc::new(self), Functions::default());
+        for signature in [
+            "nextval(text) int8",
+            "currval(text) int8",
+            "lastval() int8",
+            "setval(text, int8, bool = 'true') int8",
+        ] {
             let this = Arc::clone(&this);
-            function(name, DataType::Int64, move |arguments| {
-                Ok(Some(this.call(name, arguments)?.to_string()))
-            })
-        });
-        functions.into_iter().chain([catalog.serial_sequence_function()]).collect()
+            all.row(signature, move |it| this.call(it).map(Datum::Int).map_err(for_function))
+                .volatile();
+        }
+        all.sql("nextval(regclass) int8", "nextval($1::text)").volatile();
+        all.sql("currval(regclass) int8", "currval($1::text)").volatile();
+        all.sql("setval(regclass, int8, bool = 'true') int8", "setval($1::text, $2, $3)")
+            .volatile();
+        all.row("pg_get_serial_sequence(text, text) text", move |it| {
+            catalog.serial_sequence(it.text(0), it.text(1)).map(Datum::from).map_err(for_function)
+        })
+        .stable();
+        all
     }
 
-    fn call(&self, function: &str, arguments: &[&str]) -> Result<i64> {
+    fn call(&self, arguments: &Arguments<'_>) -> Result<i64> {
+        let function = &*arguments.call.declaration.signature.name;
         let (database, transaction) = (&self.view.database, &self.view.transaction);
         let last = |id| {
             let value = transaction.last_values.read(|all| all.get(&id).copied());
@@ -185,14 +175,8 @@ impl Sequences {
                 fail("55000", format!("{function} is not yet defined in this session"))
             })
         };
-        let [name, rest @ ..] = arguments else {
-            return if function == "lastval" {
-                last(StorageId::CATALOG)
-            } else {
-                Err(wrong_arguments(function))
-            };
-        };
-        let sequence = relation_name(name);
+        let [name, rest @ ..] = &arguments[..] else { return last(StorageId::CATALOG) };
+        let sequence = relation_name(name.text());
         let (table, _, identity) = transaction.catalog.sequence(&sequence)?;
         let privilege = if function == "setval" { Privilege::Update } else { Privilege::Insert };
         database.authorize(&self.rights, &*transaction.table(&table.name)?, &[privilege])?;
@@ -204,46 +188,36 @@ impl Sequences {
             )));
         }
         match (function, rest) {
-            ("nextval", []) => {
-                Ok(identity.take(&database.storage, 1, &transaction.last_values)?[0])
-            }
-            ("currval", []) => last(identity.sequence),
-            ("setval", [value] | [value, "true" | "t" | "false" | "f"]) => {
-                let value = value.parse().map_err(|_| wrong_arguments(function))?;
-                let restart = Restart {
-                    sequence,
-                    value,
-                    is_called: rest.get(1).is_none_or(|it| it.starts_with('t')),
-                };
+            (_, [value, is_called]) => {
+                let restart = Restart { sequence, value: value.int(), is_called: is_called.bool() };
                 self.restarts.change(|all| {
                     all.retain(|it| it.sequence != restart.sequence);
                     all.push(restart);
                 });
-                Ok(value)
+                Ok(value.int())
             }
-            _ => Err(wrong_arguments(function)),
+            ("currval", _) => last(identity.sequence),
+            _ => Ok(identity.take(&database.storage, 1, &transaction.last_values)?[0]),
         }
     }
 }
 
-/// Returns a volatile function that is evaluated on the texts of each row's arguments, unless one of them is null.
-fn function(
-    name: &str,
-    output: DataType,
-    body: impl Fn(&[&str]) -> Result<Option<String>> + Send + Sync + 'static,
-) -> ScalarUDF {
-    let function = Function::new(name, Field::new("", output, true), move |call| {
-        let columns = call
-            .args
-            .iter()
-            .map(|it| it.cast_to(&DataType::Utf8, None)?.into_array(call.number_rows));
-        let columns = columns.collect::<datafusion::common::Result<Vec<ArrayRef>>>()?;
-        let results = (0..call.number_rows).map(|row| {
-            let texts =
-                columns.iter().map(|it| it.is_valid(row).then(|| it.as_string::<i32>().value(row)));
-            texts.collect::<Option<Vec<_>>>().map_or(Ok(None), |it| body(&it))
-        });
-        cast(&results.collect::<Result<StringArray>>()?, call.return_type()).map_err(arrow)
-    });
-    function.with_volatility(Volatility::Volatile).into()
+/// The visitor that removes a cast to `regclass` from the name of a sequence. Only the system catalog could convert it.
+pub(crate) struct PlainNames;
+
+impl VisitorMut for PlainNames {
+    type Break = ();
+
+    fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
+        if is_call(expr)
+            && let Expr::Function(call) = expr
+            && let FunctionArguments::List(list) = &mut call.args
+            && let Some(FunctionArg::Unnamed(FunctionArgExpr::Expr(first))) = list.args.first_mut()
+            && let Expr::Cast { expr: name, data_type: DataType::Regclass, .. } = first
+            && matches!(**name, Expr::Value(_))
+        {
+            *first = (**name).clone();
+        }
+        ControlFlow::Continue(())
+    }
 }

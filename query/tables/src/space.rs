@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, LazyLock};
 
 use async_trait::async_trait;
-use datafusion::arrow::array::{ArrayRef, RecordBatch, StringArray, TimestampMicrosecondArray};
+use datafusion::arrow::array::{ArrayRef, RecordBatch, StringViewArray, TimestampMicrosecondArray};
 use datafusion::arrow::datatypes::SchemaRef;
 use datafusion::catalog::{Session, TableProvider};
 use datafusion::execution::{SendableRecordBatchStream, TaskContext};
@@ -44,7 +44,6 @@ pub(crate) static DEFINITION: LazyLock<Table> = LazyLock::new(|| {
 #[derive(Clone, Debug)]
 pub(crate) struct SpaceScan {
     space: Space,
-    time_zone: Arc<str>,
     schema: SchemaRef,
     /// The wanted keys, if the query lists them.
     keys: Option<BTreeSet<Vec<u8>>>,
@@ -117,9 +116,9 @@ impl PartitionStream for SpaceScan {
 }
 
 impl SpaceScan {
-    pub(crate) fn new(space: Space, time_zone: Arc<str>) -> Self {
-        let schema = Arc::new(DEFINITION.schema(&time_zone));
-        Self { space, time_zone, schema, keys: None, prefix: String::new() }
+    pub(crate) fn new(space: Space) -> Self {
+        let schema = Arc::new(DEFINITION.schema());
+        Self { space, schema, keys: None, prefix: String::new() }
     }
 
     /// Reads the keys that exist. Each is first read as a string, and again if it has another type.
@@ -165,14 +164,14 @@ impl SpaceScan {
 
     fn batch(&self, entries: &[SpaceEntry]) -> Result<RecordBatch> {
         let texts = |text: fn(&SpaceEntry) -> Option<&str>| {
-            Arc::new(entries.iter().map(text).collect::<StringArray>()) as ArrayRef
+            Arc::new(entries.iter().map(text).collect::<StringViewArray>()) as ArrayRef
         };
         let times: TimestampMicrosecondArray = entries.iter().map(|it| it.expires_us).collect();
         let columns = vec![
             texts(|it| str::from_utf8(&it.key).ok()),
             texts(|it| it.value.as_deref()),
             texts(|it| Some(&it.kind)),
-            Arc::new(times.with_timezone(Arc::clone(&self.time_zone))),
+            Arc::new(times.with_timezone("UTC")),
         ];
         RecordBatch::try_new(Arc::clone(&self.schema), columns).map_err(arrow)
     }
@@ -240,7 +239,8 @@ fn listed_keys(condition: &Expr) -> Option<BTreeSet<Vec<u8>>> {
 /// Returns the start of the keys that can satisfy a `LIKE` condition.
 fn prefix(condition: &Expr) -> Option<&str> {
     let Expr::Like(like) = condition else { return None };
-    let is_plain = !like.negated && !like.case_insensitive && like.escape_char.is_none();
+    let is_plain =
+        !like.negated && !like.case_insensitive && matches!(like.escape_char, None | Some('\\'));
     literal(&like.pattern)
         .filter(|_| is_plain && is_key(&like.expr))?
         .split(['%', '_', '\\'])

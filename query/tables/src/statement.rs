@@ -16,9 +16,9 @@ use datafusion::sql::sqlparser::parser::{Parser, ParserError};
 use datafusion::sql::sqlparser::tokenizer::Token;
 use pyralog_engine::failure::Failure;
 use pyralog_engine::session::{parse as parse_sql, parse_statement, parse_with};
-use pyralog_engine::statement::string_literal;
-use pyralog_engine::walk::visit_expressions;
 use pyralog_rdf::Request;
+use pyralog_sql::syntax::string_literal;
+use pyralog_sql::walk::visit_expressions;
 
 use crate::catalog::Model;
 use crate::category::syntax::{self, SchemaCommand};
@@ -27,7 +27,7 @@ use crate::copy::{CopyFrom, syntax::copy_from};
 use crate::databases::DatabaseOptions;
 use crate::dialect::{last_name, name, quoted};
 use crate::error::{Result, unsupported};
-use crate::file_reference::NAMES;
+use crate::functions::FILE_FUNCTIONS;
 use crate::graph::{self, syntax::GraphCommand};
 use crate::iceberg::{self, syntax::IcebergCommand};
 use crate::module::{self, syntax::ModuleCommand};
@@ -148,7 +148,7 @@ pub fn parse(sql: &str) -> Result<Vec<Statement>> {
             return Ok(Statement::Command(Box::new(command)));
         }
         let mut statement = parse_statement(parser)?;
-        pyralog_engine::statement::visit(
+        pyralog_sql::syntax::visit(
             &mut statement,
             &mut crate::row_assignment::ExpandRowAssignments,
         );
@@ -178,8 +178,9 @@ impl Statement {
                 command => !matches!(command, Command::ShowDatabases),
             },
             (_, Some(Sql::Drop { object_type, .. })) => {
-                matches!(object_type, ObjectType::Table | ObjectType::Index)
+                matches!(object_type, ObjectType::Table | ObjectType::Index | ObjectType::View)
             }
+            (_, Some(Sql::CreateView(view))) => !view.temporary && !view.materialized,
             (_, Some(sql @ Sql::Query(query))) => {
                 let ctes = query.with.iter().flat_map(|it| &it.cte_tables);
                 ctes.map(|it| &it.query).chain([query]).any(|it| change_in(&it.body).is_some())
@@ -208,7 +209,9 @@ impl Statement {
     #[must_use]
     pub fn reads_referenced_files(&self) -> bool {
         let find = |expr: &Expr| match expr {
-            Expr::Function(it) if NAMES.contains(&&*last_name(&it.name)) => ControlFlow::Break(()),
+            Expr::Function(it) if FILE_FUNCTIONS.contains(&&*last_name(&it.name)) => {
+                ControlFlow::Break(())
+            }
             _ => ControlFlow::Continue(()),
         };
         self.standard().is_some_and(|sql| visit_expressions(sql, find).is_break())

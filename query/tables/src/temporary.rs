@@ -1,35 +1,47 @@
-//! Keeps the engine's temporary tables apart from the tables of a database, and lets them have `numeric` and `char(n)` columns, which
-//! only the types of `PostgreSQL` can handle.
+//! Keeps the engine's temporary tables and views apart from the tables of a database.
 
-use datafusion::arrow::datatypes::Field;
-use datafusion::common::TableReference;
 use datafusion::sql::parser::Statement;
-use datafusion::sql::sqlparser::ast::{
-    AssignmentTarget, Expr, Insert, ObjectName, ObjectType, SetExpr, Statement as Sql, TableObject,
-    Value,
-};
-use pyralog_engine::session::Session;
-use pyralog_engine::statement::{case_when, created_table};
+use datafusion::sql::sqlparser::ast::{ObjectName, ObjectType, Statement as Sql};
+use pyralog_engine::session::{Session, created_table};
+use pyralog_sql::syntax::referenced_tables;
 
 use crate::catalog::Catalog;
-use crate::dialect::{last_name, parse_query, quoted, take};
+use crate::dialect::last_name;
 use crate::error::{Result, fail};
 
-/// Rejects a new temporary or external table that has the name of a table of the database.
-pub(crate) fn check_name(
-    session: &Session,
+/// Rejects a new temporary table or view that has the name of a table of the database.
+pub(crate) fn check_names(
+    session: &mut Session,
     statement: &Statement,
     catalog: &Catalog,
 ) -> Result<()> {
-    match created_table(statement) {
-        Some(name)
-            if catalog.find(&name).is_some()
-                && !session.has_table(&TableReference::bare(&*name)) =>
-        {
-            Err(fail("42P07", format!("the database already has a table `{name}`"))
-                .hint("give the temporary table another name"))
+    let created = match statement {
+        Statement::Statement(sql) if let Sql::CreateView(view) = &**sql => Some(&view.name),
+        _ => created_table(statement).filter(|it| !session.is_temporary(it)),
+    };
+    if let Some(name) = created.map(last_name).filter(|it| catalog.tables.contains_key(it)) {
+        return Err(fail("42P07", format!("the database already has a table `{name}`"))
+            .hint("choose another name"));
+    }
+    if session.views_mut().names().next().is_none() {
+        return Ok(());
+    }
+    check_views(session, &referenced_tables(statement), catalog)
+}
+
+/// Rejects a name that stands for both a temporary view and a table. A query would read the view, but a change would affect the table.
+pub(crate) fn check_views<'a>(
+    session: &mut Session,
+    names: impl IntoIterator<Item = &'a ObjectName>,
+    catalog: &Catalog,
+) -> Result<()> {
+    let mut tables = names.into_iter().map(last_name).filter(|it| catalog.tables.contains_key(it));
+    match tables.find(|name| session.views_mut().names().any(|it| it.eq_ignore_ascii_case(name))) {
+        Some(name) => {
+            Err(fail("42P07", format!("a view cannot have the name of the table `{name}`"))
+                .hint("drop one of them"))
         }
-        _ => Ok(()),
+        None => Ok(()),
     }
 }
 
@@ -60,58 +72,4 @@ pub(crate) fn separate_drops(session: &Session, sql: &Sql) -> Option<Vec<Stateme
     };
     (all.len() > 1 && all.iter().any(|it| session.is_temporary(it)))
         .then(|| all.iter().map(single).collect())
-}
-
-/// Returns the names of the temporary tables among `references` that have a wanted column.
-pub(crate) async fn tables_with(
-    session: &Session,
-    references: &[TableReference],
-    is_wanted: fn(&Field) -> bool,
-) -> Vec<String> {
-    let mut names = Vec::new();
-    for reference in references.iter().filter(|it| session.has_table(it)) {
-        if let Ok(table) = session.context().table_provider(reference.clone()).await
-            && table.schema().fields().iter().any(|it| is_wanted(it))
-        {
-            names.push(reference.table().to_owned());
-        }
-    }
-    names
-}
-
-/// Converts the values that a statement assigns to one of these tables. The engine has no cast for them, so each value is
-/// combined with its column in a `UNION` or a `CASE`.
-pub(crate) fn convert_assigned(statement: &mut Statement, tables: &[String]) -> Result<()> {
-    let Statement::Statement(sql) = statement else { return Ok(()) };
-    match &mut **sql {
-        Sql::Insert(Insert {
-            table: TableObject::TableName(table),
-            columns,
-            source: Some(source),
-            ..
-        }) if tables.contains(&last_name(table)) => {
-            let columns: Vec<_> = columns.iter().map(ToString::to_string).collect();
-            let columns = if columns.is_empty() { "*".to_owned() } else { columns.join(", ") };
-            let mut union = parse_query(&format!(
-                "SELECT {columns} FROM {table} WHERE false UNION ALL SELECT 1"
-            ))?;
-            if let SetExpr::SetOperation { right, .. } = &mut *union.body {
-                **right = SetExpr::Query(source.clone());
-            }
-            *source = union;
-        }
-        Sql::Update(update) if !tables.is_empty() => {
-            for assignment in &mut update.assignments {
-                let AssignmentTarget::ColumnName(column) = &assignment.target else { continue };
-                let condition = Expr::value(Value::Boolean(true));
-                assignment.value = case_when(
-                    condition,
-                    take(&mut assignment.value),
-                    Some(Expr::Identifier(quoted(&last_name(column)))),
-                );
-            }
-        }
-        _ => {}
-    }
-    Ok(())
 }

@@ -1,10 +1,11 @@
 //! Applies the row changes of one statement to a transaction: maintains the indexes, enforces unique and foreign keys, and
 //! publishes change events.
 
+use pyralog_values::Type;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use datafusion::arrow::array::{ArrayRef, Int64Array, NullArray};
+use datafusion::arrow::array::{ArrayRef, Int64Array, new_null_array};
 use datafusion::common::HashSet;
 use pyralog_engine::bridge::run_blocking;
 
@@ -74,7 +75,7 @@ impl<'a> Writer<'a> {
     pub(crate) fn defaults(&self, table: &Table, slot: usize, count: usize) -> Result<ArrayRef> {
         match (&table.columns[slot].fill, &table.rules(self.planner)?.fills[slot]) {
             (Fill::Default(_), Some(default)) => {
-                default.evaluate(self.inputs().on(&vec![Bytes::empty(); count]))
+                default.assign(table, slot, self.inputs().on(&vec![Bytes::empty(); count]))
             }
             (Fill::Identity(identity), _) => {
                 let count = count.try_into().map_err(storage)?;
@@ -83,9 +84,14 @@ impl<'a> Writer<'a> {
                     // A row id is not a value of `lastval`.
                     None => identity.take(self.database, count, &LastValues::default()),
                 };
-                Ok(Arc::new(Int64Array::from(values?)))
+                table.assign(
+                    slot,
+                    Arc::new(Int64Array::from(values?)),
+                    &Type::BigInt,
+                    &self.planner.environment,
+                )
             }
-            _ => Ok(Arc::new(NullArray::new(count))),
+            _ => Ok(nulls(table, slot, count)),
         }
     }
 
@@ -391,7 +397,7 @@ impl<'a> Writer<'a> {
 
     /// Applies the action of a foreign key to the rows whose parent has been deleted or has `moved` to another key.
     fn follow(&mut self, reference: Reference, moved: Option<&[u8]>) -> Result<()> {
-        let (child, zone) = (Arc::clone(&reference.child), &self.planner.time_zone);
+        let child = Arc::clone(&reference.child);
         let foreign = &child.foreign_keys[reference.key];
         let action = if moved.is_some() { foreign.on_update } else { foreign.on_delete };
         let batches = rows::batches(referencing_rows(self.transaction, &reference));
@@ -402,13 +408,14 @@ impl<'a> Writer<'a> {
                     let column_type = self.transaction.catalog.tables[&foreign.parent].columns
                         [foreign.parent_slots[position]]
                         .column_type;
-                    rows::decode_cells(
+                    let keys = rows::decode_cells(
                         old.iter().map(|_| cell::cell(moved, position)),
-                        &column_type.arrow(zone),
-                    )
+                        column_type,
+                    )?;
+                    child.assign(*slot, keys, &column_type.sql_type(), &self.planner.environment)
                 }
                 (ReferentialAction::SetDefault, _) => self.defaults(&child, *slot, old.len()),
-                _ => Ok(Arc::new(NullArray::new(old.len())) as ArrayRef),
+                _ => Ok(nulls(&child, *slot, old.len())),
             };
             let new = match (action, moved) {
                 (ReferentialAction::Restrict, _) => return Err(violation(&reference)),
@@ -425,6 +432,10 @@ impl<'a> Writer<'a> {
         self.unresolved.push(reference);
         Ok(())
     }
+}
+
+fn nulls(table: &Table, slot: usize, count: usize) -> ArrayRef {
+    new_null_array(&table.columns[slot].column_type.sql_type().arrow(), count)
 }
 
 /// Checks the deferred foreign keys of a transaction.

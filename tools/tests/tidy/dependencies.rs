@@ -46,9 +46,14 @@ const ARROWS: [(&str, &[&str]); 39] = [
     ),
     ("pyralog-replication", &["pyralog-runtime", "pyralog-log", "pyralog-seq"]),
     ("pyralog-text", &[]),
+    ("pyralog-values", &["pyralog-documents", "pyralog-tensor"]),
+    ("pyralog-sql", &["pyralog-documents", "pyralog-tensor", "pyralog-values"]),
     (
         "pyralog-engine",
         &[
+            "pyralog-documents",
+            "pyralog-sql",
+            "pyralog-values",
             "pyralog-actors",
             "pyralog-state",
             "pyralog-formats",
@@ -76,6 +81,8 @@ const ARROWS: [(&str, &[&str]); 39] = [
     (
         "pyralog-tables",
         &[
+            "pyralog-sql",
+            "pyralog-values",
             "pyralog-client",
             "pyralog-documents",
             "pyralog-engine",
@@ -91,7 +98,15 @@ const ARROWS: [(&str, &[&str]); 39] = [
     ),
     (
         "pyralog-routines",
-        &["pyralog-actors", "pyralog-batuta", "pyralog-client", "pyralog-engine", "pyralog-tables"],
+        &[
+            "pyralog-actors",
+            "pyralog-batuta",
+            "pyralog-client",
+            "pyralog-engine",
+            "pyralog-sql",
+            "pyralog-tables",
+            "pyralog-values",
+        ],
     ),
     // The query program. Nothing depends on it, because it takes longer to build than all other packages together.
     (
@@ -103,8 +118,10 @@ const ARROWS: [(&str, &[&str]); 39] = [
             "pyralog-graphql",
             "pyralog-rdf",
             "pyralog-routines",
+            "pyralog-sql",
             "pyralog-tables",
             "pyralog-tensor",
+            "pyralog-values",
             "pyralog-auth",
             "pyralog-formats",
             "pyralog-client",
@@ -205,11 +222,11 @@ const GUARDED: [(&str, &str, &[&str]); 7] = [
         "datafusion",
         "datafusion",
         &[
-            "pyralog-documents",
             "pyralog-engine",
             "pyralog-graph",
             "pyralog-query",
             "pyralog-routines",
+            "pyralog-sql",
             "pyralog-tables",
         ],
     ),

@@ -1,19 +1,25 @@
 //! Serializes the plan of a stage, and decides which plan nodes can be sent to another server.
 //!
-//! `datafusion-proto` sends only the name of a function, but this engine has different functions with the same name. A call is
-//! therefore sent with the index of its function among the [candidates](portable_functions) that any server can construct. A
-//! function that equals none of them cannot be encoded, and no name is looked up in a session.
+//! `datafusion-proto` sends only the name of a function, but a call also has types and a time zone. Each function is therefore sent
+//! with its definition, and no name is looked up in a session. A stage that calls a function of a host runs on the coordinator.
 
+use crate::rewrites::Counted;
+use crate::rules::{Helper, OpaqueExec};
+use crate::search::text::local_functions;
+use datafusion::execution::SessionStateDefaults;
+use datafusion::logical_expr::ScalarUDF;
+use pyralog_sql::functions::{Call, decode_aggregate, encode_aggregate};
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::LazyLock;
 
-use datafusion::arrow::datatypes::{Field, FieldRef, Schema};
+use datafusion::arrow::datatypes::Schema;
 use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::common::{Result, internal_datafusion_err, not_impl_datafusion_err, not_impl_err};
 use datafusion::execution::TaskContext;
-use datafusion::logical_expr::{AggregateUDF, HigherOrderUDF, TypeSignature};
-use datafusion::physical_expr::expressions::{CastExpr, DynamicFilterPhysicalExpr};
-use datafusion::physical_expr::{PhysicalExpr, ScalarFunctionExpr};
+use datafusion::logical_expr::{AggregateUDF, HigherOrderUDF};
+use datafusion::physical_expr::PhysicalExpr;
+use datafusion::physical_expr::expressions::DynamicFilterPhysicalExpr;
 use datafusion::physical_plan::aggregates::AggregateExec;
 use datafusion::physical_plan::coalesce_partitions::CoalescePartitionsExec;
 use datafusion::physical_plan::empty::EmptyExec;
@@ -22,24 +28,17 @@ use datafusion::physical_plan::{
     ExecutionPlan, ExecutionPlanProperties as _, replace_children_if_necessary,
 };
 use datafusion_distributed::{BroadcastExec, DistributedCodec};
-use datafusion_proto::physical_plan::from_proto::parse_physical_exprs;
-use datafusion_proto::physical_plan::to_proto::{
-    serialize_physical_expr_with_converter, serialize_physical_exprs,
-};
+use datafusion_proto::physical_plan::to_proto::serialize_physical_expr_with_converter;
 use datafusion_proto::physical_plan::{
     PhysicalExtensionCodec, PhysicalPlanDecodeContext, PhysicalPlanNodeExt as _,
     PhysicalProtoConverterExtension,
 };
-use datafusion_proto::protobuf::physical_expr_node::ExprType;
 use datafusion_proto::protobuf::physical_plan_node::PhysicalPlanType as Node;
-use datafusion_proto::protobuf::{
-    self, PhysicalExprNode, PhysicalExtensionExprNode, PhysicalPlanNode, PhysicalScalarUdfNode,
-};
+use datafusion_proto::protobuf::{PhysicalExprNode, PhysicalPlanNode};
 use prost::Message as _;
 
 use crate::error::external;
 use crate::log::Log;
-use crate::rules::{OpaqueExec, portable_aggregates, portable_functions};
 use crate::scan::Scan;
 
 type Plan = Arc<dyn ExecutionPlan>;
@@ -49,6 +48,12 @@ type Expression = Arc<dyn PhysicalExpr>;
 const SCAN: u8 = 0;
 const OPAQUE: u8 = 1;
 const NETWORK: u8 = 2;
+
+/// The first byte of the definition of a function.
+const CALL: u8 = 0;
+const COUNTED: u8 = 1;
+const HELPER: u8 = 2;
+const NAMED: u8 = 3;
 
 /// The codec of one query on one server.
 #[derive(Debug)]
@@ -94,46 +99,6 @@ impl PlanCodec {
         let decoded = self.decode(&self.encode(&alone)?)?;
         Ok((decoded.schema(), decoded.fetch()) == (node.schema(), node.fetch())
             && expressions(&decoded)? == expressions(node)?)
-    }
-
-    fn decode_call(
-        &self,
-        call: &PhysicalScalarUdfNode,
-        input: &Schema,
-        context: &PhysicalPlanDecodeContext<'_>,
-    ) -> Result<Expression> {
-        let definition = call.fun_definition.as_deref().and_then(<[u8]>::split_first);
-        let (index, result) = definition.ok_or_else(|| unknown(&call.name))?;
-        let result = decode_field(result)?;
-        let (arguments, options) = (
-            parse_physical_exprs(&call.args, context, input, self)?,
-            self.context.session_config().options(),
-        );
-        let argument = arguments.first().and_then(|it| it.data_type(input).ok());
-        let candidates =
-            portable_functions(&call.name, (argument.as_ref(), result.data_type()), options);
-        let function = candidates.get(usize::from(*index)).ok_or_else(|| unknown(&call.name))?;
-        let (function, options) = (Arc::clone(function), Arc::clone(options));
-        Ok(Arc::new(ScalarFunctionExpr::new(&call.name, function, arguments, result, options)))
-    }
-
-    fn encode_call(&self, call: &ScalarFunctionExpr) -> Result<PhysicalExprNode> {
-        let (name, options) = (call.name(), self.context.session_config().options());
-        let argument = match &call.fun().signature().type_signature {
-            TypeSignature::Exact(types) => types.first(),
-            _ => None,
-        };
-        let candidates = portable_functions(name, (argument, call.return_type()), options);
-        let mut definition = vec![index_of(&candidates, call.fun()).ok_or_else(|| unknown(name))?];
-        // The metadata of the result has the class of its text, which `datafusion-proto` would drop.
-        definition.extend(encode_field(&call.return_field(&Schema::empty())?)?);
-        let call = PhysicalScalarUdfNode {
-            name: name.to_owned(),
-            args: serialize_physical_exprs(call.args(), self, self)?,
-            fun_definition: Some(definition),
-            ..PhysicalScalarUdfNode::default()
-        };
-        Ok(PhysicalExprNode { expr_id: None, expr_type: Some(ExprType::ScalarUdf(call)) })
     }
 }
 
@@ -185,16 +150,7 @@ impl PhysicalProtoConverterExtension for PlanCodec {
         input: &Schema,
         context: &PhysicalPlanDecodeContext<'_>,
     ) -> Result<Expression> {
-        match &expr.expr_type {
-            Some(ExprType::ScalarUdf(call)) => self.decode_call(call, input, context),
-            Some(ExprType::Extension(PhysicalExtensionExprNode { expr: field, inputs }))
-                if let [value] = &inputs[..] =>
-            {
-                let value = self.proto_to_physical_expr(value, input, context)?;
-                Ok(Arc::new(CastExpr::new_with_target_field(value, decode_field(field)?, None)))
-            }
-            _ => self.default_proto_to_physical_expr(expr, input, context),
-        }
+        self.default_proto_to_physical_expr(expr, input, context)
     }
 
     fn physical_expr_to_proto(
@@ -202,19 +158,7 @@ impl PhysicalProtoConverterExtension for PlanCodec {
         expr: &Expression,
         _: &dyn PhysicalExtensionCodec,
     ) -> Result<PhysicalExprNode> {
-        if let Some(call) = expr.downcast_ref() {
-            return self.encode_call(call);
-        }
-        // Every cast that the user has written has a target field, of which `datafusion-proto` would send only the type.
-        let cast = expr.downcast_ref::<CastExpr>().filter(|it| it.target_metadata().is_some());
-        let Some(cast) = cast else {
-            return serialize_physical_expr_with_converter(expr, self, self);
-        };
-        let cast = PhysicalExtensionExprNode {
-            expr: encode_field(cast.target_field())?,
-            inputs: vec![self.physical_expr_to_proto(cast.expr(), self)?],
-        };
-        Ok(PhysicalExprNode { expr_id: None, expr_type: Some(ExprType::Extension(cast)) })
+        serialize_physical_expr_with_converter(expr, self, self)
     }
 }
 
@@ -262,15 +206,60 @@ impl PhysicalExtensionCodec for PlanCodec {
         Ok(())
     }
 
+    fn try_encode_udf(&self, function: &ScalarUDF, bytes: &mut Vec<u8>) -> Result<()> {
+        let inner = function.inner();
+        if let Some(Counted(counted)) = inner.downcast_ref() {
+            bytes.push(COUNTED);
+            return self.try_encode_udf(counted, bytes);
+        }
+        let (kind, definition) =
+            match (inner.downcast_ref::<Call>(), inner.downcast_ref::<Helper>()) {
+                (Some(call), _) => (CALL, call.encode()),
+                (_, Some(helper)) => (HELPER, serde_json::to_vec(helper).ok()),
+                _ => (
+                    NAMED,
+                    named_function(function.name())
+                        .filter(|it| **it == *function)
+                        .map(|_| Vec::new()),
+                ),
+            };
+        bytes.push(kind);
+        bytes.extend(definition.ok_or_else(|| unknown(function.name()))?);
+        Ok(())
+    }
+
+    fn try_decode_udf(&self, name: &str, bytes: &[u8]) -> Result<Arc<ScalarUDF>> {
+        let function = match bytes {
+            [COUNTED, inner @ ..] if inner.first() != Some(&COUNTED) => {
+                Some(Arc::new(Counted(self.try_decode_udf(name, inner)?).into()))
+            }
+            [CALL, call @ ..] => Call::decode(call).map(|it| Arc::new(it.into())),
+            [HELPER, helper @ ..] => {
+                serde_json::from_slice::<Helper>(helper).ok().map(|it| Arc::new(it.into()))
+            }
+            [NAMED] => named_function(name),
+            _ => None,
+        };
+        function.ok_or_else(|| unknown(name))
+    }
+
     fn try_encode_udaf(&self, function: &AggregateUDF, bytes: &mut Vec<u8>) -> Result<()> {
-        let index = index_of(&portable_aggregates(function.name()), function);
-        index.map(|it| bytes.push(it)).ok_or_else(|| unknown(function.name()))
+        if named_aggregate(function.name()).is_some_and(|it| *it == *function) {
+            bytes.push(NAMED);
+        } else {
+            bytes.push(CALL);
+            bytes.extend(encode_aggregate(function).ok_or_else(|| unknown(function.name()))?);
+        }
+        Ok(())
     }
 
     fn try_decode_udaf(&self, name: &str, bytes: &[u8]) -> Result<Arc<AggregateUDF>> {
-        let found =
-            bytes.first().and_then(|it| portable_aggregates(name).into_iter().nth((*it).into()));
-        found.ok_or_else(|| unknown(name))
+        let function = if let [CALL, call @ ..] = bytes {
+            decode_aggregate(call).map(Arc::new)
+        } else {
+            named_aggregate(name)
+        };
+        function.ok_or_else(|| unknown(name))
     }
 
     fn try_encode_higher_order_function(&self, it: &HigherOrderUDF, _: &mut Vec<u8>) -> Result<()> {
@@ -278,16 +267,20 @@ impl PhysicalExtensionCodec for PlanCodec {
     }
 }
 
-fn encode_field(field: &FieldRef) -> Result<Vec<u8>> {
-    Ok(protobuf::Field::try_from(&**field)?.encode_to_vec())
+/// Returns a function of `DataFusion` or of text search.
+fn named_function(name: &str) -> Option<Arc<ScalarUDF>> {
+    static ALL: LazyLock<Vec<Arc<ScalarUDF>>> = LazyLock::new(|| {
+        local_functions()
+            .map(Arc::new)
+            .into_iter()
+            .chain(SessionStateDefaults::default_scalar_functions())
+            .collect()
+    });
+    ALL.iter().find(|it| it.name() == name).cloned()
 }
 
-fn decode_field(bytes: &[u8]) -> Result<FieldRef> {
-    Ok(Field::try_from(&protobuf::Field::decode(bytes).map_err(external)?)?.into())
-}
-
-fn index_of<T: PartialEq>(candidates: &[Arc<T>], function: &T) -> Option<u8> {
-    candidates.iter().position(|it| **it == *function)?.try_into().ok()
+fn named_aggregate(name: &str) -> Option<Arc<AggregateUDF>> {
+    SessionStateDefaults::default_aggregate_functions().into_iter().find(|it| it.name() == name)
 }
 
 fn unknown(name: &str) -> datafusion::common::DataFusionError {

@@ -74,14 +74,11 @@ impl<'a> Coordinator<'a> {
         tables: &'a Tables,
         plan: &LogicalPlan,
     ) -> Option<Self> {
-        use LogicalPlan::{Analyze, Copy, Ddl, DescribeTable, Dml, Explain, Statement};
+        use LogicalPlan::{Analyze, Copy, Dml, Explain};
         let distribution = session.distribution.as_ref()?;
         let (query, is_analyzed) =
             if let Analyze(it) = plan { (&*it.input, true) } else { (plan, false) };
-        let is_other = matches!(
-            query,
-            Copy(_) | Ddl(_) | DescribeTable(_) | Dml(_) | Explain(_) | Statement(_)
-        );
+        let is_other = matches!(query, Copy(_) | Dml(_) | Explain(_));
         (!is_other).then(|| Self {
             session,
             distribution,

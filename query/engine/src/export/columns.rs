@@ -1,32 +1,35 @@
-//! Converts columns where the writers of `DataFusion` would reject them or change their values.
+//! Encodes the rows of an export. Text is encoded here, and `DataFusion` writes its lines as the only column of CSV without quotes.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
-use datafusion::arrow::array::{AsArray as _, StringViewArray};
-use datafusion::arrow::datatypes::{DataType, Field, IntervalUnit, Schema, TimeUnit};
-use datafusion::common::{Result, exec_err};
-use datafusion::datasource::file_format::csv::CsvFormatFactory;
-use datafusion::datasource::file_format::format_as_file_type;
-use datafusion::functions::core::expr_fn::{coalesce, named_struct};
-use datafusion::functions::encoding::expr_fn::encode;
-use datafusion::functions::regex::expr_fn::regexp_replace;
-use datafusion::logical_expr::dml::CopyTo;
-use datafusion::logical_expr::{
-    Expr, LogicalPlanBuilder, Operator, Signature, Volatility, binary_expr, cast, lit,
+use datafusion::arrow::array::{
+    Array as _, ArrayRef, AsArray as _, DurationNanosecondArray, RecordBatch, StringViewArray,
+    StringViewBuilder,
 };
+use datafusion::arrow::compute::cast_with_options;
+use datafusion::arrow::datatypes::{
+    DataType, Field, IntervalMonthDayNanoType, Schema, SchemaRef, TimeUnit,
+};
+use datafusion::arrow::util::display::{ArrayFormatter, FormatOptions};
+use datafusion::common::config::CsvOptions;
+use datafusion::common::format::DEFAULT_CAST_OPTIONS;
+use datafusion::datasource::file_format::FileFormat;
+use datafusion::logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder};
+use pyralog_sql::Bound;
+use pyralog_values::column::Reader;
+use pyralog_values::json::{self, Style};
+use pyralog_values::{Category, Datum, Environment, Type, foreign, text, time};
 
 use super::quoting::Quoting;
-use crate::function::{conversion, scalar_function};
-use crate::interval::intervals_as_durations;
-use crate::mixed::Classes;
-use crate::padded::{self, Form};
-use crate::rules::{replace_scalars, result_classes};
-use crate::time_text::has_transitions;
-use crate::{json, to_char};
+use crate::failure::{Failure, Status};
+use crate::file::{Warnings, computed};
 
 /// The option that also writes the partition columns into the files.
-pub(super) const KEEP: &str = "execution.keep_partition_by_columns";
+const KEEP: &str = "execution.keep_partition_by_columns";
+
+const SINGLE_NULL: &str = "a null that is the only cell of its row is written as \"\", which COPY … FROM loads as an empty string; \
+                           to keep it, add an option such as (NULL 'NULL')";
 
 /// The end of the name of a column that stands for a partition column.
 const KEY_SUFFIX: &str = "__pyralog";
@@ -50,41 +53,7 @@ pub fn with_unique_names(schema: &Schema) -> Schema {
     Schema::new_with_metadata(fields.collect::<Vec<_>>(), schema.metadata().clone())
 }
 
-/// Gives the columns of a `COPY` [unique names](with_unique_names).
-pub(super) fn rename_repeated(copy: &mut CopyTo) -> Result<()> {
-    let schema = Arc::clone(copy.input.schema());
-    let unique = with_unique_names(schema.as_arrow());
-    if unique == *schema.as_arrow() {
-        return Ok(());
-    }
-    let columns = schema.iter().zip(unique.fields());
-    project(copy, columns.map(|(column, field)| Expr::from(column).alias(field.name())).collect())
-}
-
-/// Makes a `COPY` partition by texts that are never null. [`partition_directory`] gives the directories their names.
-pub(super) fn partition_by_keys(copy: &mut CopyTo, keeps_by_default: bool) -> Result<()> {
-    if copy.partition_by.is_empty() {
-        return Ok(());
-    }
-    let option = copy.options.insert(KEEP.to_owned(), "false".to_owned());
-    let keeps = option.map_or(keeps_by_default, |it| it == "true");
-    let (schema, names) = (Arc::clone(copy.input.schema()), std::mem::take(&mut copy.partition_by));
-    let kept = schema.iter().filter(|it| keeps || !names.contains(it.1.name()));
-    let mut columns: Vec<_> = kept.map(Expr::from).collect();
-    for name in &names {
-        let column = schema.qualified_field_with_unqualified_name(name)?;
-        let mut text = cast(Form::Text.expr(column.into(), column.1)?, DataType::Utf8);
-        if column.1.data_type().is_floating() {
-            text = regexp_replace(text, lit(r"\.0$"), lit(""), None);
-        }
-        let key = format!("{name}{KEY_SUFFIX}");
-        columns.push(coalesce(vec![text, lit(NULL_KEY)]).alias(&key));
-        copy.partition_by.push(key);
-    }
-    project(copy, columns)
-}
-
-/// Returns the final name of a directory of an `INSERT`, or of one that has been written for [`partition_by_keys`].
+/// Returns the final name of a directory that has been written for a key.
 pub(super) fn partition_directory(name: &str) -> String {
     match name.split_once(&format!("{KEY_SUFFIX}=")).or_else(|| name.split_once('=')) {
         Some((column, NULL_KEY)) => format!("{column}=__HIVE_DEFAULT_PARTITION__"),
@@ -93,153 +62,258 @@ pub(super) fn partition_directory(name: &str) -> String {
     }
 }
 
-/// Converts structs, lists and maps to JSON text, because the cells of a CSV file cannot be nested.
-pub(super) fn nested_as_json(copy: &mut CopyTo) -> Result<()> {
-    let columns = copy.input.schema().iter().zip(result_classes(&copy.input));
-    let columns = columns.map(|((table, field), classes)| {
-        let column = Expr::from((table, field));
-        let text = match padded::value_type(field.data_type()) {
-            // The writer would ignore daylight saving time after 2099.
-            DataType::Timestamp(_, Some(zone)) if has_transitions(zone) => {
-                match copy.options.get("format.timestamp_tz_format") {
-                    Some(format) => to_char::function().call(vec![column, lit(format)]),
-                    None => cast(column, DataType::Utf8),
-                }
-            }
-            own if own.is_nested() => to_json(column, classes),
-            _ => return column,
-        };
-        text.alias_qualified(table.cloned(), field.name())
-    });
-    project(copy, columns.collect())?;
-    Form::Text.plan(&mut copy.input)
+/// The way in which rows are stored.
+pub(crate) enum Encoding {
+    Csv(Box<CsvOptions>),
+    Json,
+    /// Parquet or Arrow, and the representation that the columns must have.
+    Columnar(Arc<dyn FileFormat>, Option<SchemaRef>),
 }
 
-/// Prepares a CSV file for `COPY … FROM`. That would take the digits of a binary value without `\x` for its bytes, and the `""` of a
-/// row with a single null for an empty string.
-pub(super) fn for_loading(copy: &mut CopyTo) -> Result<()> {
-    if let [only] = &copy.input.schema().fields()[..]
-        && !copy.options.keys().any(|it| it.ends_with("null_value"))
-    {
-        let own = only.data_type().clone();
-        let check = conversion("no_single_null", [own.clone(), own], |values| {
-            if values.logical_null_count() > 0 {
-                return exec_err!(
-                    "a null that is the only cell of its row would be loaded as an empty string\nadd an option such as (NULL 'NULL')"
-                );
-            }
-            Ok(Arc::clone(values))
-        });
-        let value =
-            check.call(vec![copy.input.schema().qualified_field(0).into()]).alias(only.name());
-        project(copy, vec![value])?;
-    }
-    let columns = copy.input.schema().iter().map(|column @ (table, field)| {
-        if !matches!(
-            field.data_type(),
-            DataType::Binary | DataType::BinaryView | DataType::LargeBinary
-        ) {
-            return column.into();
+/// A column of the result, and the expression that computes it.
+type Column = (String, Type, Expr);
+
+impl Encoding {
+    /// Returns the plan of the columns that `DataFusion` writes, and the names of those by which it partitions. Adjusts the writer's
+    /// `options` to them.
+    pub(super) fn plan(
+        &self,
+        rows: Bound,
+        partitions: &[String],
+        options: &mut HashMap<String, String>,
+        (environment, warnings): (Environment, Warnings),
+    ) -> Result<(LogicalPlan, Vec<String>), Failure> {
+        let unique = with_unique_names(&rows.schema(&environment));
+        let columns = unique.fields().iter().zip(rows.columns).zip(rows.plan.schema().columns());
+        let mut columns: Vec<Column> = columns
+            .map(|((field, it), column)| (field.name().clone(), it.1, column.into()))
+            .collect();
+        let (mut keys, mut names, mut omitted) = (Vec::new(), Vec::new(), Vec::new());
+        for name in partitions {
+            let found = columns
+                .iter()
+                .find(|it| it.0 == *name)
+                .or_else(|| columns.iter().find(|it| it.0.eq_ignore_ascii_case(name)));
+            let (name, own, value) = found.cloned().ok_or_else(|| {
+                Failure::usage(format!("there is no column `{name}`")).with_sqlstate("42703")
+            })?;
+            let key = format!("{name}{KEY_SUFFIX}");
+            let texts = computed(key.clone(), Type::Text.field(""), move |values| {
+                let texts = cell_texts(&values[0], &own, &environment);
+                Ok(Arc::new(StringViewArray::from_iter_values(
+                    texts.iter().map(|it| it.unwrap_or(NULL_KEY)),
+                )))
+            });
+            keys.push(texts.call(vec![value]).alias(&key));
+            names.push(key);
+            omitted.push(name);
         }
-        let digits = encode(cast(column.into(), DataType::Binary), lit("hex"));
-        binary_expr(lit("\\x"), Operator::StringConcat, digits)
-            .alias_qualified(table.cloned(), field.name())
-    });
-    project(copy, columns.collect())
-}
-
-/// Quotes the text of a CSV file, because `DataFusion` would write an empty string, or one that equals the null marker, like a null.
-pub(super) fn quote_texts(copy: &mut CopyTo) -> Result<()> {
-    let Some(quoting) = Quoting::of(&copy.options) else { return Ok(()) };
-    let (name, types) = (format!("quote {quoting:?}"), [DataType::Utf8View, DataType::Utf8View]);
-    let header = quoting.clone();
-    let convert = conversion(&name, types, move |texts| {
-        let cells = texts.as_string_view().iter().map(|it| it.map(|it| quoting.cell(it)));
-        Ok(Arc::new(cells.collect::<StringViewArray>()))
-    });
-    let columns = copy.input.schema().iter().map(|column @ (_, field)| {
-        let value = match field.data_type() {
-            _ if copy.partition_by.contains(field.name()) => return column.into(),
-            own if own.is_string()
-                || matches!(own, DataType::Dictionary(_, it) if it.is_string()) =>
-            {
-                convert.call(vec![cast(column.into(), DataType::Utf8View)])
-            }
-            _ => column.into(),
-        };
-        value.alias(header.cell(field.name()))
-    });
-    let columns = columns.collect();
-    copy.options.insert("format.quote_style".to_owned(), "never".to_owned());
-    project(copy, columns)
-}
-
-/// Encodes the rows of a JSON file, because `DataFusion` would write mixed and padded numbers as other values, and NaN as null. The
-/// lines are then written as the only column of a CSV file without quotes.
-pub(super) fn rows_as_json(copy: &mut CopyTo) -> Result<()> {
-    let (mut columns, mut fields, mut all) = (Vec::new(), Vec::new(), Vec::new());
-    for (column, classes) in copy.input.schema().iter().zip(result_classes(&copy.input)) {
-        let name = column.1.name();
-        if copy.partition_by.contains(name) {
-            columns.push(Expr::from(column));
-        } else {
-            // A struct would drop the metadata of a `char(n)`.
-            let value = match padded::char_length(column.1) {
-                Some(_) => Form::Text.expr(column.into(), column.1)?,
-                None => column.into(),
-            };
-            fields.extend([lit(name), value]);
-            all.push(classes.within(name));
+        if options.insert(KEEP.to_owned(), "false".to_owned()).is_none_or(|it| it != "true") {
+            columns.retain(|it| !omitted.contains(&it.0));
         }
+        if columns.is_empty() {
+            return Err(Failure::usage("the files need a column that is not a partition"));
+        }
+        let mut as_lines = |line, has_header: bool| {
+            options.insert("format.has_header".to_owned(), has_header.to_string());
+            options.insert("format.quote_style".to_owned(), "never".to_owned());
+            vec![line]
+        };
+        let values = match self {
+            Self::Csv(csv) => as_lines(
+                csv_lines(columns, CsvOptions::clone(csv), environment, warnings),
+                csv.has_header != Some(false),
+            ),
+            Self::Json => as_lines(json_lines(columns, environment), false),
+            Self::Columnar(format, stored) => {
+                let is_parquet = format.get_ext() == "parquet";
+                columns
+                    .into_iter()
+                    .map(|it| exported(it, stored.as_deref(), is_parquet, environment))
+                    .collect::<Result<_, _>>()?
+            }
+        };
+        Ok((
+            LogicalPlanBuilder::from(rows.plan).project(values.into_iter().chain(keys))?.build()?,
+            names,
+        ))
     }
-    if fields.is_empty() {
-        return Ok(());
-    }
-    columns.push(to_json(named_struct(fields), all.into_iter().collect()).alias("__line"));
-    copy.file_type = format_as_file_type(Arc::new(CsvFormatFactory::new()));
-    let options = [("format.has_header", "false"), ("format.quote_style", "never")];
-    copy.options.extend(options.map(|(name, value)| (name.to_owned(), value.to_owned())));
-    project(copy, columns)
 }
 
-/// Replaces the times that Parquet has no type for. Other programs would read them as integers.
-pub(crate) fn parquet_type(own: &DataType) -> DataType {
-    use TimeUnit::{Millisecond, Second};
-    replace_scalars(own, &|it| match it {
-        DataType::Timestamp(Second, zone) => Some(DataType::Timestamp(Millisecond, zone.clone())),
-        DataType::Time32(Second) => Some(DataType::Time32(Millisecond)),
-        DataType::Date64 => Some(DataType::Date32),
+/// Returns the texts from which a query infers the same values: times are in ISO 8601, booleans are words, and nested values are JSON.
+pub(crate) fn cell_texts(
+    values: &ArrayRef,
+    own: &Type,
+    environment: &Environment,
+) -> StringViewArray {
+    if matches!(own, Type::Text | Type::Varchar(_) | Type::TimestampText) {
+        return values.as_string_view().clone();
+    }
+    let (reader, category) = (Reader::new(own, values), own.category());
+    let (mut texts, mut text) = (StringViewBuilder::with_capacity(values.len()), String::new());
+    for value in (0..values.len()).map(|row| reader.get(row)) {
+        text.clear();
+        match category {
+            _ if value.is_null() => {}
+            Category::DateTime => time::write_iso(own, &value, environment, true, &mut text),
+            Category::Array | Category::Boolean | Category::Composite => {
+                json::write(own, &value, environment, Style::Export, &mut text);
+            }
+            _ => text::write(own, &value, environment, &mut text),
+        }
+        texts.append_option(value.non_null().map(|_| &text));
+    }
+    texts.finish()
+}
+
+/// Encodes each row as a JSON object without its null fields. `record` has the names and the types of the columns.
+pub(crate) fn json_objects(
+    columns: &[ArrayRef],
+    record: &Arc<[(String, Type)]>,
+    environment: &Environment,
+) -> StringViewArray {
+    let readers: Vec<_> =
+        record.iter().zip(columns).map(|(it, values)| Reader::new(&it.1, values)).collect();
+    let (record, mut objects, mut text) =
+        (Type::Record(Arc::clone(record)), StringViewBuilder::new(), String::new());
+    for row in 0..columns[0].len() {
+        text.clear();
+        json::write(
+            &record,
+            &readers.iter().map(|it| it.get(row)).collect::<Datum<'_>>(),
+            environment,
+            Style::Export,
+            &mut text,
+        );
+        objects.append_value(&text);
+    }
+    objects.finish()
+}
+
+fn json_lines(columns: Vec<Column>, environment: Environment) -> Expr {
+    let record = columns.iter().map(|it| (it.0.clone(), it.1.clone())).collect();
+    let lines = computed("json_line".to_owned(), Type::Text.field(""), move |it| {
+        Ok(Arc::new(json_objects(it, &record, &environment)))
+    });
+    lines.call(columns.into_iter().map(|it| it.2).collect()).alias("line")
+}
+
+/// Returns the lines of a CSV file, in a column whose name is the header.
+fn csv_lines(
+    columns: Vec<Column>,
+    options: CsvOptions,
+    environment: Environment,
+    warnings: Warnings,
+) -> Expr {
+    let (quoting, delimiter) = (Quoting::of(&options), char::from(options.delimiter));
+    let header = columns
+        .iter()
+        .map(|it| quoting.cell(&it.0))
+        .collect::<Vec<_>>()
+        .join(&delimiter.to_string());
+    let (types, values): (Vec<_>, _) = columns.into_iter().map(|it| (it.1, it.2)).unzip();
+    let lines = computed("csv_line".to_owned(), Type::Text.field(""), move |values| {
+        let cells = values
+            .iter()
+            .zip(&types)
+            .map(|(values, own)| formatted(values, own, &options, environment));
+        let cells = cells.collect::<Result<Vec<_>, _>>()?;
+        if options.null_value.is_none() && matches!(&cells[..], [only] if only.null_count() > 0) {
+            warnings.change(|all| all.extend([SINGLE_NULL.to_owned()]));
+        }
+        let (mut lines, mut line) = (StringViewBuilder::new(), String::new());
+        for row in 0..values[0].len() {
+            line.clear();
+            for column in &cells {
+                quoting.push(column.is_valid(row).then(|| column.value(row)), &mut line);
+                line.push(delimiter);
+            }
+            line.pop();
+            lines.append_value(&line);
+        }
+        Ok(Arc::new(lines.finish()))
+    });
+    lines.call(values).alias(header)
+}
+
+/// Returns the cells of a column, in the pattern that an option may give for its type.
+fn formatted(
+    values: &ArrayRef,
+    own: &Type,
+    options: &CsvOptions,
+    environment: Environment,
+) -> Result<StringViewArray, Failure> {
+    let pattern = match values.data_type() {
+        DataType::Date32 => options.date_format.as_deref(),
+        DataType::Time64(_) => options.time_format.as_deref(),
+        DataType::Timestamp(_, None) => options.timestamp_format.as_deref(),
+        DataType::Timestamp(..) => options.timestamp_tz_format.as_deref(),
         _ => None,
-    })
+    };
+    if pattern.is_none() {
+        return Ok(cell_texts(values, own, &environment));
+    }
+    let format = FormatOptions::new().with_date_format(pattern).with_time_format(pattern);
+    let (format, values) = (
+        format.with_timestamp_format(pattern).with_timestamp_tz_format(pattern),
+        export(values, own, environment)?,
+    );
+    let formatter = ArrayFormatter::try_new(&values, &format)?;
+    let texts = (0..values.len())
+        .map(|row| values.is_valid(row).then(|| formatter.value(row).try_to_string()).transpose());
+    Ok(texts.collect::<Result<_, _>>()?)
 }
 
-/// Converts the columns of a Parquet file.
-pub(super) fn for_parquet(copy: &mut CopyTo) -> Result<()> {
-    let types =
-        [DataType::Interval(IntervalUnit::MonthDayNano), DataType::Duration(TimeUnit::Nanosecond)];
-    let convert = conversion("duration", types.clone(), intervals_as_durations);
-    let columns = copy.input.schema().iter().map(|column @ (table, field)| {
-        let value = match (field.data_type(), parquet_type(field.data_type())) {
-            (own, _) if *own == types[0] => convert.call(vec![column.into()]),
-            (own, stored) if *own != stored => cast(column.into(), stored),
-            _ => return column.into(),
+fn export(values: &ArrayRef, own: &Type, environment: Environment) -> Result<ArrayRef, Failure> {
+    let rows = RecordBatch::try_new(
+        Arc::new(environment.schema(vec![own.field("")])),
+        vec![Arc::clone(values)],
+    )?;
+    Ok(Arc::clone(foreign::export(&rows)?.column(0)))
+}
+
+/// Gives a column the representation that other programs expect, or the one that it has in `stored`.
+fn exported(
+    (name, own, value): Column,
+    stored: Option<&Schema>,
+    is_parquet: bool,
+    environment: Environment,
+) -> Result<Expr, Failure> {
+    let mut field = foreign::export_field(&own.field(&name), &environment)?;
+    if let Some((_, stored)) = stored.and_then(|it| it.fields().find(&name)) {
+        field.set_data_type(stored.data_type().clone());
+    } else if is_parquet && own == Type::Interval {
+        field.set_data_type(DataType::Duration(TimeUnit::Nanosecond));
+    }
+    let to = field.data_type().clone();
+    let convert = computed(format!("export {name}"), field, move |values| {
+        let values = if matches!(to, DataType::Duration(_)) {
+            intervals_as_durations(&values[0])?
+        } else {
+            export(&values[0], &own, environment)?
         };
-        value.alias_qualified(table.cloned(), field.name())
+        Ok(cast_with_options(&values, &to, &DEFAULT_CAST_OPTIONS)?)
     });
-    project(copy, columns.collect())?;
-    Form::Arrow.plan(&mut copy.input)
+    Ok(convert.call(vec![value]).alias(name))
 }
 
-fn project(copy: &mut CopyTo, columns: Vec<Expr>) -> Result<()> {
-    let input = LogicalPlanBuilder::from(Arc::clone(&copy.input));
-    copy.input = Arc::new(input.project(columns)?.build()?);
-    Ok(())
-}
-
-fn to_json(value: Expr, classes: Classes) -> Expr {
-    let signature = Signature::any(1, Volatility::Immutable);
-    scalar_function("to_json", signature, Some(DataType::Utf8), move |values| {
-        Ok(Arc::new(json::encode(&values[0], &classes)?))
-    })
-    .call(vec![value])
+/// Converts intervals for Parquet, whose own type for them would lose microseconds.
+///
+/// # Errors
+/// Fails if one has months, or is too long for nanoseconds.
+pub fn intervals_as_durations(intervals: &ArrayRef) -> Result<ArrayRef, Failure> {
+    let lengths = intervals.as_primitive::<IntervalMonthDayNanoType>().iter().map(|it| {
+        let length =
+            it.map(|it| i64::try_from(time::interval_length(it)).ok().filter(|_| it.months == 0));
+        let failure = || {
+            Failure::new(
+                Status::Failure,
+                "Parquet cannot store an interval with months, or of more than 292 years",
+            )
+        };
+        length
+            .map(|it| it.ok_or_else(|| failure().with_sqlstate("22015").hint("cast it to text")))
+            .transpose()
+    });
+    Ok(Arc::new(lengths.collect::<Result<DurationNanosecondArray, _>>()?))
 }

@@ -1,15 +1,17 @@
 //! The file format and the compression that a `COPY` statement selects.
 
+use std::collections::HashMap;
 use std::io::{self, Write as _};
 
 use datafusion::common::{Result, plan_err};
-use datafusion::sql::parser::Statement;
+use datafusion::sql::parser::CopyToStatement;
 use datafusion::sql::sqlparser::ast::Value;
+use pyralog_sql::syntax::SAFETENSORS;
 use pyralog_zarr::StoreWriter;
 
 use super::zarr;
 use crate::file::{extension, format_extension};
-use crate::tensors::{SAFETENSORS, ZARR};
+use crate::tensors::ZARR;
 
 /// The file format of a `COPY` statement. The default leaves the files as `DataFusion` has written them.
 #[derive(Default)]
@@ -19,8 +21,6 @@ pub(crate) struct ExportFormat {
     pub(super) compression: Option<Compression>,
     /// The options of a Zarr store, if that is the format.
     pub(super) zarr: Option<StoreWriter>,
-    /// Whether the statement uses the tables of a database, into which the file may be loaded again.
-    pub(super) is_on_tables: bool,
     /// Whether the option `OVERWRITE` allows the deletion of the partitions of earlier exports.
     pub(super) overwrites: bool,
 }
@@ -33,15 +33,7 @@ pub(super) enum Compression {
 
 impl ExportFormat {
     /// Determines the format of a `COPY` statement, and rewrites the statement to a format that `DataFusion` knows.
-    /// Returns `None` for other statements.
-    pub(crate) fn prepare(statement: &mut Statement, is_on_tables: bool) -> Result<Option<Self>> {
-        let copy = match statement {
-            Statement::CopyTo(copy) => copy,
-            Statement::Explain(explain) => {
-                return Self::prepare(&mut explain.statement, is_on_tables);
-            }
-            _ => return Ok(None),
-        };
+    pub(super) fn prepare(copy: &mut CopyToStatement) -> Result<Self> {
         let is = |key: &str, name| key.to_lowercase().trim_start_matches("format.") == name;
         let named = copy.stored_as.iter().map(|name| name.to_lowercase());
         let Some((format, encoder)) =
@@ -84,8 +76,20 @@ impl ExportFormat {
         let zarr = (format == ZARR).then(|| zarr::writer(std::mem::take(&mut copy.options)));
         let overwrites = take_overwrite(&mut copy.options)?;
         let zarr = zarr.transpose()?;
-        Ok(Some(Self { extension: format, compression, zarr, is_on_tables, overwrites }))
+        Ok(Self { extension: format, compression, zarr, overwrites })
     }
+}
+
+/// Returns the options of a statement with the names that `DataFusion` expects.
+pub(crate) fn option_map(options: &[(String, Value)]) -> HashMap<String, String> {
+    let entry = |(key, value): &(String, Value)| {
+        let prefix = if key.contains('.') { "" } else { "format." };
+        (
+            format!("{prefix}{}", key.to_lowercase()),
+            value.clone().into_string().unwrap_or_else(|| value.to_string()),
+        )
+    };
+    options.iter().map(entry).collect()
 }
 
 /// Removes the option `OVERWRITE`, and returns whether it was there.

@@ -1,9 +1,9 @@
 //! Quotes the cells of a CSV file.
 
 use std::borrow::Cow;
-use std::collections::HashMap;
 
-use super::columns::KEEP;
+use datafusion::common::config::CsvOptions;
+use datafusion::common::parsers::CsvQuoteStyle;
 
 /// The rules by which a cell is quoted. The default is RFC 4180, with an empty cell for null.
 #[derive(Clone, Debug)]
@@ -15,6 +15,8 @@ pub struct Quoting {
     escape: Option<char>,
     /// Whether a quote within quotes is written twice. Otherwise `escape` precedes it.
     doubles_quote: bool,
+    style: CsvQuoteStyle,
+    comment: Option<char>,
 }
 
 impl Default for Quoting {
@@ -24,42 +26,44 @@ impl Default for Quoting {
             null: String::new(),
             escape: None,
             doubles_quote: true,
+            style: CsvQuoteStyle::Necessary,
+            comment: None,
         }
     }
 }
 
 impl Quoting {
-    /// Returns the rules for the options of a `COPY`, unless these set the style of quoting, or a cell other than text may need quotes.
-    pub(super) fn of(options: &HashMap<String, String>) -> Option<Self> {
-        // A number stands for the character with that code.
-        let sign = |it: &str| {
-            it.parse().ok().filter(|it: &char| !it.is_alphanumeric() && !"+-.: ".contains(*it))
-        };
-        let (mut quoting, mut patterns) = (Self::default(), String::new());
-        for (name, value) in options {
-            match name.strip_prefix("format.").unwrap_or(name) {
-                "quote" => quoting.special[0] = sign(value)?,
-                "delimiter" => quoting.special[1] = sign(value)?,
-                "null_value" => quoting.null.clone_from(value),
-                "escape" => quoting.escape = Some(sign(value)?),
-                "double_quote" => quoting.doubles_quote = value.to_lowercase().parse().ok()?,
-                "has_header" | KEEP => {}
-                name if name.ends_with("_format") => patterns.push_str(value),
-                _ => return None,
-            }
+    pub(super) fn of(options: &CsvOptions) -> Self {
+        Self {
+            special: [options.quote.into(), options.delimiter.into(), '\r', '\n'],
+            null: options.null_value.clone().unwrap_or_default(),
+            escape: options.escape.filter(|it| *it != options.quote).map(char::from),
+            doubles_quote: options.double_quote.unwrap_or(true),
+            style: options.quote_style,
+            comment: options.comment.map(char::from),
         }
-        let unquoted = [("%t", "\t"), ("%n", "\n"), ("%D", "/"), ("%x", "/")]
-            .iter()
-            .fold(patterns, |all, (field, sign)| all.replace(field, sign));
-        (!(unquoted + &quoting.null).contains(quoting.special)).then_some(quoting)
+    }
+
+    /// Appends the cell for a text or a null.
+    pub(super) fn push(&self, text: Option<&str>, line: &mut String) {
+        line.push_str(&text.map_or(Cow::Borrowed(&*self.null), |it| self.cell(it)));
     }
 
     /// Returns the cell for a text that is not null.
     #[must_use]
     pub fn cell<'a>(&self, text: &'a str) -> Cow<'a, str> {
         // Readers trim cells and skip blank lines, and `PostgreSQL` stops at `\.`.
-        if text != self.null && text != "\\." && text.trim() == text && !text.contains(self.special)
-        {
+        let is_plain = text != self.null
+            && text != "\\."
+            && text.trim() == text
+            && !text.contains(self.special);
+        let is_plain = is_plain && !self.comment.is_some_and(|it| text.starts_with(it));
+        let is_bare = match self.style {
+            CsvQuoteStyle::Necessary => is_plain,
+            CsvQuoteStyle::NonNumeric => is_plain && text.parse::<f64>().is_ok(),
+            style => style == CsvQuoteStyle::Never,
+        };
+        if is_bare {
             return text.into();
         }
         let quote = self.special[0];

@@ -2,71 +2,84 @@
 
 use std::sync::Arc;
 
+use datafusion::arrow::array::StringViewArray;
 use datafusion::arrow::array::{ArrayRef, AsArray as _, RecordBatch};
-use datafusion::arrow::compute::cast;
-use datafusion::arrow::datatypes::{DataType, SchemaRef};
+use datafusion::arrow::datatypes::Field;
+use datafusion::arrow::datatypes::SchemaRef;
 use datafusion::common::Result;
 use datafusion::execution::memory_pool::MemoryReservation;
-use datafusion::logical_expr::LogicalPlan;
 use object_store::{ObjectStoreExt as _, WriteMultipart};
+use pyralog_sql::Bound;
+use pyralog_tensor::Tensor;
 use pyralog_tensor::safetensors;
+use pyralog_values::{Category, Environment, Type};
 
+use super::cell_texts;
 use super::{Export, STAGED_FILE};
 use crate::failure::{Failure, Status};
 use crate::found::Tables;
 use crate::limits::EXPORT_BLOCK_BYTES;
-use crate::session::{Session, Sink, Stopped};
-use crate::tensors::{self, Budget, TensorColumn};
+use crate::session::{Session, Sink};
+use crate::tensors::Budget;
 
 /// The names and the tensors of each batch of a result.
 struct NamedTensors {
-    batches: Vec<[ArrayRef; 2]>,
+    batches: Vec<(StringViewArray, ArrayRef)>,
     memory: MemoryReservation,
+}
+
+pub(super) fn is_named_tensor(name: &Field, tensor: &Field) -> bool {
+    Type::of_field(name).category() == Category::String
+        && matches!(Type::of_field(tensor), Type::Tensor(_))
+}
+
+/// Returns the values of a column of a result as text.
+pub(super) fn texts(rows: &RecordBatch, at: usize) -> StringViewArray {
+    cell_texts(
+        rows.column(at),
+        &Type::of_field(rows.schema_ref().field(at)),
+        &Environment::of_schema(rows.schema_ref()),
+    )
 }
 
 impl Sink for NamedTensors {
     fn begin(&mut self, schema: &SchemaRef) -> Result<(), Failure> {
         match &schema.fields()[..] {
-            [name, tensor]
-                if name.data_type().is_string()
-                    && tensors::type_of(tensor.data_type()).is_some() =>
-            {
-                Ok(())
-            }
+            [name, tensor] if is_named_tensor(name, tensor) => Ok(()),
             _ => Err(Failure::usage("a Safetensors file needs two columns: a name and a tensor")),
         }
     }
 
     fn write(&mut self, rows: &RecordBatch) -> Result<(), Failure> {
         self.memory.try_grow(rows.get_array_memory_size())?;
-        self.batches.push([cast(rows.column(0), &DataType::Utf8)?, Arc::clone(rows.column(1))]);
+        self.batches.push((texts(rows, 0), Arc::clone(rows.column(1))));
         Ok(())
     }
 }
 
 impl Export {
-    /// Stages the result of a query. Returns the number of records that were read from logs, and the number of tensors.
+    /// Stages the result of a query. Returns the number of tensors.
     pub(super) async fn stage_safetensors(
         &self,
-        session: &Session,
-        query: LogicalPlan,
-    ) -> Result<(usize, usize), Stopped> {
+        session: &mut Session,
+        query: &Bound,
+        tables: &Tables,
+    ) -> Result<u64, Failure> {
         let mut rows =
             NamedTensors { batches: Vec::new(), memory: Budget::of(session).reservation() };
-        let read = session.execute(query, &Tables::new(), &mut rows).await?;
+        session.execute(query, tables, &mut rows).await?;
         let mut all = Vec::new();
-        for [names, values] in &rows.batches {
-            let values = TensorColumn::of(values).expect("the schema has been checked");
-            for (name, value) in names.as_string::<i32>().iter().zip(values.values()) {
+        for (names, values) in &rows.batches {
+            for (name, value) in names.iter().zip(values.as_binary::<i64>()) {
                 let null =
                     || Failure::new(Status::Failure, "a Safetensors file cannot hold a null");
-                all.push(name.zip(value?).ok_or_else(null)?);
+                all.push(name.zip(value.map(Tensor::decode).transpose()?).ok_or_else(null)?);
             }
         }
         let header = safetensors::header(&mut all).map_err(Failure::from)?;
         let parts = [&header[..]].into_iter().chain(all.iter().map(|it| it.1.data()));
-        self.upload(parts.collect()).await.map_err(Stopped::Execution)?;
-        Ok((read, all.len()))
+        self.upload(parts.collect()).await?;
+        Ok(all.len() as u64)
     }
 
     async fn upload(&self, parts: Vec<&[u8]>) -> Result<()> {

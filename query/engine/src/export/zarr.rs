@@ -13,8 +13,10 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use object_store::path::Path as ObjectPath;
 use object_store::{ObjectStoreExt as _, PutMode, PutPayload};
 use pyralog_objects::check_conditional_writes;
+use pyralog_tensor::Tensor;
 use pyralog_zarr::{ATTRIBUTES_2, NamedArray, StoreWriter, is_metadata};
 
+use super::safetensors::{is_named_tensor, texts};
 use super::staging::STAGING_PREFIX;
 use super::{Export, relative};
 use crate::bridge::wait_for;
@@ -22,7 +24,7 @@ use crate::error::external;
 use crate::failure::{Failure, Status};
 use crate::limits::{EXPORT_BLOCK_BYTES, ZARR_REQUESTS_MAX};
 use crate::session::Sink;
-use crate::tensors::{self, Budget, TensorColumn};
+use crate::tensors::Budget;
 
 /// The object with which a `COPY` excludes others from its target.
 const CLAIM: &str = ".pyralog-writing";
@@ -57,8 +59,7 @@ impl Sink for StoreSink<'_> {
     fn begin(&mut self, schema: &SchemaRef) -> Result<(), Failure> {
         match &schema.fields()[..] {
             [name, tensor, others @ ..]
-                if name.data_type().is_string()
-                    && tensors::type_of(tensor.data_type()).is_some()
+                if is_named_tensor(name, tensor)
                     && others
                         .iter()
                         .all(|it| ["dimensions", "attributes"].contains(&&**it.name())) =>
@@ -71,19 +72,18 @@ impl Sink for StoreSink<'_> {
     }
 
     fn write(&mut self, rows: &RecordBatch) -> Result<(), Failure> {
-        let optional = |name: &str, to: DataType| {
-            let at = (2..rows.num_columns()).find(|it| rows.schema_ref().field(*it).name() == name);
-            at.map(|it| cast(rows.column(it), &to)).transpose()
+        let position = |name: &str| {
+            (2..rows.num_columns()).find(|it| rows.schema_ref().field(*it).name() == name)
         };
-        let dimensions = optional("dimensions", DataType::new_list(DataType::Utf8, true))?;
-        let (names, attributes) =
-            (cast(rows.column(0), &DataType::Utf8)?, optional("attributes", DataType::Utf8)?);
-        let values = TensorColumn::of(rows.column(1)).expect("the schema has been checked");
-        for (row, (name, tensor)) in
-            names.as_string::<i32>().iter().zip(values.values()).enumerate()
+        let dimensions = position("dimensions")
+            .map(|it| cast(rows.column(it), &DataType::new_list(DataType::Utf8, true)));
+        let (names, dimensions) = (texts(rows, 0), dimensions.transpose()?);
+        let attributes = position("attributes").map(|it| texts(rows, it));
+        for (row, (name, tensor)) in names.iter().zip(rows.column(1).as_binary::<i64>()).enumerate()
         {
             let null = || Failure::new(Status::Failure, "a Zarr store cannot hold a null");
-            let (name, tensor) = name.zip(tensor?).ok_or_else(null)?;
+            let (name, tensor) =
+                name.zip(tensor.map(Tensor::decode).transpose()?).ok_or_else(null)?;
             let dimensions = dimensions
                 .as_ref()
                 .filter(|it| it.is_valid(row))
@@ -95,7 +95,7 @@ impl Sink for StoreSink<'_> {
                 attributes: attributes
                     .as_ref()
                     .filter(|it| it.is_valid(row))
-                    .map(|it| it.as_string::<i32>().value(row)),
+                    .map(|it| it.value(row)),
             };
             self.writer.add(array, |path, bytes| self.uploads.add(path, bytes))?;
         }

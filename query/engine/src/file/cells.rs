@@ -53,7 +53,17 @@ impl RowSyntax {
     pub(super) fn row(
         self,
         window: Window<'_>,
+        start: usize,
+    ) -> Result<Option<Row<'_>>, SyntaxError> {
+        self.row_with(window, start, |_| {})
+    }
+
+    /// Works like [`Self::row`], and passes the position of each quoted cell to `on_quoted`.
+    pub(super) fn row_with(
+        self,
+        window: Window<'_>,
         mut start: usize,
+        mut on_quoted: impl FnMut(usize),
     ) -> Result<Option<Row<'_>>, SyntaxError> {
         let (text, bytes) = (window.text, window.text.as_bytes());
         while self.comment.is_some() && bytes.get(start) == self.comment.as_ref() {
@@ -88,6 +98,7 @@ impl RowSyntax {
                 let quoted =
                     |it: Self| it.quoted(&text[open + 1..]).map(|(it, len)| (it, open + 1 + len));
                 let ends_cell = |close: usize| text[close..cell_end(close)].trim().is_empty();
+                on_quoted(row.cells.len());
                 match quoted(self) {
                     None if !window.is_last => return Ok(None),
                     Some((content, close)) if ends_cell(close) => {
@@ -177,6 +188,11 @@ pub(super) fn lenient_number(cell: &str) -> Option<Cow<'_, str>> {
 #[must_use]
 pub fn starts_like_code(text: &str) -> bool {
     matches!(text.as_bytes(), [b'+', ..] | [b'0', b'0'..=b'9', ..] | [b'-', b'0', b'0'..=b'9', ..])
+}
+
+/// Returns whether a string begins with `YYYY-MM-DD`.
+pub(super) fn starts_with_date(text: &[u8]) -> bool {
+    matches!(text, [_, _, _, _, b'-', _, _, b'-', _, _, ..])
 }
 
 /// Returns whether a text is a number in the syntax of JSON.

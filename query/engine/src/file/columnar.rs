@@ -7,22 +7,20 @@ use std::sync::Arc;
 use datafusion::arrow::datatypes::{DataType, Field, FieldRef, Fields, Schema};
 use datafusion::catalog::Session;
 use datafusion::common::{Result, exec_err};
+use datafusion::datasource::TableProvider;
 use datafusion::datasource::file_format::FileFormat;
 use datafusion::datasource::file_format::parquet::ParquetFormat;
 use datafusion::datasource::listing::{
     ListingOptions, ListingTable, ListingTableConfig, ListingTableUrl,
 };
-use datafusion::datasource::{TableProvider, ViewTable, provider_as_source};
 use datafusion::execution::SessionState;
-use datafusion::logical_expr::{LogicalPlanBuilder, cast, ident};
 use futures_util::future::try_join_all;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt as _};
+use pyralog_values::Type;
 
 use super::location::{FileLocation, is_pattern};
 use super::{BINARY, check_omitted, extension};
-use crate::mixed::Classes;
-use crate::rules::{in_zone, map_parts, without_jsonb};
 use crate::stores::is_url;
 
 /// Returns the table if there is a Parquet or Arrow file. All files with rows must then have its format.
@@ -44,18 +42,11 @@ pub(super) async fn table(
     }
     let factory = state.get_file_format_factory(format).expect("both formats are built in");
     let reader = factory.create(state, &HashMap::new())?;
-    let schema = if format == "parquet" {
-        schema_with_classes(&listing.store, &listing.objects, state).await
-    } else {
-        merged_footers(&files).await?
-    };
-    let mut schema = match schema {
+    let footers = if format == "parquet" { None } else { merged_footers(&files).await? };
+    let mut schema = match footers {
         Some(schema) => schema,
         None => schema_of(&*reader, &listing.store, &listing.objects, state).await?,
     };
-    if format == "parquet" {
-        schema.fields = schema.fields.iter().map(with_json_as_text).collect();
-    }
     if files.len() > 1 {
         // A column that is required in one file may be missing from another.
         schema.fields = schema.fields.iter().map(|it| (**it).clone().with_nullable(true)).collect();
@@ -63,8 +54,7 @@ pub(super) async fn table(
     let config = ListingTableConfig::new_with_multi_paths(listing.urls)
         .with_listing_options(ListingOptions::new(reader).with_file_extension(listing.suffix))
         .with_schema(Arc::new(schema));
-    let zone = state.config_options().execution.time_zone.as_deref();
-    with_usual_types(Arc::new(ListingTable::try_new(config)?), zone).map(Some)
+    Ok(Some(Arc::new(ListingTable::try_new(config)?)))
 }
 
 /// The URLs and the suffix with which `DataFusion` finds exactly the files of a table.
@@ -99,72 +89,85 @@ impl Listing {
     }
 }
 
-/// Returns the columns of Parquet files with their classes of text and their UUIDs, unless the metadata of two files conflicts.
-pub(super) async fn schema_with_classes(
+/// Returns the columns of all files. Their only metadata is their SQL type.
+pub(super) async fn schema_of(
+    reader: &dyn FileFormat,
     store: &Arc<dyn ObjectStore>,
     files: &[ObjectMeta],
     state: &dyn Session,
-) -> Option<Schema> {
-    let reader = ParquetFormat::new()
+) -> Result<Schema> {
+    let parquet = ParquetFormat::new()
         .with_options(state.default_table_options().parquet)
         .with_skip_metadata(false);
-    Some(only_types(&schema_of(&reader, store, files, state).await.ok()?))
-}
-
-/// Returns the columns of all files.
-async fn schema_of(
-    reader: &dyn FileFormat,
-    store: &Arc<dyn ObjectStore>,
-    files: &[ObjectMeta],
-    state: &dyn Session,
-) -> Result<Schema> {
-    if let Ok(schema) = reader.infer_schema(state, store, files).await
-        && (files.len() == 1 || !schema.fields().iter().any(depends_on_each_file))
-    {
-        return Ok(Arc::unwrap_or_clone(schema));
+    let reader = if reader.get_ext() == "parquet" { &parquet } else { reader };
+    if let Ok(schema) = reader.infer_schema(state, store, files).await {
+        let fields: Fields = schema.fields().iter().map(|it| typed(it, &stored_type(it))).collect();
+        // The type of a column with metadata depends on whether all files have it.
+        if files.len() == 1 || fields.iter().all(|it| it.metadata().is_empty()) {
+            return Ok(Schema::new(fields));
+        }
     }
-    common_schema(reader, store, files, state).await
-}
-
-/// Returns the columns of files whose writers may have chosen different encodings of a type.
-pub(super) async fn common_schema(
-    reader: &dyn FileFormat,
-    store: &Arc<dyn ObjectStore>,
-    files: &[ObjectMeta],
-    state: &dyn Session,
-) -> Result<Schema> {
-    let mut schemas = Vec::new();
-    for file in files.chunks(1) {
-        let schema = reader.infer_schema(state, store, file).await?;
-        let fields: Fields = schema.fields().iter().map(with_plain_encoding).collect();
-        schemas.push(Schema::new_with_metadata(fields, schema.metadata().clone()));
-    }
-    merge(&schemas)
-}
-
-/// Returns whether a merged column would have other classes if a file had plain text in it.
-fn depends_on_each_file(field: &FieldRef) -> bool {
-    Classes::of(field) != Classes::of(field).beside(&Classes::default(), field.data_type())
-}
-
-/// Merges schemas. A column has the common one of its classes of text, whose metadata would otherwise conflict.
-fn merge(schemas: &[Schema]) -> Result<Schema> {
-    let mut columns = HashMap::<&String, Vec<_>>::new();
-    for field in schemas.iter().flat_map(Schema::fields) {
-        let value = (Classes::of(field), field.data_type().clone());
-        columns.entry(field.name()).or_default().push(value);
-    }
-    columns.retain(|_, values| values.iter().any(|it| it.0 != Classes::default()));
-    let classes: HashMap<_, _> =
-        columns.iter().map(|(name, it)| (*name, Classes::common(it))).collect();
-    let mark = |field: &FieldRef| {
-        classes.get(field.name()).map_or_else(|| Arc::clone(field), |it| it.mark(field))
+    // The writers may have chosen different encodings of a type.
+    let reads: Vec<_> =
+        files.chunks(1).map(|file| reader.infer_schema(state, store, file)).collect();
+    let schemas: Vec<_> =
+        stream::iter(reads).buffered(state.config().target_partitions()).try_collect().await?;
+    let plain = |it: &Arc<Schema>| match &*reader.get_ext() {
+        "parquet" => Schema::new(it.fields().iter().map(with_plain_encoding).collect::<Fields>()),
+        _ => Schema::clone(it),
     };
-    let marked = schemas.iter().map(|schema| {
-        let fields: Fields = schema.fields().iter().map(mark).collect();
-        Schema::new_with_metadata(fields, schema.metadata().clone())
+    merge(&schemas.iter().map(plain).collect::<Vec<_>>())
+}
+
+/// Returns the type of a column of a file. Earlier releases have another key for mixed values and timestamps in strings.
+pub(super) fn stored_type(field: &Field) -> Type {
+    match field
+        .metadata()
+        .get("pyralog.text")
+        .filter(|_| field.data_type().is_string())
+        .map(String::as_str)
+    {
+        Some("mixed" | "ambiguous") => Type::Mixed,
+        Some("times") => Type::TimestampText,
+        _ => Type::of_field(field),
+    }
+}
+
+fn typed(field: &Field, sql_type: &Type) -> Field {
+    let plain = field.clone().with_metadata(HashMap::new());
+    if Type::of_field(&plain) == *sql_type { plain } else { sql_type.tag(plain) }
+}
+
+/// Merges schemas. If the files disagree about the meaning of a text column, it gets the most general one.
+fn merge(schemas: &[Schema]) -> Result<Schema> {
+    let mut types = HashMap::<&String, Type>::new();
+    for field in schemas.iter().flat_map(Schema::fields) {
+        let own = stored_type(field);
+        let common = match types.get(field.name()) {
+            Some(known) if *known != own => {
+                let general = [Type::Mixed, Type::TimestampText]
+                    .into_iter()
+                    .find(|it| [known, &own].contains(&it));
+                general.unwrap_or(Type::Unknown)
+            }
+            _ => own,
+        };
+        types.insert(field.name(), common);
+    }
+    let untyped = |it: &Schema| {
+        Schema::new(
+            it.fields()
+                .iter()
+                .map(|it| Field::clone(it).with_metadata(HashMap::new()))
+                .collect::<Fields>(),
+        )
+    };
+    let merged = Schema::try_merge(schemas.iter().map(untyped))?;
+    let fields = merged.fields().iter().map(|field| match &types[field.name()] {
+        Type::Unknown => Field::clone(field),
+        common => typed(field, common),
     });
-    Ok(Schema::try_merge(marked)?)
+    Ok(Schema::new(fields.collect::<Fields>()))
 }
 
 /// Returns a field without dictionaries, and with one type each for all texts and all lists of variable length.
@@ -209,54 +212,4 @@ async fn merged_footers(files: &[&FileLocation]) -> Result<Option<Schema>> {
         merged = merge(&[merged, schema])?;
     }
     Ok(Some(merged))
-}
-
-/// Removes the metadata of a schema and its columns, except the classes of text and the type UUID.
-fn only_types(schema: &Schema) -> Schema {
-    let fields = schema.fields().iter().map(|own| {
-        let mut field = Classes::of(own).written().mark((**own).clone());
-        field
-            .metadata_mut()
-            .extend(own.metadata().clone().into_iter().filter(|it| it.1 == "arrow.uuid"));
-        field
-    });
-    Schema::new(fields.collect::<Vec<_>>())
-}
-
-/// Removes Parquet's type JSON at any depth. A query treats it as text, and could export other text with that type.
-pub(super) fn with_json_as_text(field: &FieldRef) -> FieldRef {
-    let mut plain = Field::clone(field);
-    if let Some(nested) = map_parts(field.data_type(), with_json_as_text) {
-        plain.set_data_type(nested);
-    } else if field.extension_type_name() == Some("arrow.json") {
-        plain.metadata_mut().clear();
-    }
-    Arc::new(plain)
-}
-
-/// Applies [`without_jsonb`], and [`in_zone`] if a zone is set. Unpacks a dictionary of text whose keys may be too narrow for the values of
-/// several files.
-fn with_usual_types(
-    table: Arc<dyn TableProvider>,
-    zone: Option<&str>,
-) -> Result<Arc<dyn TableProvider>> {
-    let usual = |own: &DataType| match (own, zone) {
-        (DataType::Dictionary(key, values), _)
-            if key.primitive_width() < Some(4) && values.is_string() =>
-        {
-            Some(DataType::Utf8View)
-        }
-        (_, Some(zone)) => Some(without_jsonb(&in_zone(own, zone))).filter(|it| it != own),
-        (_, None) => Some(without_jsonb(own)).filter(|it| it != own),
-    };
-    let schema = table.schema();
-    if schema.fields().iter().all(|it| usual(it.data_type()).is_none()) {
-        return Ok(table);
-    }
-    let columns = schema.fields().iter().map(|field| match usual(field.data_type()) {
-        Some(to) => cast(ident(field.name()), to).alias(field.name()),
-        None => ident(field.name()),
-    });
-    let scan = LogicalPlanBuilder::scan("file", provider_as_source(table), None)?;
-    Ok(Arc::new(ViewTable::new(scan.project(columns)?.build()?, None)))
 }

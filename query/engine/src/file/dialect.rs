@@ -3,12 +3,13 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
+use pyralog_values::time::is_timestamp;
+
 use super::cells::{NO_DELIMITER, Row, RowSyntax, is_code};
 use super::layout::RowRules;
 use super::notation::{self, ColumnFormat, Notation, is_number};
 use super::text::Window;
 use crate::limits::{SNIFFED_ROWS, TITLE_ROWS_MAX};
-use crate::mixed::is_timestamp;
 
 /// The length of the longest code that may be a name above numbers, such as the month `01` or the day `001`.
 const NUMBERED_NAME_BYTES_MAX: usize = 3;

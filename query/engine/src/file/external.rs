@@ -1,6 +1,6 @@
 //! The tables of `CREATE EXTERNAL TABLE`.
 //!
-//! `DataFusion` lists and writes their files, because its options and its `INSERT` are released. It also reads Parquet and Arrow.
+//! `DataFusion` lists their files, because its options are released. It also reads Parquet and Arrow.
 //! CSV and JSON go through the reader that a query on a path uses.
 
 mod columns;
@@ -10,49 +10,51 @@ mod inserts;
 mod listings;
 mod text_columns;
 mod text_scan;
-mod text_values;
 mod time_forms;
+mod values;
 
+use std::collections::HashSet;
 use std::sync::Arc;
 
 use async_trait::async_trait;
 use datafusion::arrow::datatypes::{DataType, Field, FieldRef, Fields, Schema, SchemaRef};
 use datafusion::catalog::{Session, TableProvider, TableProviderFactory};
 use datafusion::common::parsers::CompressionTypeVariant;
-use datafusion::common::tree_node::{Transformed, TreeNode as _};
-use datafusion::common::{Constraints, DFSchema, Result, plan_err};
+use datafusion::common::tree_node::TreeNode as _;
+use datafusion::common::{DFSchema, Result, plan_err};
 use datafusion::datasource::file_format::csv::CsvFormat;
 use datafusion::datasource::file_format::file_compression_type::FileCompressionType;
 use datafusion::datasource::listing::{
     ListingOptions, ListingTable, ListingTableConfig, ListingTableUrl,
 };
-use datafusion::datasource::provider::DefaultTableFactory;
-use datafusion::logical_expr::dml::InsertOp;
+use datafusion::datasource::listing_table_factory::ListingTableFactory;
 use datafusion::logical_expr::{CreateExternalTable, Expr, TableProviderFilterPushDown, TableType};
 use datafusion::physical_plan::ExecutionPlan;
 use futures_util::TryStreamExt as _;
 use object_store::ObjectMeta;
 
+use self::columns::{DEFAULT, MODIFIER};
+use self::conversions::{WithoutLoss, without_partial_bounds};
+use self::values::Converter;
 use super::layout::Layout;
 use super::location::refuse_delta_table;
-use crate::function::bind;
+use crate::export::option_map;
+use crate::failure::Failure;
 use crate::stores::is_url;
 use columns::Columns;
-use conversions::{
-    WithoutLoss, as_json_lines, escape_texts, reject_nulls, store_times, without_partial_bounds,
-};
+use datafusion::common::TableReference;
+use datafusion::sql::parser;
 use hidden::without_hidden_files;
-pub(crate) use inserts::InsertTarget;
-pub(crate) use listings::check_files;
+use pyralog_sql::ast::ColumnOption;
+use pyralog_sql::syntax::{dotted, name};
+use pyralog_values::{Environment, Modifier};
 
-/// Creates external tables.
-#[derive(Debug)]
-pub(crate) struct ExternalTables;
+pub(crate) use listings::check_files;
 
 #[derive(Debug)]
 struct ExternalTable {
     files: ListingTable,
-    /// The columns of `files`, with the classes of the partition columns.
+    /// The columns of `files`, with the types of the partition columns.
     schema: SchemaRef,
     /// How to read the files, if they are text.
     layout: Option<Layout>,
@@ -62,14 +64,65 @@ struct ExternalTable {
 }
 
 /// Returns the `DataFusion` table that reads the files of a table, if there is one.
-pub(crate) fn listing_table(table: &dyn TableProvider) -> Option<&ListingTable> {
+fn listing_table(table: &dyn TableProvider) -> Option<&ListingTable> {
     table.downcast_ref::<ExternalTable>().map(|it| &it.files).or(table.downcast_ref())
 }
 
-#[async_trait]
-impl TableProviderFactory for ExternalTables {
-    async fn create(
+impl crate::session::Session {
+    /// Returns the table that a statement defines.
+    pub(crate) async fn create_external(
         &self,
+        statement: &parser::CreateExternalTable,
+    ) -> Result<Arc<dyn TableProvider>, Failure> {
+        let (mut fields, mut names) = (Vec::new(), HashSet::new());
+        for column in &statement.columns {
+            let declared = pyralog_sql::declared_type(&column.data_type)?;
+            let mut field = declared.sql_type.field(&name(&column.name));
+            if !names.insert(field.name().clone()) {
+                return Err(Failure::usage(format!(
+                    "the column `{}` is specified more than once",
+                    field.name()
+                ))
+                .with_sqlstate("42701"));
+            } else if declared.modifier != Modifier::None {
+                field
+                    .metadata_mut()
+                    .insert(MODIFIER.to_owned(), serde_json::json!(declared.modifier).to_string());
+            }
+            for option in &column.options {
+                match &option.option {
+                    ColumnOption::NotNull => field.set_nullable(false),
+                    ColumnOption::Default(value) => {
+                        field.metadata_mut().insert(DEFAULT.to_owned(), value.to_string());
+                    }
+                    _ => {}
+                }
+            }
+            fields.push(field);
+        }
+        // The parser has dropped the quotes of these names.
+        let folded = |it: &String| {
+            if !names.contains(it) && names.contains(&it.to_lowercase()) {
+                it.to_lowercase()
+            } else {
+                it.clone()
+            }
+        };
+        let (table, schema) = (
+            TableReference::bare(dotted(&statement.name)),
+            Arc::new(Schema::new(fields).try_into()?),
+        );
+        let command =
+            CreateExternalTable::builder(table, "", statement.file_type.to_uppercase(), schema)
+                .with_locations(statement.locations.clone())
+                .with_partition_cols(statement.table_partition_cols.iter().map(folded).collect())
+                .with_options(option_map(&statement.options));
+        Ok(Box::pin(ExternalTable::create(&self.context().state(), &command.build())).await?)
+    }
+}
+
+impl ExternalTable {
+    async fn create(
         state: &dyn Session,
         command: &CreateExternalTable,
     ) -> Result<Arc<dyn TableProvider>> {
@@ -95,11 +148,8 @@ impl TableProviderFactory for ExternalTables {
         let config = ListingTableConfig::new_with_multi_paths(table.table_paths().clone())
             .with_listing_options(options)
             .with_schema(Arc::new(Schema::new(stored)));
-        let files = ListingTable::try_new(config)?
-            .with_definition(command.definition.clone())
-            .with_constraints(command.constraints.clone())
-            .with_column_defaults(command.column_defaults.clone());
-        Ok(Arc::new(ExternalTable { files, schema, layout, is_declared, warnings }))
+        let files = ListingTable::try_new(config)?;
+        Ok(Arc::new(Self { files, schema, layout, is_declared, warnings }))
     }
 }
 
@@ -111,18 +161,6 @@ impl TableProvider for ExternalTable {
 
     fn table_type(&self) -> TableType {
         TableType::Base
-    }
-
-    fn constraints(&self) -> Option<&Constraints> {
-        self.files.constraints()
-    }
-
-    fn get_table_definition(&self) -> Option<&str> {
-        self.files.get_table_definition()
-    }
-
-    fn get_column_default(&self, column: &str) -> Option<&Expr> {
-        self.files.get_column_default(column)
     }
 
     fn supports_filters_pushdown(
@@ -156,7 +194,7 @@ impl TableProvider for ExternalTable {
         };
         let filters =
             filters.iter().cloned().map(|it| if has_spellings(&it) { it.is_true() } else { it });
-        let filters = filters.map(|it| self.with_options(it, state)).collect::<Result<Vec<_>>>()?;
+        let filters: Vec<_> = filters.collect();
         let mut state = without_hidden_files(state, self.files.table_paths())?;
         if let Some(layout) = &self.layout {
             return self.scan_text(layout, &*state, projection, &filters).await;
@@ -169,49 +207,26 @@ impl TableProvider for ExternalTable {
         let scan = self.converting(&*state)?.scan(&*state, projection, &filters, limit).await?;
         Ok(without_partial_bounds(scan))
     }
-
-    async fn insert_into(
-        &self,
-        state: &dyn Session,
-        rows: Arc<dyn ExecutionPlan>,
-        operation: InsertOp,
-    ) -> Result<Arc<dyn ExecutionPlan>> {
-        let rows = escape_texts(&self.files, reject_nulls(self, rows)?)?;
-        let mut rows = store_times(&self.files, rows)?;
-        if let Some(Layout { csv: None, columns, .. }) = &self.layout {
-            rows = as_json_lines(columns, rows)?;
-        }
-        self.files.insert_into(state, rows, operation).await
-    }
 }
 
 impl ExternalTable {
     /// Returns a table that converts the columns of each file with the settings of a query.
     fn converting(&self, state: &dyn Session) -> Result<ListingTable> {
-        let Self { files, is_declared, .. } = self;
-        let options = Arc::new(state.config_options().clone());
+        let files = &self.files;
         let config = ListingTableConfig::new_with_multi_paths(files.table_paths().clone())
             .with_listing_options(files.options().clone())
             .with_schema(Arc::new(file_schema(files)))
-            .with_expr_adapter_factory(Arc::new(WithoutLoss {
-                is_declared: *is_declared,
-                options,
-            }));
-        let constraints = files.constraints().cloned().unwrap_or_default();
-        Ok(ListingTable::try_new(config)?.with_constraints(constraints))
+            .with_expr_adapter_factory(Arc::new(WithoutLoss(self.converter(state))));
+        ListingTable::try_new(config)
     }
 
-    /// Binds the functions of a filter to the session's time zone, because `DataFusion` selects partitions with the default options.
-    fn with_options(&self, filter: Expr, state: &dyn Session) -> Result<Expr> {
-        let (schema, options) =
-            (DFSchema::try_from(self.schema())?, Arc::new(state.config_options().clone()));
-        let bound = filter.transform_up(|expr| {
-            let Expr::ScalarFunction(call) = &expr else { return Ok(Transformed::no(expr)) };
-            let options = Arc::clone(&options);
-            bind(call, &schema, move |it| it.config_options = Arc::clone(&options))
-                .map(Transformed::yes)
-        });
-        Ok(bound?.data)
+    fn converter(&self, state: &dyn Session) -> Converter {
+        let zone =
+            state.config_options().execution.time_zone.as_deref().and_then(|it| it.parse().ok());
+        Converter {
+            is_declared: self.is_declared,
+            environment: Environment { zone: zone.unwrap_or_default(), now_us: None },
+        }
     }
 }
 
@@ -229,7 +244,10 @@ async fn create_uncorrected(
     state: &dyn Session,
     command: &CreateExternalTable,
 ) -> Result<Arc<dyn TableProvider>> {
-    let (factory, mut command) = (DefaultTableFactory::new(), command.clone());
+    let (factory, mut command) = (ListingTableFactory::new(), command.clone());
+    if command.file_type == "NDJSON" {
+        "JSON".clone_into(&mut command.file_type);
+    }
     if command.locations.iter().any(|it| is_url(it) && it.contains(['*', '?'])) {
         return plan_err!(
             "the URL of an external table cannot have wildcards\nuse a directory, or query the pattern as a path in single quotes"
@@ -238,7 +256,7 @@ async fn create_uncorrected(
     if let Some(tab) = command.options.get_mut("format.delimiter").filter(|it| *it == "\\t") {
         *tab = "\t".into();
     }
-    let is_text = matches!(&*command.file_type, "CSV" | "JSON") && !command.unbounded;
+    let is_text = matches!(&*command.file_type, "CSV" | "JSON");
     if let Some(codec) =
         command.locations.first().and_then(|it| compression_of(it)).filter(|_| is_text)
     {
@@ -275,9 +293,9 @@ async fn with_found_partitions(
     if names.is_empty() && state.config_options().execution.listing_table_factory_infer_partitions {
         names = options.infer_partitions(state, &urls[0]).await?;
     }
-    let text = DataType::Dictionary(Box::new(DataType::UInt16), Box::new(DataType::Utf8));
-    let options =
-        options.with_table_partition_cols(names.into_iter().map(|it| (it, text.clone())).collect());
+
+    let options = options
+        .with_table_partition_cols(names.into_iter().map(|it| (it, DataType::Utf8View)).collect());
     for url in &mut urls {
         options.validate_partitions(state, url).await?;
         if url.is_folder() && url.get_glob().is_none() {

@@ -15,14 +15,20 @@ use datafusion::parquet::file::serialized_reader::SerializedPageReader;
 use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt as _};
 
 use crate::error::external;
-use crate::rules::contains;
 
 /// The rows that are decoded at a time.
 const ROWS: usize = 8192;
 
 /// Returns whether a column of this type could lose its months.
 pub(crate) fn drops_months(data_type: &DataType) -> bool {
-    contains(data_type, |it| *it == DataType::Interval(IntervalUnit::DayTime))
+    match data_type {
+        DataType::Struct(fields) => fields.iter().any(|it| drops_months(it.data_type())),
+        DataType::List(it)
+        | DataType::LargeList(it)
+        | DataType::FixedSizeList(it, _)
+        | DataType::Map(it, _) => drops_months(it.data_type()),
+        other => *other == DataType::Interval(IntervalUnit::DayTime),
+    }
 }
 
 /// Reads the intervals in some columns of a file.

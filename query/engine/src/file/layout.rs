@@ -6,20 +6,21 @@ use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::io;
 
+use datafusion::arrow::datatypes::Field;
 use datafusion::arrow::datatypes::Fields;
 use datafusion::common::config::CsvOptions;
 use datafusion::common::parsers::CompressionTypeVariant;
-use datafusion::common::{Result, ScalarValue, plan_err};
+use datafusion::common::{Result, plan_err};
 use datafusion::datasource::file_format::file_compression_type::FileCompressionType;
 use datafusion::functions::regex::compile_regex;
 use pyralog_text::Stream;
+use pyralog_values::{Category, Environment, Type, text};
 
-use super::cells::{NO_DELIMITER, Row, RowSyntax, is_code};
+use super::cells::{NO_DELIMITER, Row, RowSyntax, is_code, starts_with_date};
 use super::dialect::{Dialect, Sample, TITLE, preamble};
 use super::notation::{self, ColumnFormat, Notation, is_number};
 use super::options::ReadOptions;
 use super::text::{SyntaxError, Window};
-use crate::time_text::starts_with_date;
 
 const READ_AS_DATA: &str = "the first row has values, and is read as data: state the OPTIONS ('format.has_header' 'false') or 'true'";
 const READ_AS_HEADER: &str = "the first row is skipped as a header, but may be data: state the OPTIONS ('format.has_header' 'true') or 'false'";
@@ -119,8 +120,7 @@ impl Layout {
         let columns = if self.columns.is_empty() {
             rules.plain_formats(Sample::new(syntax, window, data_start).rows, syntax.delimiter)
         } else {
-            let is_typed =
-                |name| self.columns.find(name).is_some_and(|it| !it.1.data_type().is_string());
+            let is_typed = |name| self.columns.find(name).is_some_and(|it| !is_text(it.1));
             let format = |is_numeric| ColumnFormat { is_numeric, ..ColumnFormat::default() };
             header.iter().map(|it| format(is_typed(it))).collect()
         };
@@ -141,7 +141,7 @@ impl Layout {
     }
 
     /// Returns the syntax of a file, and the offset of its first row. Only a file that the defaults do not fit gets other ones.
-    fn syntax(&self, csv: &CsvOptions, window: Window<'_>) -> (RowSyntax, usize) {
+    pub(super) fn syntax(&self, csv: &CsvOptions, window: Window<'_>) -> (RowSyntax, usize) {
         let mut syntax = RowSyntax {
             delimiter: csv.delimiter,
             quote: csv.quote,
@@ -208,12 +208,12 @@ impl Layout {
         // The name of a column can be a year, and those after a known name can be any numbers.
         let (mut follows_name, mut may_be_data, mut is_header) = (false, false, false);
         for (cell, column) in cells.iter().zip(&self.columns).filter(|it| !it.0.is_empty()) {
-            let own = column.data_type();
-            let fits = || ScalarValue::try_from_string(cell.clone(), own).is_ok();
+            let fits =
+                || text::parse(&Type::of_field(column), cell, &Environment::default()).is_ok();
             if self.position(cell).is_some() {
-                (follows_name, is_header) = (true, is_header || !own.is_string());
-            } else if !is_value(cell) && (own.is_string() || !fits()) {
-                is_header |= !own.is_string();
+                (follows_name, is_header) = (true, is_header || !is_text(column));
+            } else if !is_value(cell) && (is_text(column) || !fits()) {
+                is_header |= !is_text(column);
             } else if follows_name || is_header || matches!(cell.parse(), Ok(1900..=2100_u16)) {
                 may_be_data = true;
             } else {
@@ -327,6 +327,10 @@ impl RowRules {
         }
         formats
     }
+}
+
+fn is_text(column: &Field) -> bool {
+    Type::of_field(column).category() == Category::String
 }
 
 /// Returns the test for the whole cells that are null, unless only the empty ones are.

@@ -4,7 +4,7 @@
 
 use datafusion::arrow::compute::kernels::cast_utils::string_to_time_nanoseconds;
 
-use super::cells::{NO_DELIMITER, Row, is_plain_number, lenient_number};
+use super::cells::{NO_DELIMITER, Row, lenient_number};
 
 /// The usual placeholders for a missing number. They stay text, but do not make their column a text column.
 const PLACEHOLDERS: [&str; 6] = ["", "-", "n/a", "na", "null", "none"];
@@ -29,6 +29,8 @@ pub(super) enum Notation {
 pub(super) struct ColumnFormat {
     /// Whether the cells are numbers without formatting, and placeholders.
     pub(super) is_numeric: bool,
+    /// Whether all cells are read as they are written.
+    pub(super) is_text: bool,
     pub(super) notation: Option<Notation>,
     /// Whether a number has a point or a comma.
     pub(super) has_marks: bool,
@@ -121,13 +123,19 @@ pub(super) fn detect(rows: &[Row<'_>], width: usize, delimiter: u8) -> Vec<Colum
                 if is_numeric && marks == [true, true] && (delimiter == b';' || has_comma) =>
             {
                 Some(format!(
-                    "has {cell:?}, whose point is read as a decimal point; if it groups thousands, use replace(COLUMN, '.', '')"
+                    "has {cell:?}, whose point is read as a decimal point; if it groups thousands, declare the column as TEXT in an external table"
                 ))
             }
             _ => text_warning(cells).filter(|_| !is_numeric),
         };
-        let warning = warning.or_else(|| version_warning(cells));
-        ColumnFormat { is_numeric, notation, has_marks: ambiguous.is_some(), warning }
+
+        ColumnFormat {
+            is_numeric,
+            is_text: false,
+            notation,
+            has_marks: ambiguous.is_some(),
+            warning,
+        }
     };
     columns.iter().zip(marks).map(format).collect()
 }
@@ -146,18 +154,6 @@ fn possible_marks(cells: &[&str]) -> [bool; 2] {
         .map(|it| is_possible && numbers().all(|cell| it.token(cell).is_some()))
 }
 
-/// Returns a warning if cells such as `1.9` and `1.10` may be versions. A program that writes numbers either gives them all the same
-/// places, or omits their trailing zeros.
-fn version_warning(cells: &[&str]) -> Option<String> {
-    let minor = |cell: &str| Some(cell.split_once('.').filter(|_| is_plain_number(cell))?.1.len());
-    let short = cells.iter().find(|it| minor(it) == Some(1) && !it.ends_with('0'))?;
-    let long =
-        cells.iter().find(|it| minor(it) == Some(2) && it.ends_with('0') && !it.ends_with("00"))?;
-    Some(format!(
-        "has {short:?} and {long:?}, which are compared as numbers; if they are versions or codes, use CAST(COLUMN AS TEXT)"
-    ))
-}
-
 /// Returns a warning if cells that are read as text look like numbers, dates or times of day, which do not sort correctly as text.
 fn text_warning(cells: &[&str]) -> Option<String> {
     let is_date = |cell: &&str| {
@@ -168,7 +164,7 @@ fn text_warning(cells: &[&str]) -> Option<String> {
     let is_clock = |cell: &&str| cell.contains(':') && string_to_time_nanoseconds(cell).is_ok();
     let cell = cells.iter().find(|cell| lenient_number(cell).is_none())?;
     let advice = if cells.iter().all(is_date) {
-        "parse it with to_date(COLUMN, '%d/%m/%Y') or another format"
+        "parse it with to_date(COLUMN, 'DD/MM/YYYY') or another format"
     } else if cells.iter().all(is_clock) {
         "compare and sort it with CAST(COLUMN AS TIME)"
     } else if cells.iter().all(|cell| is_number(cell.trim_matches(UNITS))) {

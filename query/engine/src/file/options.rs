@@ -22,8 +22,6 @@ pub(super) struct ReadOptions {
     /// The spellings of the columns of delimited text, by name.
     pub(super) spellings: SharedCell<BTreeMap<String, Spelling>>,
     pub(super) revisions: SharedCell<BTreeMap<String, Revision>>,
-    /// Whether a file that is not delimited text has been opened.
-    pub(super) has_json: SharedCell<bool>,
     pub(super) warnings: Warnings,
     /// The name and the columns of the delimited file that was opened first.
     pub(super) first_header: SharedCell<Option<(String, Vec<String>)>>,
@@ -47,24 +45,27 @@ impl ReadOptions {
     pub(super) fn revise_formats(&self, schema: &RecordSchema) -> bool {
         let revise = |(name, kind): (String, Kind)| {
             // An earlier revision may be the reason why the column is no longer mixed.
-            let is_mixed = matches!(kind, Kind::Mixed | Kind::Ambiguous)
-                || self.revisions.read(|all| all.contains_key(&name));
+            let is_mixed =
+                matches!(kind, Kind::Mixed) || self.revisions.read(|all| all.contains_key(&name));
             let revision = self.spelling(&name)?.revise(is_mixed);
             (revision != Revision::default()).then_some((name, revision))
         };
-        let columns = schema.fields.types(&|_| true).named.into_iter();
+        let columns = schema.fields.types(&|_| false).named.into_iter();
         let (mut revised, mut is_changed) = (columns.filter_map(revise).collect(), false);
         self.revisions.change(|all| {
             std::mem::swap(all, &mut revised);
             is_changed = *all != revised;
         });
+        if is_changed {
+            // With its new format, such a cell may be a number.
+            self.spellings.change(|all| all.values_mut().for_each(|it| it.has_codes = false));
+        }
         is_changed
     }
 
     /// Returns the spelling of a column, if it occurs in delimited text.
     pub(super) fn spelling(&self, column: &str) -> Option<Spelling> {
-        let found = self.spellings.read(|all| all.get(column).cloned())?;
-        Some(Spelling { is_beside_json: self.has_json.read(|it| *it), ..found })
+        self.spellings.read(|all| all.get(column).cloned())
     }
 
     /// Returns the name and the columns of the file that was opened first, which may be this one.

@@ -4,6 +4,7 @@ use std::borrow::Cow;
 use std::collections::HashSet;
 
 use pyralog_formats::text::str_without_bom;
+use pyralog_values::time::is_timestamp;
 
 use super::cells::{NO_DELIMITER, Row, is_code, is_plain_number, lenient_number, quote_error};
 use super::dialect::{Dialect, has_number};
@@ -11,9 +12,8 @@ use super::notation::{ColumnFormat, Notation, is_number};
 use super::options::{Needs, ReadOptions};
 use super::spelling::Spelling;
 use super::text::{SyntaxError, Window, write_string};
-use crate::json::{Digits, Kind, as_json, free_name};
+use crate::json::{Digits, Kind, free_name};
 use crate::limits::READ_BYTES;
-use crate::mixed::is_timestamp;
 use crate::records::Lines;
 
 /// The labels with which spreadsheets begin a row of totals.
@@ -54,8 +54,6 @@ struct Column {
     name: String,
     key: Vec<u8>,
     format: ColumnFormat,
-    /// The key of the field for the cells as they are written, if a scan needs it.
-    text_key: Option<Vec<u8>>,
     is_needed: bool,
     is_in_table: bool,
     /// The types of the cells so far, during inference.
@@ -96,8 +94,6 @@ impl RowParser {
     pub(super) fn warnings(&self) -> Vec<String> {
         let is_scan = matches!(self.options.needs, Needs::Columns(_));
         let columns = self.columns.iter().filter(|it| is_scan && it.is_needed);
-        // The warning for a column of text advises to parse it.
-        let columns = columns.filter(|it| it.format.is_numeric || it.text_key.is_none());
         let columns = columns.filter_map(|Column { name, format, .. }| {
             Some(format!("column `{name}` {}", format.warning.as_ref()?))
         });
@@ -226,15 +222,15 @@ impl RowParser {
         self.options
             .revisions
             .read(|all| all.get(&name).map(|it| it.apply(&mut format, delimiter)));
-        let (is_needed, text_key) = match &self.options.needs {
-            Needs::Columns(names) => {
-                (names.contains(&name), names.get(&text_field(&name)).map(|it| key(it)))
-            }
-            _ => (true, None),
+        let (is_needed, is_scan) = match &self.options.needs {
+            Needs::Columns(names) => (names.contains(&name), true),
+            needs => (true, matches!(needs, Needs::Everything)),
         };
+        // A table converts the cells itself. Beside a code, a number is a string in its mixed column.
+        format.is_text |= is_scan
+            && (self.dialect.rules.is_some()
+                || self.options.spelling(&name).is_some_and(|it| it.has_codes));
         let spelling = Spelling {
-            is_doubtful: format.warning.is_some()
-                || format.notation == Some(Notation::DecimalComma),
             warning: format.warning.clone(),
             lacks_notation: format.notation.is_none(),
             ..Spelling::default()
@@ -244,7 +240,6 @@ impl RowParser {
             key: key(&name),
             name,
             format,
-            text_key,
             is_needed,
             is_in_table: self.dialect.rules.is_some(),
             kinds: Vec::new(),
@@ -280,20 +275,12 @@ impl RowParser {
         json.push(b'{');
         let columns =
             self.columns.iter().enumerate().take(if is_first { usize::MAX } else { filled });
-        for (index, column) in columns.filter(|(_, it)| it.is_needed || it.text_key.is_some()) {
+        for (index, column) in columns.filter(|(_, it)| it.is_needed) {
             let cell = row.cells.get(index).map_or("", |cell| cell);
-            let is_null = column.is_null(cell);
-            if let Some(key) = column.text_key.as_ref().filter(|_| !is_null) {
-                json.extend_from_slice(key);
-                write_string(cell, json);
-                json.push(b',');
-            }
-            if column.is_needed && (is_first || !is_null) {
+            if is_first || !column.is_null(cell) {
                 json.extend_from_slice(&column.key);
                 match column.token(cell) {
                     Some(token) => json.extend_from_slice(token.as_bytes()),
-                    // The numbers beside a code are codes too, so inference must see a number in a string.
-                    None if is_for_types && is_code(cell) => write_string("0", json),
                     None => write_string(cell, json),
                 }
                 json.push(b',');
@@ -302,11 +289,6 @@ impl RowParser {
         json.pop_if(|last| *last == b',');
         records.push(b"}");
     }
-}
-
-/// Returns the name of the field that has the cells of a column as they are written. Only a scan that needs it gets this field.
-pub(crate) fn text_field(column: &str) -> String {
-    format!("$text of {column}")
 }
 
 /// Returns a name as a JSON string, followed by a colon.
@@ -328,6 +310,8 @@ impl Column {
         let ColumnFormat { is_numeric, notation, .. } = self.format;
         if self.is_null(cell) {
             return Some("null".into());
+        } else if self.format.is_text {
+            return None;
         }
         let is_plain = is_plain_number(cell) || matches!(cell, "true" | "false");
         let is_final =
@@ -347,21 +331,21 @@ impl Column {
         delimiter: u8,
     ) -> bool {
         let (spelling, notation) = (&mut self.spelling, self.format.notation);
-        if token != cell && *kind != Kind::Null {
-            spelling.is_converted = true;
-            if token != cell.trim() || spelling.conversions.is_empty() {
-                return spelling.conversions.insert((delimiter, notation));
-            }
+        if token != cell
+            && *kind != Kind::Null
+            && (token != cell.trim() || spelling.conversions.is_empty())
+        {
+            return spelling.conversions.insert((delimiter, notation));
         }
         if *kind != Kind::Float {
             return false;
         }
-        if token.bytes().any(|it| it.eq_ignore_ascii_case(&b'e')) && !is_plain_number(token) {
-            return !std::mem::replace(&mut spelling.is_converted, true);
-        }
-        let example = match notation {
-            Some(Notation::DecimalComma) if token.contains('.') => &mut spelling.stray_point,
-            _ if token.ends_with('0') && !token.ends_with(".0") => &mut spelling.trailing_zero,
+        let example = match token.as_bytes() {
+            _ if notation == Some(Notation::DecimalComma) && token.contains('.') => {
+                &mut spelling.stray_point
+            }
+            [b'0'..=b'9', .., b'.', b'1'..=b'9'] => &mut spelling.versions[0],
+            [b'0'..=b'9', .., b'.', b'1'..=b'9', b'0'] => &mut spelling.versions[1],
             _ => return false,
         };
         example.is_none() && example.replace(token.to_owned()).is_none()
@@ -402,10 +386,9 @@ impl Column {
                 }
                 kind
             }
-            None if !self.kinds.contains(&Kind::Ambiguous)
-                && (is_code(cell) || as_json(cell).is_some()) =>
-            {
-                Kind::Ambiguous
+            None if !self.spelling.has_codes && is_code(cell) => {
+                (self.spelling.has_codes, has_new_spelling) = (true, true);
+                Kind::Text
             }
             // The strings of a column need to include only one timestamp.
             None if self.kinds.contains(&Kind::Time) => return has_new_spelling,

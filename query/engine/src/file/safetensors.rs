@@ -3,21 +3,22 @@
 use std::sync::Arc;
 
 use datafusion::arrow::array::{
-    ArrayRef, AsArray as _, ListArray, RecordBatch, StringArray, UInt32Array,
+    ArrayRef, AsArray as _, ListArray, RecordBatch, StringViewArray, UInt32Array,
 };
-use datafusion::arrow::datatypes::{Field, Int64Type, UInt32Type};
+use datafusion::arrow::datatypes::{Int64Type, UInt32Type};
 use datafusion::common::{Result, TableReference};
 use datafusion::datasource::{MemTable, TableProvider, ViewTable, provider_as_source};
 use datafusion::execution::memory_pool::{MemoryConsumer, MemoryPool};
-use datafusion::logical_expr::{LogicalPlanBuilder, ScalarUDF, ident};
+use datafusion::logical_expr::{LogicalPlanBuilder, ident};
 use pyralog_tensor::safetensors::{self, Entry, PREFIX_BYTES};
 use pyralog_tensor::{Tensor, TensorType};
+use pyralog_values::Type;
 
+use super::computed;
 use super::location::FileLocation;
 use crate::bridge::wait_for;
 use crate::error::external;
 use crate::failure::Failure;
-use crate::function::Function;
 use crate::tensors;
 
 /// A tensor in a file.
@@ -44,10 +45,10 @@ pub(super) async fn table(
     }
     let shapes = all.iter().map(|it| Some(it.entry.shape.iter().map(|it| i64::try_from(*it).ok())));
     let columns: [(_, ArrayRef); 4] = [
-        ("name", Arc::new(StringArray::from_iter_values(all.iter().map(|it| &it.name)))),
+        ("name", Arc::new(StringViewArray::from_iter_values(all.iter().map(|it| &it.name)))),
         (
             "dtype",
-            Arc::new(StringArray::from_iter_values(
+            Arc::new(StringViewArray::from_iter_values(
                 all.iter().map(|it| it.entry.dtype.to_lowercase()),
             )),
         ),
@@ -58,8 +59,8 @@ pub(super) async fn table(
     // With one row in a batch, a scan holds one tensor at a time.
     let batches = (0..rows.num_rows()).map(|row| rows.slice(row, 1)).collect();
     let source = provider_as_source(Arc::new(MemTable::try_new(rows.schema(), vec![batches])?));
-    let result = Field::new("", tensors::arrow_type(TensorType::ANY), true);
-    let read = Function::new(format!("read_tensor {name}"), result, move |call| {
+    let result = Type::Tensor(TensorType::ANY).field("");
+    let read = computed(format!("read_tensor {name}"), result, move |columns| {
         let memory = MemoryConsumer::new("tensors").register(&pool);
         let read = |number: &u32| {
             let StoredTensor { file, name, entry } = &all[*number as usize];
@@ -70,13 +71,10 @@ pub(super) async fn table(
             };
             read().map_err(|it: Failure| it.within(&format!("{file}: tensor `{name}`")))
         };
-        let numbers = call.args[0].to_array(call.number_rows)?;
-        tensors::collect(
-            TensorType::ANY,
-            numbers.as_primitive::<UInt32Type>().values().iter().map(read),
-        )
+
+        tensors::collect(columns[0].as_primitive::<UInt32Type>().values().iter().map(read))
     });
-    let tensor = ScalarUDF::from(read).call(vec![ident("number")]).alias("tensor");
+    let tensor = read.call(vec![ident("number")]).alias("tensor");
     let plan = LogicalPlanBuilder::scan(TableReference::bare(name), source, None)?;
     let plan = plan.project([ident("name"), ident("dtype"), ident("shape"), tensor])?;
     Ok(Arc::new(ViewTable::new(plan.build()?, None)))

@@ -5,25 +5,20 @@
 
 use std::collections::BTreeSet;
 
-use super::cells::lenient_number;
 use super::notation::{ColumnFormat, Notation};
 
 /// What inference has found in the cells of one column.
 #[derive(Clone, Debug, Default)]
-#[expect(clippy::struct_excessive_bools, reason = "the findings are independent")]
-pub(crate) struct Spelling {
-    /// Whether a cell is read as a value, although it is not written like one in JSON.
-    pub(crate) is_converted: bool,
-    /// Whether the cells may be meant as text, like versions, or as something other than their type.
-    pub(crate) is_doubtful: bool,
+
+pub(super) struct Spelling {
+    /// Whether a cell is a code such as `007`. The numbers beside it are codes too.
+    pub(super) has_codes: bool,
+    /// A number such as `1.9`, and one such as `1.10`.
+    pub(super) versions: [Option<String>; 2],
     /// Whether a cell of a table is a formatted number, which a table does not convert.
     pub(super) has_unconverted: bool,
     /// The warning for the column in one of the files.
     pub(super) warning: Option<String>,
-    /// A number such as `3.10`.
-    pub(crate) trailing_zero: Option<String>,
-    /// Whether the table also has files that are not delimited text.
-    pub(crate) is_beside_json: bool,
     /// The formats of the files in which a cell is converted, each with the file's delimiter.
     pub(super) conversions: BTreeSet<(u8, Option<Notation>)>,
     /// Whether a file has no notation for the column.
@@ -37,6 +32,8 @@ pub(crate) struct Spelling {
 pub(super) struct Revision {
     /// Whether cells such as `True` stay as they are, because other cells make their column text.
     keeps_booleans: bool,
+    /// The warning for a column of versions, which is text.
+    versions: Option<String>,
     /// The cell that rules out decimal commas.
     stray_point: Option<String>,
     /// The conversions that also apply to the files without a notation.
@@ -44,47 +41,26 @@ pub(super) struct Revision {
 }
 
 impl Spelling {
-    /// Returns the spelling of a column whose cells all have decimal commas.
-    pub(crate) fn with_decimal_commas() -> Self {
-        let conversions = [(b';', Some(Notation::DecimalComma))].into();
-        Self { is_converted: true, conversions, ..Self::default() }
-    }
-
     /// Adds the findings for other rows. The examples do not depend on the order of the calls.
     pub(super) fn add(&mut self, other: &Self) {
-        self.is_converted |= other.is_converted;
-        self.is_doubtful |= other.is_doubtful;
+        self.has_codes |= other.has_codes;
         self.has_unconverted |= other.has_unconverted;
         self.warning = self.warning.take().max(other.warning.clone());
-        self.trailing_zero = self.trailing_zero.take().max(other.trailing_zero.clone());
+        for (own, other) in self.versions.iter_mut().zip(&other.versions) {
+            *own = own.take().max(other.clone());
+        }
         self.conversions.extend(&other.conversions);
         self.lacks_notation |= other.lacks_notation;
         self.stray_point = self.stray_point.take().max(other.stray_point.clone());
     }
 
-    /// Returns the notation of the converted numbers, unless the files disagree.
-    fn notation(&self) -> Option<Notation> {
-        let all = self.conversions.iter().filter_map(|it| it.1);
-        let mut numeric = all.filter(|it| *it != Notation::Boolean && self.stray_point.is_none());
-        numeric.next().filter(|first| numeric.all(|it| it == *first))
-    }
-
-    pub(crate) fn has_decimal_commas(&self) -> bool {
-        self.notation() == Some(Notation::DecimalComma)
-    }
-
-    /// Returns a name that identifies the results of [`Self::number`].
-    pub(crate) fn notation_name(&self) -> &'static str {
-        match self.notation() {
-            Some(Notation::DecimalComma) => "decimal_commas",
-            Some(_) => "decimal_points",
-            None => "plain_notation",
-        }
-    }
-
-    /// Returns the number that a cell with this text is converted to.
-    pub(crate) fn number(&self, text: &str) -> Option<String> {
-        self.notation().and_then(|it| it.token(text)).or_else(|| Some(lenient_number(text)?.into()))
+    /// Returns a warning if the cells are versions, of which `1.1` and `1.10` would be one number. A program that writes numbers either
+    /// gives them all the same places, or omits their trailing zeros.
+    pub(super) fn version_warning(&self) -> Option<String> {
+        let [Some(short), Some(long)] = &self.versions else { return None };
+        Some(format!(
+            "is text, because it has {short:?} and {long:?}, like versions; for numbers, use CAST(COLUMN AS NUMERIC)"
+        ))
     }
 
     /// Returns the changes that make a cell have the same value in all rows of all files.
@@ -96,6 +72,9 @@ impl Spelling {
             self.conversions.iter().filter(|it| is_shared && it.1 != Some(Notation::Boolean));
         Revision {
             keeps_booleans: is_mixed && has(Notation::Boolean),
+            versions: self
+                .version_warning()
+                .filter(|_| self.conversions.iter().all(|it| it.1.is_none())),
             stray_point: self.stray_point.clone(),
             shared: shared.copied().collect(),
         }
@@ -105,6 +84,14 @@ impl Spelling {
 impl Revision {
     /// Changes the format that was detected in a file with this delimiter.
     pub(super) fn apply(&self, format: &mut ColumnFormat, delimiter: u8) {
+        if self.versions.is_some() {
+            *format = ColumnFormat {
+                is_text: true,
+                warning: self.versions.clone(),
+                ..ColumnFormat::default()
+            };
+            return;
+        }
         format.notation.take_if(|it| *it == Notation::Boolean && self.keeps_booleans);
         if format.notation.is_none() {
             format.is_numeric |= !self.shared.is_empty();

@@ -72,7 +72,7 @@ impl TextFile {
             let message = "the data is in a Markdown code block; remove the lines with ```";
             return Err(in_file(&name, &buffer.error(0, message)));
         }
-        options.has_json.change(|it| *it |= !matches!(format, TextFormat::Delimited(_)));
+
         let file = Self { name, buffer, format, options: options.clone() };
         file.report_warnings();
         Ok(file)
@@ -190,11 +190,18 @@ pub fn decompressed(mut input: Stream) -> io::Result<Stream> {
     decompress::unpack(&peek(&mut input)?, input)
 }
 
+/// Decompresses a text file, and converts it to UTF-8 if its first bytes show another encoding.
+///
+/// # Errors
+/// Fails like [`decompressed`], or if the encoding is not supported.
+pub fn decoded(input: Stream) -> io::Result<Stream> {
+    let mut input = decompressed(input)?;
+    Ok(charset::to_utf8(&peek(&mut input)?, input, None)?.0)
+}
+
 impl TextBuffer {
-    fn new(mut input: Stream) -> io::Result<Self> {
-        input = decompressed(input)?;
-        let head = peek(&mut input)?;
-        let (input, _) = charset::to_utf8(&head, input, None)?;
+    fn new(input: Stream) -> io::Result<Self> {
+        let input = decoded(input)?;
         let mut buffer = Self {
             input,
             text: String::new(),

@@ -1,6 +1,6 @@
 //! A Zarr store as a table with a row for each array.
 //!
-//! The table is a view. Its source has a *handle* for each array, which is the number of the array as a tensor, and its column `tensor`
+//! The table is a view. Its source has a *handle* for each array, which is the number of the array as bytes, and its column `tensor`
 //! is a call that reads the array of a handle. [`pushdown`] moves that call to where the column is used, and gives it the subscript.
 
 mod chunks;
@@ -10,26 +10,30 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use datafusion::arrow::array::{
-    ArrayRef, AsArray as _, ListArray, ListBuilder, RecordBatch, StringArray, StringBuilder,
+    ArrayRef, AsArray as _, ListArray, ListBuilder, RecordBatch, StringViewArray, StringViewBuilder,
 };
-use datafusion::arrow::datatypes::{Field, Int64Type};
+use datafusion::arrow::datatypes::Int64Type;
 use datafusion::common::TableReference;
 use datafusion::datasource::{MemTable, TableProvider, ViewTable, provider_as_source};
-use datafusion::logical_expr::{LogicalPlanBuilder, ScalarFunctionArgs, ScalarUDF, ident, lit};
+use datafusion::logical_expr::{LogicalPlanBuilder, ident, lit};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use pyralog_tensor::{Element, Tensor, TensorType};
+use pyralog_tensor::TensorType;
 use pyralog_zarr::limits::{METADATA_BYTES_MAX, NODES_MAX};
 use pyralog_zarr::{ARRAY_2, ATTRIBUTES_2, Array, GROUP_2, NODE_3, Node};
 
+use super::computed;
 use super::location::FileLocation;
 use crate::bridge::wait_for;
 use crate::failure::{Failure, Status};
-use crate::function::Function;
 use crate::limits::ZARR_REQUESTS_MAX;
 use crate::session::Session;
-use crate::tensors::{self, Budget, TensorColumn};
+use crate::tensors::{self, Budget};
 use chunks::ChunkReader;
+use datafusion::arrow::array::{Array as _, LargeBinaryArray};
+use datafusion::arrow::compute::cast;
+use datafusion::arrow::datatypes::DataType;
 pub(crate) use pushdown::push_down_slices;
+use pyralog_values::Type;
 
 /// The start of the name of the function that reads arrays. Its arguments are a handle, and the pattern and integers of a subscript.
 const READ: &str = "read_zarr ";
@@ -74,12 +78,11 @@ pub(crate) async fn table(
     // With one row in a batch, a scan holds one tensor at a time.
     let batches = (0..rows.num_rows()).map(|row| rows.slice(row, 1)).collect();
     let source = provider_as_source(Arc::new(MemTable::try_new(rows.schema(), vec![batches])?));
-    let (result, memory) =
-        (Field::new("", tensors::arrow_type(TensorType::ANY), true), session.settings().memory);
-    let read = Function::new(format!("{READ}{store}"), result, move |call| {
-        read(&all, call, ChunkReader::new(&budget, memory))
+    let (result, memory) = (Type::Tensor(TensorType::ANY).field(""), session.settings().memory);
+    let read = computed(format!("{READ}{store}"), result, move |arguments| {
+        read(&all, arguments, ChunkReader::new(&budget, memory))
     });
-    let tensor = ScalarUDF::from(read).call(vec![ident("handle"), lit(WHOLE)]).alias("tensor");
+    let tensor = read.call(vec![ident("handle"), lit(WHOLE)]).alias("tensor");
     let columns = ["name", "dtype", "shape", "dimensions", "attributes"].map(ident);
     let plan = LogicalPlanBuilder::scan(TableReference::bare(store), source, None)?;
     let plan = plan.project(columns.into_iter().chain([tensor]))?;
@@ -155,14 +158,12 @@ async fn node(directory: &FileLocation) -> Result<Option<(Node, MetadataFile)>, 
 
 fn rows(all: &[StoredArray]) -> Result<RecordBatch, Failure> {
     let texts = |text: fn(&StoredArray) -> &str| -> ArrayRef {
-        Arc::new(StringArray::from_iter_values(all.iter().map(text)))
+        Arc::new(StringViewArray::from_iter_values(all.iter().map(text)))
     };
     let shapes = all.iter().map(|it| Some(it.array.shape.iter().map(|it| i64::try_from(*it).ok())));
-    let mut dimensions = ListBuilder::new(StringBuilder::new());
+    let mut dimensions = ListBuilder::new(StringViewBuilder::new());
     dimensions.extend(all.iter().map(|it| it.array.dimensions.clone()));
-    let handle = |number: usize| {
-        Ok(Some(Tensor::new(Element::U64, Vec::new(), (number as u64).to_le_bytes().to_vec())?))
-    };
+    let handles = LargeBinaryArray::from_iter_values((0..all.len()).map(usize::to_le_bytes));
     Ok(RecordBatch::try_from_iter_with_nullable([
         ("name", texts(|it| &it.name), false),
         ("dtype", texts(|it| &it.array.dtype), false),
@@ -173,36 +174,38 @@ fn rows(all: &[StoredArray]) -> Result<RecordBatch, Failure> {
         ),
         ("dimensions", Arc::new(dimensions.finish()) as ArrayRef, true),
         ("attributes", texts(|it| &it.array.attributes), false),
-        ("handle", tensors::collect(TensorType::ANY, (0..all.len()).map(handle))?, true),
+        ("handle", Arc::new(handles) as ArrayRef, true),
     ])?)
 }
 
 /// Evaluates the function [`READ`]. The rows of a call share one reader, because they often need the same chunks.
 fn read(
     all: &[StoredArray],
-    call: &ScalarFunctionArgs,
+    arguments: &[ArrayRef],
     mut reader: ChunkReader,
 ) -> Result<ArrayRef, Failure> {
-    let columns = call.args.iter().map(|it| Ok(it.to_array(call.number_rows)?));
-    let mut columns = columns.collect::<Result<Vec<_>, Failure>>()?;
-    let patterns = columns.remove(1);
-    let columns: Vec<_> = columns.iter().filter_map(|it| TensorColumn::of(it)).collect();
+    let (handles, patterns) =
+        (arguments[0].as_binary::<i64>(), cast(&arguments[1], &DataType::Utf8View)?);
+    let columns = arguments[2..]
+        .iter()
+        .map(|it| cast(it, &DataType::Int64))
+        .collect::<Result<Vec<_>, _>>()?;
     let mut used = BTreeSet::new();
     let read_row = |row: usize| {
-        let Some(values) =
-            columns.iter().map(|it| it.get(row)).collect::<Result<Option<Vec<_>>, _>>()?
-        else {
+        if arguments.iter().any(|it| it.is_null(row)) {
             return Ok(None);
-        };
+        }
         let integers: Vec<i64> =
-            values.iter().filter_map(|it| it.get(0).integer()?.try_into().ok()).collect();
-        let position = usize::try_from(integers[0]).expect("a handle is a position in the list");
+            columns.iter().map(|it| it.as_primitive::<Int64Type>().value(row)).collect();
+        let position = usize::from_le_bytes(
+            handles.value(row).try_into().expect("a handle is a position in the list"),
+        );
         let stored = &all[position];
         used.insert(position);
-        let tensor = reader.read(stored, patterns.as_string::<i32>().value(row), &integers[1..]);
+        let tensor = reader.read(stored, patterns.as_string_view().value(row), &integers);
         tensor.map(Some).map_err(|it| it.within(&stored.directory.to_string()))
     };
-    let tensors = tensors::collect(TensorType::ANY, (0..call.number_rows).map(read_row));
+    let tensors = tensors::collect((0..handles.len()).map(read_row));
     used.into_iter().try_for_each(|it| wait_for(all[it].metadata.check_unchanged()))?;
     tensors
 }

@@ -4,6 +4,7 @@
 
 use std::sync::Arc;
 
+use datafusion::arrow::array::StringViewArray;
 use datafusion::arrow::array::{
     Array as _, ArrayRef, AsArray as _, ListArray, RecordBatch, StructArray, new_null_array,
 };
@@ -12,6 +13,8 @@ use datafusion::arrow::datatypes::{DataType, Field as ArrowField, Fields, Schema
 use datafusion::arrow::error::ArrowError;
 use datafusion::parquet::arrow::PARQUET_FIELD_ID_META_KEY;
 use pyralog_iceberg::{Field, Type};
+use pyralog_values::column::Reader;
+use pyralog_values::{self as values, Environment, text};
 
 use crate::json::Kind;
 
@@ -66,7 +69,7 @@ pub(super) fn json_type(kind: &Kind) -> Option<Type> {
                 parts.iter().filter_map(|(name, kind)| Some(Field::new(name, json_type(kind)?)));
             Some(fields.collect::<Vec<_>>()).filter(|it| !it.is_empty()).map(Type::Struct)
         }
-        scalar => Some(source_type(&scalar.data_type())),
+        scalar => Some(source_type(&scalar.sql_type().arrow())),
     }
 }
 
@@ -102,21 +105,32 @@ pub(super) fn conform(
     columns: &[Field],
     schema: &SchemaRef,
 ) -> Result<RecordBatch> {
-    let arrays = conform_fields(origin, &rows.clone().into(), columns, schema.fields())?;
+    let rows = StructArray::from(rows.clone());
+    let types = rows.fields().iter().map(|it| values::Type::of_field(it));
+    let types: Vec<_> = types.filter(|_| origin == Origin::Source).collect();
+    let arrays = conform_fields(origin, &rows, &types, columns, schema.fields())?;
     RecordBatch::try_new(Arc::clone(schema), arrays)
 }
 
+/// Converts the fields of a struct. Only those of the source have `types`.
 fn conform_fields(
     origin: Origin,
     rows: &StructArray,
+    types: &[values::Type],
     columns: &[Field],
     targets: &Fields,
 ) -> Result<Vec<ArrayRef>> {
     let arrays = columns.iter().zip(targets).map(|(column, target)| {
         // All data files are replaced together with a column, so a name identifies one in a data file.
         let name = if origin == Origin::Source { column.source() } else { &column.name };
-        match rows.column_by_name(name) {
-            Some(values) => conform_values(origin, values, &column.data_type, target.data_type()),
+        match rows.fields().find(name) {
+            Some((at, _)) => conform_values(
+                origin,
+                rows.column(at),
+                types.get(at),
+                &column.data_type,
+                target.data_type(),
+            ),
             None => Ok(new_null_array(target.data_type(), rows.len())),
         }
     });
@@ -126,12 +140,19 @@ fn conform_fields(
 fn conform_values(
     origin: Origin,
     values: &ArrayRef,
+    own: Option<&values::Type>,
     column: &Type,
     target: &DataType,
 ) -> Result<ArrayRef> {
     Ok(match (column, target, values.data_type()) {
         (Type::Struct(columns), DataType::Struct(targets), DataType::Struct(_)) => {
-            let arrays = conform_fields(origin, values.as_struct(), columns, targets)?;
+            let types = match own {
+                Some(values::Type::Record(fields)) => {
+                    fields.iter().map(|it| it.1.clone()).collect()
+                }
+                _ => Vec::new(),
+            };
+            let arrays = conform_fields(origin, values.as_struct(), &types, columns, targets)?;
             Arc::new(StructArray::try_new(targets.clone(), arrays, values.nulls().cloned())?)
         }
         (Type::List(_, element), DataType::List(field), DataType::List(_) | DataType::Map(..)) => {
@@ -142,7 +163,13 @@ fn conform_values(
                     Arc::clone(values.as_list::<i32>().values()),
                 ),
             };
-            let items = conform_values(origin, &items, element, field.data_type())?;
+            let items = conform_values(
+                origin,
+                &items,
+                own.and_then(values::Type::element),
+                element,
+                field.data_type(),
+            )?;
             Arc::new(ListArray::try_new(
                 Arc::clone(field),
                 offsets.clone(),
@@ -152,6 +179,15 @@ fn conform_values(
         }
         // The shapes differ only if the field has no type of its own, because it has only nulls in the log.
         (.., own) if own.is_nested() || target.is_nested() => new_null_array(target, values.len()),
+        (Type::String, ..)
+            if let Some(own) = own
+                .filter(|it| !matches!(it, values::Type::Text | values::Type::TimestampText)) =>
+        {
+            let (reader, environment) = (Reader::new(own, values), Environment::default());
+            let text =
+                |row| reader.get(row).non_null().map(|it| text::to_string(own, it, &environment));
+            Arc::new((0..values.len()).map(text).collect::<StringViewArray>())
+        }
         _ => cast_with_options(
             values,
             target,

@@ -177,7 +177,7 @@ impl LogExport {
 
     /// Returns the offsets within a range that have records, as ascending ranges.
     async fn existing_offsets(&self, range: PartitionRange) -> Result<Vec<Range<u64>>, Failure> {
-        let mut columns = RecordSchema::default().log_columns(&|_| false, "UTC");
+        let mut columns = RecordSchema::default().log_columns();
         columns.retain(|column| column.source == Source::Offset);
         let (mut batches, mut ranges) =
             (RetainedScan::new(&self.0, columns, range), Vec::<Range<u64>>::new());
@@ -201,7 +201,7 @@ impl LogExport {
         let schema = self.infer_schema(session).await?;
         // A field with values of several shapes is JSON text, unless the table already has it as a struct or a list.
         let known = &table.metadata().schema().fields;
-        let columns = schema.log_columns(&|name| known.iter().any(|it| is_nested(it, name)), "UTC");
+        let columns = schema.structured_columns(&|name| known.iter().any(|it| is_nested(it, name)));
         let typed = columns.into_iter().filter_map(|column| {
             let data_type = match &column.source {
                 Source::Value if !schema.has_other_values => return None,

@@ -1,5 +1,6 @@
 //! Builds an Arrow array from JSON values of one type.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 
 use datafusion::arrow::array::{
@@ -7,12 +8,13 @@ use datafusion::arrow::array::{
     NullBufferBuilder, StringViewBuilder, StructArray,
 };
 use datafusion::arrow::buffer::OffsetBuffer;
+use datafusion::arrow::datatypes::Field;
 use datafusion::arrow::datatypes::{FieldRef, Fields as ArrowFields};
+use pyralog_values::mixed;
 
 use super::cursor::{Cursor, Malformed, text_of};
+use super::digits::scaled_digits;
 use super::kind::{Kind, integer, parse};
-use super::literal::mixed_document;
-use crate::mixed::scaled_digits;
 
 /// The reason why a value could not be added to its column.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,10 +44,8 @@ pub(crate) enum Column {
     Float(Float64Builder),
     /// Strings only.
     Text(StringViewBuilder),
-    /// The content of strings, and the JSON text of all other values.
+    /// Values of any type.
     Mixed(StringViewBuilder),
-    /// The JSON text of all values.
-    Json(StringViewBuilder),
     Object(Box<ObjectColumn>),
     List(Box<ListColumn>),
 }
@@ -79,17 +79,21 @@ impl Column {
             Kind::Bool => Self::Bool(BooleanBuilder::new()),
             Kind::Small | Kind::Int => Self::Int(Int64Builder::new()),
             Kind::Whole => Self::new(&Kind::Decimal(0)),
-            Kind::Decimal(places) => {
-                Self::Decimal(Decimal128Builder::new().with_data_type(kind.data_type()), *places)
-            }
+            Kind::Decimal(places) => Self::Decimal(
+                Decimal128Builder::new().with_data_type(kind.sql_type().arrow()),
+                *places,
+            ),
             Kind::Float => Self::Float(Float64Builder::new()),
             Kind::Text | Kind::Time => Self::Text(StringViewBuilder::new()),
-            Kind::Mixed | Kind::Ambiguous => Self::Mixed(StringViewBuilder::new()),
-            Kind::Json => Self::Json(StringViewBuilder::new()),
+            Kind::Mixed => Self::Mixed(StringViewBuilder::new()),
+
             Kind::Object(fields) | Kind::Selection(fields) => {
                 let parts = fields.parts();
                 Self::Object(Box::new(ObjectColumn {
-                    fields: parts.iter().map(|(name, kind)| kind.field(name)).collect(),
+                    fields: parts
+                        .iter()
+                        .map(|(name, kind)| Field::new(name, kind.sql_type().arrow(), true))
+                        .collect(),
                     has_other: parts.len() > fields.named.len(),
                     is_selection: matches!(kind, Kind::Selection(_)),
                     parts: parts.into_iter().map(|(name, kind)| (name, Self::new(&kind))).collect(),
@@ -97,7 +101,7 @@ impl Column {
                 }))
             }
             Kind::List(items) => Self::List(Box::new(ListColumn {
-                field: items.item_field(),
+                field: Arc::new(Field::new_list_field(items.sql_type().arrow(), true)),
                 items: Self::new(items),
                 ends: vec![0],
                 nulls: NullBufferBuilder::new(0),
@@ -109,9 +113,7 @@ impl Column {
     pub(crate) fn len(&self) -> usize {
         use datafusion::arrow::array::ArrayBuilder as _;
         match self {
-            Self::Nothing(texts) | Self::Text(texts) | Self::Mixed(texts) | Self::Json(texts) => {
-                texts.len()
-            }
+            Self::Nothing(texts) | Self::Text(texts) | Self::Mixed(texts) => texts.len(),
             Self::Bool(bools) => bools.len(),
             Self::Int(numbers) => numbers.len(),
             Self::Decimal(numbers, _) => numbers.len(),
@@ -124,7 +126,7 @@ impl Column {
     /// Appends a null.
     pub(crate) fn push_null(&mut self) {
         match self {
-            Self::Nothing(texts) | Self::Text(texts) | Self::Mixed(texts) | Self::Json(texts) => {
+            Self::Nothing(texts) | Self::Text(texts) | Self::Mixed(texts) => {
                 texts.append_null();
             }
             Self::Bool(bools) => bools.append_null(),
@@ -150,10 +152,16 @@ impl Column {
     /// checked that an object or a list is complete.
     pub(crate) fn push_field(&mut self, cursor: &mut Cursor<'_>) -> Result<(), ValueError> {
         match (cursor.peek(), self) {
-            (b'"', Self::Text(texts) | Self::Mixed(texts)) => {
+            (b'"', Self::Text(texts)) => {
                 let text = cursor.text()?;
                 cursor.check_field_end()?;
                 texts.append_value(text.decoded());
+                Ok(())
+            }
+            (b'"', Self::Mixed(texts)) => {
+                let text = cursor.text()?;
+                cursor.check_field_end()?;
+                texts.append_value(mixed::of_string(&text.decoded()));
                 Ok(())
             }
             (b'"', column) => {
@@ -176,12 +184,12 @@ impl Column {
 
     fn push_text(&mut self, cursor: &mut Cursor<'_>) -> Result<(), ValueError> {
         match self {
-            Self::Text(texts) | Self::Mixed(texts) => {
+            Self::Text(texts) => {
                 texts.append_value(cursor.text()?.decoded());
                 Ok(())
             }
-            Self::Json(texts) => {
-                texts.append_value(serde_json::Value::from(cursor.text()?.decoded()).to_string());
+            Self::Mixed(texts) => {
+                texts.append_value(mixed::of_string(&cursor.text()?.decoded()));
                 Ok(())
             }
             Self::List(lists) => lists.push_one(|items| items.push_text(cursor)),
@@ -196,13 +204,17 @@ impl Column {
             Self::List(lists) => lists.push_one(|items| items.push_container(cursor)),
             Self::Object(objects) if cursor.peek() == b'{' => objects.push(cursor),
             Self::Mixed(texts) => {
-                texts.append_value(text_of(cursor.raw()?));
+                // A container that is not standard JSON keeps its text as a string.
+                let text = text_of(cursor.raw()?);
+                let is_standard = serde_json::from_str::<serde::de::IgnoredAny>(&text).is_ok();
+                texts.append_value(if is_standard {
+                    Cow::Borrowed(&*text)
+                } else {
+                    mixed::of_string(&text)
+                });
                 Ok(())
             }
-            Self::Json(texts) => {
-                texts.append_value(mixed_document(&text_of(cursor.raw()?)));
-                Ok(())
-            }
+
             _ => Err(mismatch(cursor)),
         }
     }
@@ -217,21 +229,21 @@ impl Column {
                 numbers.append_value(integer(token).ok_or(ValueError::TypeMismatch)?);
             }
             Self::Mixed(texts) => texts.append_value(text_of(token)),
-            Self::Json(texts) => texts.append_value(mixed_document(&text_of(token))),
+
             column => match (column, Kind::of_token(token)) {
                 (Self::Bool(bools), Kind::Bool) => bools.append_value(token == b"true"),
                 (Self::Float(numbers), Kind::Small | Kind::Float) => {
-                    numbers.append_option(parse(token));
+                    // Adding zero removes the sign of a zero.
+                    let canonical = |it: f64| if it.is_nan() { f64::NAN } else { it + 0.0 };
+                    numbers.append_option(parse(token).map(canonical));
                 }
                 (Self::Decimal(numbers, 0), Kind::Small | Kind::Int | Kind::Whole) => {
                     numbers.append_option(parse(token));
                 }
                 (Self::Decimal(numbers, places), Kind::Small | Kind::Float) => {
-                    let digits =
-                        str::from_utf8(token).ok().and_then(|it| scaled_digits(it, *places, 38));
-                    numbers.append_value(
-                        digits.and_then(|it| it.parse().ok()).ok_or(ValueError::TypeMismatch)?,
-                    );
+                    let scaled =
+                        str::from_utf8(token).ok().and_then(|it| scaled_digits(it, *places));
+                    numbers.append_value(scaled.ok_or(ValueError::TypeMismatch)?);
                 }
                 _ => return Err(ValueError::TypeMismatch),
             },
@@ -242,7 +254,7 @@ impl Column {
     /// Returns the array and resets the column.
     pub(crate) fn finish(&mut self) -> ArrayRef {
         match self {
-            Self::Nothing(texts) | Self::Text(texts) | Self::Mixed(texts) | Self::Json(texts) => {
+            Self::Nothing(texts) | Self::Text(texts) | Self::Mixed(texts) => {
                 Arc::new(texts.finish())
             }
             Self::Bool(bools) => Arc::new(bools.finish()),

@@ -6,7 +6,6 @@ use datafusion::arrow::datatypes::DECIMAL128_MAX_PRECISION;
 use serde::{Deserialize, Serialize};
 
 use super::kind::Kind;
-use crate::mixed::significant_digits;
 
 /// The digits that every double preserves.
 const SHORT_DIGITS_MAX: usize = f64::DIGITS as usize;
@@ -56,13 +55,38 @@ pub fn is_double(number: &str) -> bool {
         && (number.parse() != Ok(0.0_f64) || is_zero())
 }
 
-/// Returns the shortest text of a double, without an exponent. Of two that are equally near it, this is the even one, as in results
-/// and in most languages. Rust's `Display` takes the larger one.
-pub(crate) fn shortest_text(double: f64) -> String {
-    let text = double.to_string();
-    let places = text.split_once('.').filter(|_| text.len() > SHORT_DIGITS_MAX + 1);
-    let even = places.map(|it| format!("{double:.*}", it.1.len()));
-    even.filter(|it| it.parse() == Ok(double)).unwrap_or(text)
+/// Returns the sign of a finite number, its digits without zeros at either end, and the position of the point among them.
+fn significant_digits(text: &str) -> Option<(bool, String, i64)> {
+    let unsigned = text.strip_prefix(['-', '+']).unwrap_or(text);
+    let (mantissa, exponent) = unsigned.split_once(['e', 'E']).unwrap_or((unsigned, "0"));
+    let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
+    let (all, exponent) = ([whole, fraction].concat(), exponent.parse::<i32>().ok()?);
+    if all.is_empty() || !all.bytes().all(|it| it.is_ascii_digit()) {
+        return None;
+    }
+    let digits = all.trim_start_matches('0');
+    if digits.is_empty() {
+        return Some((false, String::new(), 0));
+    }
+    let magnitude = i64::from(exponent) + i64::try_from(digits.len()).ok()?
+        - i64::try_from(fraction.len()).ok()?;
+    Some((text.starts_with('-'), digits.trim_end_matches('0').to_owned(), magnitude))
+}
+
+/// Returns the integer that represents a number in a decimal of 38 digits. Returns `None` unless that is exact.
+pub(super) fn scaled_digits(text: &str, places: u8) -> Option<i128> {
+    let (is_negative, digits, magnitude) = significant_digits(text)?;
+    let len = u8::try_from(magnitude + i64::from(places))
+        .ok()
+        .filter(|it| *it <= DECIMAL128_MAX_PRECISION);
+    let len = len.map(usize::from).filter(|it| digits.len() <= *it)?;
+    format!("{}0{digits:0<len$}", if is_negative { "-" } else { "" }).parse().ok()
+}
+
+/// Returns the position of a number's last significant digit after the point, or `None` if `text` is not a number.
+pub(crate) fn fraction_digits(text: &str) -> Option<i64> {
+    let (_, digits, magnitude) = significant_digits(text.trim())?;
+    Some((i64::try_from(digits.len()).ok()? - magnitude).max(0))
 }
 
 impl Digits {
@@ -166,14 +190,6 @@ mod tests {
             [f64::from_bits(bits), f64::from(small) / 7.0].into_iter().all(|it| {
                 let texts = [format!("{it}"), format!("{it:e}"), format!("{it:.16e}"), format!("{it:.18e}"), format!("{it:.20}")];
                 texts.iter().all(|text| Digits::of(text.as_bytes()).length < Length::Close)
-            })
-        }
-
-        fn the_shortest_text_has_the_digits_of_results(bits: u64, shift: u8) -> bool {
-            // Small shifts give doubles that are halfway between two texts.
-            let near_integer = f64::from_bits((1075 - u64::from(shift % 8)) << 52 | bits >> 12);
-            [near_integer, f64::from_bits(bits)].into_iter().filter(|it| it.is_normal()).all(|it| {
-                significant_digits(&shortest_text(it)) == significant_digits(&serde_json::json!(it).to_string())
             })
         }
 

@@ -2,13 +2,12 @@
 
 use std::sync::Arc;
 
-use datafusion::arrow::datatypes::{DataType, Field, FieldRef};
+use datafusion::arrow::datatypes::FieldRef;
+use pyralog_values::Type;
 use serde::{Deserialize, Serialize};
 
-use crate::mixed::TextClass;
-
 /// The name of the struct field that holds the values that are not objects.
-pub(crate) const OTHER: &str = "_other";
+const OTHER: &str = "_other";
 
 /// The largest magnitude up to which a double represents every integer.
 const EXACT_MAX: u64 = 1 << 53;
@@ -33,15 +32,11 @@ pub(crate) enum Kind {
     Text,
     /// Strings, some or all of which are timestamps.
     Time,
-    /// Values of any type, as text: the content of a string, and the JSON text of any other value.
+    /// Values of any type, in the encoding of [`pyralog_values::mixed`].
     Mixed,
-    /// Mixed values with a string whose content is the text of another JSON value.
-    Ambiguous,
     Object(Fields),
     /// Lists. Any other value is read as a list with one element.
     List(Box<Kind>),
-    /// Values of any type, as JSON text. Inference never gives this type.
-    Json,
     /// Some fields of objects, which may have others. Inference never gives this type.
     Selection(Fields),
 }
@@ -51,7 +46,7 @@ pub(crate) enum Kind {
 pub(crate) struct Fields {
     /// The names and types of the fields, in the order of their first appearance.
     pub(crate) named: Vec<(String, Kind)>,
-    /// The type of the values that are not objects.
+    /// The type of the values that are not objects. Only the struct of an Iceberg table has any.
     pub(crate) other: Box<Kind>,
 }
 
@@ -68,14 +63,6 @@ impl Fields {
     pub(crate) fn get(&self, name: &str) -> Option<&Kind> {
         self.named.iter().find(|(known, _)| known == name).map(|(_, kind)| kind)
     }
-}
-
-/// A step of a path into a value.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Selector {
-    Field(String),
-    /// Any item of a list.
-    Item,
 }
 
 /// Appends underscores to `name` until it is not taken.
@@ -121,80 +108,37 @@ impl Kind {
     /// Returns whether a cast converts a column of this type to the values that reading the records as `wider` yields.
     pub(crate) fn casts_to(&self, wider: &Self) -> bool {
         match (self, wider) {
-            (Self::Small, Self::Int | Self::Float)
-            | (Self::Text | Self::Time, Self::Time | Self::Mixed | Self::Ambiguous)
-            | (Self::Mixed, Self::Ambiguous) => true,
-            (Self::Object(own), Self::Object(wider)) if own.other == wider.other => {
+            (Self::Small, Self::Int | Self::Float) | (Self::Text, Self::Time) => true,
+            (Self::Object(own), Self::Object(wider)) => {
                 let casts = |(name, kind): &(String, Self)| {
                     wider.get(name).is_some_and(|it| *kind == Self::Null || kind.casts_to(it))
                 };
-                // The name of `_other` depends on the other names.
-                own == wider || *own.other == Self::Null && own.named.iter().all(casts)
+                own.named.iter().all(casts)
             }
             (own, wider) => own == wider,
         }
     }
 
-    /// Returns the type of the part at a path.
-    pub(crate) fn part_mut(&mut self, path: &[Selector]) -> Option<&mut Self> {
-        path.iter().try_fold(self, |kind, step| match (kind, step) {
-            (Self::List(items), Selector::Item) => Some(&mut **items),
-            (Self::Object(fields), Selector::Field(name)) => {
-                fields.named.iter_mut().find(|it| it.0 == *name).map(|it| &mut it.1)
-            }
-            _ => None,
-        })
-    }
-
-    /// Makes the ambiguous parts JSON text.
-    pub(crate) fn keep_json_types(&mut self) {
+    pub(crate) fn sql_type(&self) -> Type {
         match self {
-            Self::Ambiguous => *self = Self::Json,
-            Self::List(items) => items.keep_json_types(),
-            Self::Object(fields) => {
-                fields.named.iter_mut().for_each(|it| it.1.keep_json_types());
-                fields.other.keep_json_types();
-            }
-            _ => {}
-        }
-    }
-
-    pub(crate) fn data_type(&self) -> DataType {
-        match self {
-            Self::Bool => DataType::Boolean,
-            Self::Small | Self::Int => DataType::Int64,
-            Self::Whole => DataType::Decimal128(38, 0),
-            Self::Decimal(places) => DataType::Decimal128(38, places.cast_signed()),
-            Self::Float => DataType::Float64,
-            Self::Null | Self::Text | Self::Time | Self::Mixed | Self::Ambiguous | Self::Json => {
-                DataType::Utf8View
-            }
-            Self::Object(fields) | Self::Selection(fields) => {
-                let parts = fields.parts();
-                DataType::Struct(parts.iter().map(|(name, kind)| kind.field(name)).collect())
-            }
-            Self::List(items) => DataType::List(items.item_field()),
+            Self::Null => Type::Unknown,
+            Self::Bool => Type::Boolean,
+            Self::Small | Self::Int => Type::BigInt,
+            Self::Whole => Type::Decimal(38, 0),
+            Self::Decimal(places) => Type::Decimal(38, *places),
+            Self::Float => Type::Double,
+            Self::Text => Type::Text,
+            Self::Time => Type::TimestampText,
+            Self::Mixed => Type::Mixed,
+            Self::Object(fields) | Self::Selection(fields) => Type::Record(
+                fields.parts().into_iter().map(|(name, kind)| (name, kind.sql_type())).collect(),
+            ),
+            Self::List(items) => items.sql_type().array(),
         }
     }
 
     pub(crate) fn field(&self, name: &str) -> FieldRef {
-        Arc::new(self.class().mark(Field::new(name, self.data_type(), true)))
-    }
-
-    /// Returns the field for the items of a list of this type. The list has their class.
-    pub(crate) fn item_field(&self) -> FieldRef {
-        Arc::new(Field::new_list_field(self.data_type(), true))
-    }
-
-    fn class(&self) -> TextClass {
-        match self {
-            Self::Time => TextClass::Times,
-            Self::Mixed => TextClass::Mixed,
-            Self::Ambiguous => TextClass::Ambiguous,
-            Self::Json => TextClass::Json,
-            Self::List(items) => items.class(),
-            _ => TextClass::Plain,
-        }
+        Arc::new(self.sql_type().field(name))
     }
 }
 

@@ -8,13 +8,13 @@
 //!                   ,"tags":[  Bool --> ]}
 //! ```
 
+use pyralog_values::time::is_timestamp;
+
 use super::cursor::{after_prefix, string_len, token_len};
 use super::digits::Digits;
 use super::kind::Kind;
-use super::literal::resembles_json;
 use super::observed::ObservedFields;
 use crate::limits::{LAYOUT_CHOICES_MAX, LAYOUT_STEPS_MAX, LAYOUT_TEXT_BYTES_MAX};
-use crate::mixed::is_timestamp;
 
 /// The layouts of records that a schema already holds.
 #[derive(Debug, Default)]
@@ -31,8 +31,6 @@ struct Step {
     value: Value,
     /// The bounds of a [`Kind::Float`].
     digits: Digits,
-    /// Whether the content of a string has been the text of another JSON value.
-    is_ambiguous: bool,
     next: Vec<Step>,
 }
 
@@ -56,8 +54,7 @@ impl Step {
         let len = match &self.value {
             Value::Text | Value::Time => {
                 let text = &rest[..string_len(rest)?];
-                let is_new = matches!(self.value, Value::Text) && is_timestamp(text)
-                    || !self.is_ambiguous && resembles_json(text);
+                let is_new = matches!(self.value, Value::Text) && is_timestamp(text);
                 (!is_new).then_some(text.len())?
             }
             Value::Token(Kind::Small) if let Some(len) = small_integer_len(rest) => len,
@@ -123,7 +120,7 @@ impl Layouts {
                     text: text.into(),
                     value,
                     digits: Digits::default(),
-                    is_ambiguous: false,
+
                     next: Vec::new(),
                 });
                 self.effort += 1;
@@ -131,9 +128,6 @@ impl Layouts {
             if let Step { value: Value::Token(Kind::Float), digits, .. } = &mut choices[index] {
                 *digits =
                     digits.widened(Digits::of(&record[start..][..token_len(&record[start..])]));
-            }
-            if is_in_string && let Some(len) = string_len(&record[start..]) {
-                choices[index].is_ambiguous |= resembles_json(&record[start..][..len]);
             }
             let Some(rest) = choices[index].skip(record) else { return };
             (record, choices) = (rest, &mut choices[index].next);

@@ -3,14 +3,13 @@
 //! Scalars, objects and lists are tracked separately, so the result does not depend on the order of the records, apart
 //! from the order of the fields. Observing a record that brings nothing new does not allocate.
 
+use pyralog_values::time::is_timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::cursor::{Cursor, Malformed};
 use super::digits::Digits;
-use super::kind::{Fields, Kind, Selector};
-use super::literal::resembles_json;
+use super::kind::{Fields, Kind};
 use crate::limits::{COLUMNS_MAX, DEPTH_MAX, FIELDS_MAX, SCHEMA_FIELDS_MAX};
-use crate::mixed::is_timestamp;
 
 /// The fields of objects, in the order of their first appearance.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -29,21 +28,6 @@ struct Observed {
     /// Whether the structure is no longer tracked, because it was too wide, too deep or malformed.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_opaque: bool,
-    /// Whether the content of a string has been the text of another JSON value.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    is_ambiguous: bool,
-}
-
-/// A part of a struct or a list whose type does not show which JSON its values had.
-#[derive(Clone, Debug)]
-pub(crate) struct IrregularPart {
-    /// The column, and the way to the part within it.
-    pub(crate) path: Vec<Selector>,
-    /// Whether it is a struct or a list, although some values are not.
-    pub(crate) is_varying: bool,
-    pub(crate) is_list: bool,
-    /// Whether its type as text is [`Kind::Ambiguous`].
-    pub(crate) is_ambiguous: bool,
 }
 
 impl ObservedFields {
@@ -65,22 +49,6 @@ impl ObservedFields {
         {
             largest.make_opaque();
         }
-    }
-
-    /// Returns the irregular parts of a field that has this type. Their paths start with `column`.
-    pub(crate) fn irregular_parts(
-        &self,
-        field: &str,
-        kind: &Kind,
-        column: &str,
-    ) -> Vec<IrregularPart> {
-        let mut parts = Vec::new();
-        if matches!(kind, Kind::Object(_) | Kind::List(_))
-            && let Some((_, observed)) = self.0.iter().find(|it| it.0 == field)
-        {
-            observed.find_irregular(kind, &[Selector::Field(column.to_owned())], &mut parts);
-        }
-        parts
     }
 
     pub(crate) fn names(&self) -> impl Iterator<Item = &str> {
@@ -170,15 +138,14 @@ impl Observed {
     }
 
     fn make_opaque(&mut self) {
-        let is_ambiguous = self.is_ambiguous;
-        *self = Self { scalar: Kind::Mixed, is_opaque: true, is_ambiguous, ..Self::default() };
+        *self = Self { scalar: Kind::Mixed, is_opaque: true, ..Self::default() };
     }
 
     fn observe(&mut self, cursor: &mut Cursor<'_>, depth: usize) -> Result<(), Malformed> {
         match cursor.peek() {
             b'"' => {
                 let text = cursor.text()?.raw;
-                self.is_ambiguous = self.is_ambiguous || resembles_json(text);
+
                 match self.scalar {
                     Kind::Time | Kind::Mixed => {}
                     _ if is_timestamp(text) => self.scalar.widen(Kind::Time),
@@ -221,7 +188,7 @@ impl Observed {
 
     fn widen(&mut self, other: Self) {
         self.scalar.widen(other.scalar);
-        self.is_ambiguous |= other.is_ambiguous;
+
         self.digits = self.digits.widened(other.digits);
         if let Some(items) = other.list {
             self.list.get_or_insert_default().widen(*items);
@@ -246,50 +213,24 @@ impl Observed {
         Some(items)
     }
 
-    fn find_irregular(&self, kind: &Kind, path: &[Selector], parts: &mut Vec<IrregularPart>) {
-        let is_varying = matches!(kind, Kind::Object(_) | Kind::List(_)) && self.is_varying();
-        let is_ambiguous = *kind == Kind::Ambiguous || is_varying && self.is_ambiguous;
-        if is_varying || is_ambiguous {
-            let is_list = matches!(kind, Kind::List(_));
-            parts.push(IrregularPart { path: path.to_vec(), is_varying, is_list, is_ambiguous });
-        }
-        let mut descend = |part: &Self, kind: &Kind, step: &dyn Fn() -> Selector| {
-            if matches!(kind, Kind::Object(_) | Kind::List(_) | Kind::Ambiguous) {
-                part.find_irregular(kind, &[path, &[step()]].concat(), parts);
-            }
-        };
-        match (kind, &self.object) {
-            (Kind::List(kind), _) if let Some(items) = self.items() => {
-                descend(&items, kind, &|| Selector::Item);
-            }
-            (Kind::Object(kinds), Some(fields)) => {
-                for ((name, field), (_, kind)) in fields.0.iter().zip(&kinds.named) {
-                    descend(field, kind, &|| Selector::Field(name.clone()));
-                }
-            }
-            _ => {}
-        }
-    }
-
     fn size(&self) -> usize {
         self.object.as_ref().map_or(0, ObservedFields::size)
             + self.list.as_ref().map_or(0, |items| items.size())
     }
 
     fn kind(&self, name: &str, is_structured: &dyn Fn(&str) -> bool) -> Kind {
-        let mixed = if self.is_ambiguous { Kind::Ambiguous } else { Kind::Mixed };
         if self.is_varying() && !is_structured(name) {
-            return mixed;
+            return Kind::Mixed;
         }
         let scalar = match &self.scalar {
             Kind::Float => self.digits.kind(),
-            Kind::Mixed => mixed.clone(),
+
             other => other.clone(),
         };
         match (self.items(), &self.object) {
             (Some(items), _) => Kind::List(Box::new(items.kind(name, is_structured))),
             // Arrow and Parquet have no use for a struct without fields.
-            (None, Some(fields)) if fields.0.is_empty() => mixed,
+            (None, Some(fields)) if fields.0.is_empty() => Kind::Mixed,
             (None, Some(fields)) => {
                 let other = Box::new(scalar);
                 Kind::Object(Fields { other, ..fields.types(is_structured) })

@@ -71,7 +71,7 @@ fn shown(kind: &Kind, value: &Value) -> Value {
             });
             Value::Object(parts.collect())
         }
-        (Kind::Mixed, Value::String(text)) => json!(text),
+        (Kind::Mixed, Value::String(text)) => json!(pyralog_values::mixed::of_string(text)),
         (Kind::Mixed, other) => Value::String(other.to_string()),
         (Kind::Float, number) => json!(number.as_f64()),
         (_, other) => other.clone(),

@@ -1,5 +1,9 @@
 //! The definitions of materialized views and declared tables, which the [catalog](crate::catalog) stores as SQL.
 
+use super::migration;
+use crate::session::{parse, sql_of, statement_of};
+use pyralog_sql::Bound;
+use pyralog_sql::syntax::{dotted, referenced_tables};
 use std::collections::BTreeMap;
 
 use datafusion::sql::parser::Statement;
@@ -9,8 +13,6 @@ use pyralog_client::{Client, ClientError, Permission, Scope};
 use crate::catalog::{Catalog, Change};
 use crate::declared;
 use crate::moment;
-use crate::session::parse;
-use crate::statement::dotted;
 
 /// The definition of a materialized view or declared table.
 #[derive(Clone, Debug)]
@@ -23,30 +25,53 @@ pub(crate) struct Definition {
     pub(crate) text: String,
     /// The fields that a declared table expects; `None` for a materialized view.
     pub(crate) fields: Option<Vec<String>>,
+    /// The unquoted aliases whose letter case the columns keep.
+    spellings: Vec<String>,
 }
 
 impl Definition {
     /// Parses a stored definition. Returns `None` if it is invalid, for example because another release wrote it.
     pub(crate) fn of(sql: &str) -> Option<Self> {
-        let statement = parse(sql).ok()?.pop()?;
-        if let Some(table) = declared::declared(&statement) {
-            let query = parse(&declared::query(table)).ok()?.pop()?;
-            let fields = Some(declared::fields(table));
-            return Some(Self::new(dotted(&table.name), query, fields));
+        let is_current = sql.starts_with(migration::MARK);
+        let statement =
+            if is_current { parse(sql) } else { parse(&migration::operators(sql)) }.ok()?.pop()?;
+        let (name, mut query, fields) = match (declared::declared(&statement), sql_of(&statement)) {
+            (Some(table), _) => {
+                (&table.name, declared::query(table).ok()?, Some(declared::fields(table)))
+            }
+            (_, Some(SqlStatement::CreateView(view))) => (&view.name, *view.query.clone(), None),
+            _ => return None,
+        };
+        let spellings = if is_current { Vec::new() } else { migration::migrate(&mut query) };
+        Some(Self {
+            name: dotted(name),
+            text: query.to_string(),
+            query: statement_of(&query),
+            is_past: false,
+            fields,
+            spellings,
+        })
+    }
+
+    /// Returns the names of the logs that the query reads.
+    pub(crate) fn tables(&self) -> Vec<String> {
+        referenced_tables(&self.query).iter().map(dotted).collect()
+    }
+
+    /// Gives the columns of the query the names that they had when it was defined.
+    pub(crate) fn respelled(&self, mut bound: Bound) -> Bound {
+        for (name, _) in &mut bound.columns {
+            if let Some(written) = self.spellings.iter().find(|it| it.to_lowercase() == *name) {
+                name.clone_from(written);
+            }
         }
-        let Statement::Statement(statement) = statement else { return None };
-        let SqlStatement::CreateView(view) = *statement else { return None };
-        let query = Statement::Statement(Box::new(SqlStatement::Query(view.query)));
-        Some(Self::new(dotted(&view.name), query, None))
+        bound
     }
 
-    fn new(name: String, query: Statement, fields: Option<Vec<String>>) -> Self {
-        Self { name, text: query.to_string(), query, is_past: false, fields }
-    }
-
-    /// Applies `AS OF moment` to these tables of the query.
-    pub(crate) fn at(mut self, tables: &[String], moment: &str) -> Self {
-        moment::set(&mut self.query, tables, moment);
+    /// Applies `AS OF moment` to the logs of the query.
+    pub(crate) fn at(mut self, moment: &str) -> Self {
+        let tables = self.tables();
+        moment::set(&mut self.query, &tables, moment);
         Self { is_past: true, ..self }
     }
 }

@@ -22,7 +22,7 @@ use super::Plan;
 use super::batches::{compact, compact_array, slices, transform};
 use super::driver::Driver;
 use crate::computed::{is_variable, size};
-pub(crate) use counted::counted_accumulator;
+pub(crate) use counted::CountedAggregate;
 use counted::{WindowMemory, counted_call};
 
 #[expect(clippy::unnecessary_wraps, reason = "all constructors have this signature")]

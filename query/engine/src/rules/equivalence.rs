@@ -8,7 +8,7 @@ use datafusion::logical_expr::utils::{conjunction, split_conjunction};
 use datafusion::logical_expr::{BinaryExpr, Expr, LogicalPlan, Operator};
 
 #[expect(clippy::unnecessary_wraps, reason = "all rules have this signature")]
-pub(super) fn rewrite(mut node: LogicalPlan) -> Result<LogicalPlan> {
+pub(crate) fn rewrite(mut node: LogicalPlan) -> Result<LogicalPlan> {
     let condition = match &mut node {
         LogicalPlan::Filter(filter) => Some(&mut filter.predicate),
         LogicalPlan::Join(join) => join.filter.as_mut(),

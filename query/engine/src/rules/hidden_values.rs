@@ -1,50 +1,34 @@
 //! Removes the content of null structs and lists.
 //!
 //! In Arrow, a null struct can still have values in its fields, and a null list can have elements. Field access, `unnest` and several
-//! list functions of `DataFusion` return that content. It is removed where it arises: in `CASE`, in `nullif` and in files.
+//! list functions of `DataFusion` return that content. It is removed where it arises: in `CASE` and in `nullif`.
 
 use std::sync::Arc;
 
 use datafusion::arrow::array::{Array as _, ArrayRef, UInt32Array, make_array};
 use datafusion::arrow::compute::take;
-use datafusion::arrow::datatypes::DataType;
-use datafusion::common::Result;
-use datafusion::datasource::source_as_provider;
-use datafusion::logical_expr::{Expr, ExprSchemable as _, LogicalPlan, Signature, Volatility};
+use datafusion::common::{DFSchema, Result};
+use datafusion::logical_expr::{Expr, ExprSchemable as _, LogicalPlan};
 
-use super::casts::{contains, parts};
-use super::{convert_columns, input_schema, rewrite_expressions};
-use crate::file::listing_table;
-use crate::function::scalar_function;
+use super::Helper;
+use crate::rewrites::{input_schema, rewrite_expressions};
 
-pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
-    if let LogicalPlan::TableScan(scan) = &node
-        && let Ok(table) = source_as_provider(&scan.source)
-        && let Some(files) = listing_table(&*table)
-    {
-        // The Parquet reader fills only required fields. Converting a struct makes a query read all of its fields.
-        let is_parquet = files.options().format.get_ext() == "parquet";
-        let has_required = |it: &DataType| matches!(it, DataType::Struct(fields) if fields.iter().any(|it| !it.is_nullable()));
-        let hides =
-            |it: &DataType| if is_parquet { contains(it, has_required) } else { it.is_nested() };
-        return convert_columns(node, hides, cleared);
-    }
+pub(crate) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
     let schema = input_schema(&node);
-    rewrite_expressions(node, |expr| {
-        let masks = matches!(&expr, Expr::Case(_))
-            || matches!(&expr, Expr::ScalarFunction(it) if it.name() == "nullif");
-        let hides = masks && expr.get_type(&schema).is_ok_and(|it| it.is_nested());
-        Ok(if hides { cleared(expr) } else { expr })
-    })
+    rewrite_expressions(node, |expr| Ok(clear_masked(expr, &schema)))
 }
 
-pub(super) fn cleared(value: Expr) -> Expr {
-    let signature = Signature::any(1, Volatility::Immutable);
-    scalar_function("clear_nulls", signature, None, |it| clear(&it[0])).call(vec![value])
+pub(crate) fn clear_masked(mut expr: Expr, schema: &DFSchema) -> Expr {
+    let masks = matches!(&expr, Expr::Case(_))
+        || matches!(&expr, Expr::ScalarFunction(it) if it.name() == "nullif");
+    if masks && expr.get_type(schema).is_ok_and(|it| it.is_nested()) {
+        Helper::ClearNulls.wrap(&mut expr);
+    }
+    expr
 }
 
-fn clear(values: &ArrayRef) -> Result<ArrayRef> {
-    if parts(values.data_type()).is_empty() {
+pub(super) fn clear(values: &ArrayRef) -> Result<ArrayRef> {
+    if !values.data_type().is_nested() {
         return Ok(Arc::clone(values));
     }
     let data = if values.null_count() == 0 {

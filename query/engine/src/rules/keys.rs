@@ -1,7 +1,7 @@
 //! Makes a plan forget that the columns of `GROUP BY` or `DISTINCT` are unique.
 //!
 //! `DataFusion` uses this to omit a `DISTINCT`, further group keys and further sort keys. It still does so after `unnest` or a join has
-//! repeated the rows, and it takes `ts::date` for the unique column `ts`, because both have the same name.
+//! repeated the rows.
 
 use std::cmp::Ordering;
 use std::collections::HashSet;
@@ -11,26 +11,12 @@ use std::sync::Arc;
 use datafusion::common::config::ConfigOptions;
 use datafusion::common::tree_node::{Transformed, TreeNode as _, TreeNodeRecursion};
 use datafusion::common::{DFSchemaRef, FunctionalDependencies, Result};
-use datafusion::logical_expr::{
-    Expr, Extension, LogicalPlan, Projection, UserDefinedLogicalNodeCore,
-};
+use datafusion::logical_expr::{Expr, Extension, LogicalPlan, UserDefinedLogicalNodeCore};
 use datafusion::optimizer::AnalyzerRule;
-
-/// Removes the keys of a subquery or view. The planner uses keys to extend a `GROUP BY` and to choose the frame of a window.
-pub(super) fn forget_keys(mut plan: LogicalPlan) -> Result<LogicalPlan> {
-    if has_keys(&plan) {
-        let schema = without_keys(&plan)?;
-        match &mut plan {
-            LogicalPlan::SubqueryAlias(it) => it.schema = schema,
-            _ => plan = LogicalPlan::Projection(Projection::new_from_schema(plan.into(), schema)),
-        }
-    }
-    Ok(plan)
-}
 
 /// Adds a [`Keyless`] node above `unnest` and below each node that would use keys, if the input has keys or can get them from the optimizer.
 #[derive(Debug)]
-pub(super) struct ForgetKeys;
+pub(crate) struct ForgetKeys;
 
 impl AnalyzerRule for ForgetKeys {
     fn analyze(&self, plan: LogicalPlan, _: &ConfigOptions) -> Result<LogicalPlan> {

@@ -1,5 +1,7 @@
 //! Corrections to an optimized plan. The optimizer would undo them, or creates the expressions that need them.
 
+use super::{Helper, sort_keys};
+use crate::rewrites::rewrite_expressions;
 use datafusion::common::tree_node::{Transformed, TreeNode as _, TreeNodeRecursion};
 use datafusion::common::{Result, ScalarValue};
 use datafusion::logical_expr::expr_rewriter::{NamePreserver, normalize_col};
@@ -8,10 +10,6 @@ use datafusion::logical_expr::{
 };
 use datafusion::optimizer::extract_equijoin_predicate::ExtractEquijoinPredicate;
 use datafusion::optimizer::{OptimizerContext, OptimizerRule as _};
-
-use super::counted::as_array;
-use super::simplifier::hide;
-use super::{rewrite_expressions, sort_keys};
 
 /// Prepares an optimized plan for physical planning.
 pub(crate) fn correct_optimized(plan: LogicalPlan) -> Result<LogicalPlan> {
@@ -58,7 +56,9 @@ fn hide_connective(value: &mut Expr) {
     match value {
         Expr::Alias(it) => hide_connective(&mut it.expr),
         Expr::Cast(it) => hide_connective(&mut it.expr),
-        Expr::BinaryExpr(BinaryExpr { op: Operator::And | Operator::Or, .. }) => hide(value),
+        Expr::BinaryExpr(BinaryExpr { op: Operator::And | Operator::Or, .. }) => {
+            Helper::Opaque.wrap(value)
+        }
         _ => {}
     }
 }
@@ -68,7 +68,7 @@ pub(crate) fn correct_list(mut expr: Expr) -> Expr {
     if let Expr::InList(list) = &mut expr
         && let Some(item) = list.list.iter_mut().find(|it| it.any_column_refs() || it.is_volatile())
     {
-        *item = as_array(std::mem::take(item));
+        Helper::Materialize.wrap(item);
     }
     expr
 }

@@ -12,7 +12,7 @@ use datafusion::logical_expr::physical_planning_context::PhysicalPlanningContext
 use datafusion::logical_expr::{Expr, LogicalPlan, Projection};
 use datafusion::physical_expr::{EquivalenceProperties, PhysicalSortExpr, create_physical_expr};
 
-use super::rewrite_expressions;
+use crate::rewrites::rewrite_expressions;
 
 /// Computes such keys in a projection below a sort, a window or an aggregate.
 pub(super) fn project(mut node: LogicalPlan) -> Result<LogicalPlan> {
@@ -51,7 +51,7 @@ impl Keys<'_> {
                 call.params.order_by.iter_mut().for_each(|it| self.replace(&mut it.expr));
             }
             Expr::AggregateFunction(call) => {
-                // `first_value` would panic at a repeated key. `DISTINCT ON` has become such calls by now.
+                // `first_value` would panic at a repeated key.
                 let mut seen = HashSet::new();
                 call.params.order_by.retain(|it| seen.insert(it.expr.clone()));
                 call.params.order_by.iter_mut().for_each(|it| self.replace(&mut it.expr));

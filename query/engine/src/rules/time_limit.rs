@@ -2,11 +2,10 @@
 
 use std::sync::Arc;
 
+use datafusion::common::Result;
 use datafusion::common::config::ConfigOptions;
 use datafusion::common::tree_node::Transformed;
-use datafusion::common::{DFSchema, Result};
 use datafusion::logical_expr::LogicalPlan;
-use datafusion::logical_expr::planner::{ExprPlanner, PlannerResult, RawBinaryExpr};
 use datafusion::optimizer::{ApplyOrder, OptimizerConfig, OptimizerRule};
 use datafusion::physical_optimizer::{PhysicalOptimizerContext, PhysicalOptimizerRule};
 use datafusion::physical_plan::ExecutionPlan;
@@ -14,20 +13,6 @@ use datafusion::physical_plan::ExecutionPlan;
 use crate::bridge::check_time_limit;
 
 type Plan = Arc<dyn ExecutionPlan>;
-
-/// Checks the limit at each operator. It must precede the planners that handle operators.
-#[derive(Debug)]
-pub(crate) struct TimeLimitedOperators;
-
-impl ExprPlanner for TimeLimitedOperators {
-    fn plan_binary_op(
-        &self,
-        expr: RawBinaryExpr,
-        _: &DFSchema,
-    ) -> Result<PlannerResult<RawBinaryExpr>> {
-        check_time_limit().map(|()| PlannerResult::Original(expr))
-    }
-}
 
 /// A rule that fails instead of starting after the time limit.
 #[derive(Debug)]

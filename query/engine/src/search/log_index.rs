@@ -89,13 +89,7 @@ impl IndexDefinition {
     fn covers(&self, source: &Source) -> bool {
         match (source, self.method) {
             (Source::Value, _) => self.field.is_empty(),
-            (
-                Source::Field(
-                    path,
-                    Kind::Null | Kind::Text | Kind::Time | Kind::Mixed | Kind::Ambiguous,
-                ),
-                _,
-            )
+            (Source::Field(path, Kind::Null | Kind::Text | Kind::Time | Kind::Mixed), _)
             | (Source::Field(path, Kind::List(_)), Method::Hnsw(_)) => *path == self.field,
             _ => false,
         }

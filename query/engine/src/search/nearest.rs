@@ -9,6 +9,9 @@
 //!
 //! If the rounds end first, it returns all rows. A selective filter therefore costs time, but neither rows nor recall.
 
+use pyralog_sql::functions::Call;
+use pyralog_tensor::Tensor;
+use pyralog_values::Type;
 use std::sync::Arc;
 
 use datafusion::arrow::array::{AsArray as _, RecordBatch};
@@ -18,17 +21,13 @@ use datafusion::common::tree_node::{Transformed, TreeNode as _};
 use datafusion::common::{DFSchema, Result, ScalarValue, plan_datafusion_err};
 use datafusion::logical_expr::expr_rewriter::unnormalize_col;
 use datafusion::logical_expr::utils::conjunction;
-use datafusion::logical_expr::{
-    BinaryExpr, Expr, LogicalPlan, Operator, Signature, Volatility, lit,
-};
+use datafusion::logical_expr::{Expr, LogicalPlan, Signature, Volatility};
 use datafusion::physical_expr::PhysicalExpr;
 use pyralog_search::{Effort, Metric};
 use pyralog_tensor::vector::floats;
 
 use super::request::RequestFilter;
 use super::settings::SearchSettings;
-use crate::Function;
-use crate::tensors::{self, TensorColumn};
 
 /// The functions that compute the distances of indexes.
 const DISTANCES: [(&str, Metric); 3] = [
@@ -66,19 +65,20 @@ pub struct RowCondition {
 /// Returns the metric of a distance between two vectors, and its operands.
 #[must_use]
 pub fn distance(expr: &Expr) -> Option<(Metric, [&Expr; 2])> {
-    let Expr::ScalarFunction(call) = expr else { return None };
-    // `DataFusion` has a function for lists with one of these names.
-    Function::result_of(call)?;
-    let [left, right] = &call.args[..] else { return None };
-    DISTANCES.iter().find(|it| it.0 == call.name()).map(|it| (it.1, [left, right]))
+    let (call, [left, right]) = Call::of(expr)? else { return None };
+    call.types.iter().all(|it| matches!(it, Type::Tensor(_))).then_some(())?;
+    DISTANCES
+        .iter()
+        .find(|it| it.0 == call.declaration.signature.name)
+        .map(|it| (it.1, [left, right]))
 }
 
 /// Returns an expression, followed by the operand of each cast to a vector type that it starts with.
 pub fn without_vector_casts(expr: &Expr) -> impl Iterator<Item = &Expr> {
     std::iter::successors(Some(expr), |expr| {
-        let Expr::ScalarFunction(call) = *expr else { return None };
-        let to = tensors::type_of(Function::result_of(call)?.data_type())?;
-        call.args.first().filter(|_| to.to_string() == call.name())
+        let (call, arguments) = Call::of(expr)?;
+        let is_cast = ["$cast", "$assign"].contains(&&*call.declaration.signature.name);
+        arguments.first().filter(|_| is_cast && matches!(call.result, Type::Tensor(_)))
     })
 }
 
@@ -92,8 +92,8 @@ impl Nearest {
     /// Returns the vector that the rows must be near, unless it is null.
     #[must_use]
     pub fn query(&self) -> Option<Vec<f32>> {
-        let array = self.query.to_array().ok()?;
-        Some(floats(&TensorColumn::of(&array)?.get(0).ok()??))
+        let ScalarValue::LargeBinary(Some(bytes)) = &self.query else { return None };
+        Some(floats(&Tensor::decode(bytes).ok()?))
     }
 
     /// Plans the condition for a table with this schema. Returns `None` if it cannot be evaluated apart from the query.
@@ -106,7 +106,7 @@ impl Nearest {
         let mut columns = columns.collect::<Option<Vec<_>>>()?;
         columns.sort_unstable();
         let schema = DFSchema::try_from(schema.project(&columns).ok()?).ok()?;
-        let condition = crate::guard_operands(condition.clone(), &schema).ok()?;
+        let condition = crate::guards::guard_operands(condition.clone()).ok()?;
         let condition = Some(session.create_physical_expr(condition, &schema).ok()?);
         Some(RowCondition { columns, condition })
     }
@@ -186,7 +186,7 @@ impl Demand {
 
     fn request(self) -> Option<Nearest> {
         let plain = |expr: Expr| unnormalize_col(expr.unalias_nested().data);
-        let keys: Vec<_> = self.keys.into_iter().map(plain).map(without_zero).collect();
+        let keys: Vec<_> = self.keys.into_iter().map(plain).collect();
         let (metric, operands) = distance(&keys[0])?;
         let ([operand, Expr::Literal(query, _)] | [Expr::Literal(query, _), operand]) = operands
         else {
@@ -226,14 +226,4 @@ fn rank_key(call: &Expr) -> Option<Expr> {
     let key = call.params.order_by.first().filter(|it| it.asc && !it.nulls_first)?;
     (RANKS.contains(&call.fun.name()) && call.params.partition_by.is_empty())
         .then(|| key.expr.clone())
-}
-
-/// Removes the zeros that the analyzer adds to a float in a sort key.
-fn without_zero(key: Expr) -> Expr {
-    match key {
-        Expr::BinaryExpr(BinaryExpr { left, op: Operator::Plus, right }) if *right == lit(0.0) => {
-            without_zero(*left)
-        }
-        key => key,
-    }
 }

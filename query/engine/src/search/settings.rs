@@ -3,13 +3,11 @@
 use std::sync::Arc;
 
 use datafusion::prelude::{SessionConfig, SessionContext};
-use datafusion::sql::parser::{ResetStatement, Statement};
-use datafusion::sql::sqlparser::ast::{Expr, Set, Statement as Sql};
+use datafusion::sql::sqlparser::ast::Expr;
 use pyralog_search::integer;
 use pyralog_search::limits::{EF_SEARCH, EF_SEARCH_DEFAULT};
 
 use crate::failure::Failure;
-use crate::statement::dotted;
 
 const EF_SEARCH_NAME: &str = "hnsw.ef_search";
 const ENABLED_NAME: &str = "enable_indexscan";
@@ -68,33 +66,17 @@ impl SearchSettings {
         })
     }
 
-    /// Executes a `SET` or `RESET` of one of the variables. Returns `false` for any other statement.
-    pub(crate) fn execute(
-        statement: &Statement,
-        context: &SessionContext,
-    ) -> Result<bool, Failure> {
-        let (name, value) = match statement {
-            Statement::Statement(sql)
-                if let Sql::Set(Set::SingleAssignment { variable, values, .. }) = &**sql
-                    && let [value] = &values[..] =>
-            {
-                (variable, plain_text(value))
-            }
-            Statement::Reset(ResetStatement::Variable(name)) => (name, "default".to_owned()),
-            _ => return Ok(false),
-        };
-        let name = dotted(name).to_lowercase();
-        if Self::default_of(&name).is_none() {
-            return Ok(false);
-        }
-        let old = Self::of(context.state_ref().read().config());
-        old.with(&name, &value)?.apply_to(context);
-        Ok(true)
+    /// Returns the names and the values of the variables.
+    pub(crate) fn values(self) -> [(&'static str, String); 2] {
+        [
+            (EF_SEARCH_NAME, self.ef_search.to_string()),
+            (ENABLED_NAME, if self.uses_indexes { "on" } else { "off" }.to_owned()),
+        ]
     }
 }
 
 /// Returns a name or a literal without its quotes.
-pub(super) fn plain_text(expr: &Expr) -> String {
+pub(crate) fn plain_text(expr: &Expr) -> String {
     match expr {
         Expr::Identifier(name) => name.value.clone(),
         Expr::Value(it) if let Some(text) = it.value.clone().into_string() => text,

@@ -7,11 +7,14 @@
 
 mod statistics;
 
+use pyralog_sql::Typed;
+use pyralog_sql::functions::Functions;
+use pyralog_values::Type;
 use std::borrow::Cow;
 use std::sync::Arc;
 
 use datafusion::arrow::array::{
-    Array as _, ArrayRef, AsArray as _, BooleanArray, Float64Array, StringArray,
+    Array as _, ArrayRef, AsArray as _, BooleanArray, Float64Array, StringViewArray,
 };
 use datafusion::arrow::compute::cast;
 use datafusion::arrow::datatypes::{DataType, Int64Type};
@@ -62,9 +65,34 @@ struct Arguments {
     rows: usize,
 }
 
-/// Returns the functions.
-pub(crate) fn functions() -> [ScalarUDF; 3] {
-    [FunctionKind::Match, FunctionKind::Snippet, FunctionKind::Score].map(FunctionKind::function)
+/// Declares the functions. Bytes and JSON are searched as they are, because a cast would hide the column from its index.
+pub(crate) fn declare(all: &mut Functions) {
+    for text in ["text", "bytea", "json", "jsonb"] {
+        for rest in ["text", "text, text", "text, text, int8", "text, text, int8, text, text"] {
+            let mut add = |name, result: Type, kind: fn() -> FunctionKind| {
+                let signature = format!("{name}({text}, {rest}) {}", result.internal_name());
+                let declared = all.rewrite(&signature, move |_, arguments| {
+                    Ok(Typed::new(
+                        kind().function().call(arguments.into_iter().map(|it| it.expr).collect()),
+                        result.clone(),
+                    ))
+                });
+                if name == "bm25" {
+                    declared.stable();
+                }
+            };
+            add("snippet", Type::Text, || FunctionKind::Snippet);
+            if !rest.contains("int8") {
+                add("match", Type::Boolean, || FunctionKind::Match);
+                add("bm25", Type::Double, || FunctionKind::Score);
+            }
+        }
+    }
+}
+
+/// Returns the functions that need only their arguments, so that any server can call them.
+pub(crate) fn local_functions() -> [ScalarUDF; 2] {
+    [FunctionKind::Match, FunctionKind::Snippet].map(FunctionKind::function)
 }
 
 impl<'e> TextSearch<'e> {
@@ -88,7 +116,7 @@ impl FunctionKind {
         // A score also depends on the other rows, so it must not be stored in a view or a generated column.
         let is_local = matches!(self, Self::Match | Self::Snippet);
         let volatility = if is_local { Volatility::Immutable } else { Volatility::Stable };
-        TextFunction { kind: self, signature: Signature::user_defined(volatility) }.into()
+        TextFunction { kind: self, signature: Signature::variadic_any(volatility) }.into()
     }
 }
 
@@ -105,36 +133,10 @@ impl ScalarUDFImpl for TextFunction {
         &self.signature
     }
 
-    fn coerce_types(&self, types: &[DataType]) -> Result<Vec<DataType>> {
-        let coerced = types.iter().enumerate().map(|(index, data_type)| match (index, data_type) {
-            (0, DataType::Dictionary(_, values)) => DataType::clone(values),
-            (WORDS_ARGUMENT, _) => DataType::Int64,
-            (1.., _) | (0, DataType::Null) => DataType::Utf8,
-            // A cast would hide the column from its index.
-            (0, text) => text.clone(),
-        });
-        Ok(coerced.collect())
-    }
-
-    /// Also checks the arguments, because the planner replaces an error of the coercion with its own.
-    fn return_type(&self, types: &[DataType]) -> Result<DataType> {
-        let (name, is_snippet) = (self.name(), self.kind == FunctionKind::Snippet);
-        let rest = if is_snippet { " [, words [, start, end]]" } else { "" };
-        let usage = format!("use {name}(text, query [, tokenizer{rest}])");
-        let problem = match (types, is_snippet) {
-            ([text, ..], _) if !text.is_string() && !text.is_binary() && !text.is_null() => Some(
-                Failure::usage(format!("{name} searches text, not {text}"))
-                    .hint("cast the value to text"),
-            ),
-            ([_, _] | [_, _, _], _) | ([_, _, _, _] | [_, _, _, _, _, _], true) => None,
-            _ => {
-                Some(Failure::usage(format!("{name} has a wrong number of arguments")).hint(usage))
-            }
-        };
-        problem.map_or(Ok(()), |it| Err(external(it.with_sqlstate("42883"))))?;
+    fn return_type(&self, _: &[DataType]) -> Result<DataType> {
         Ok(match self.kind {
             FunctionKind::Match => DataType::Boolean,
-            FunctionKind::Snippet => DataType::Utf8,
+            FunctionKind::Snippet => DataType::Utf8View,
             _ => DataType::Float64,
         })
     }
@@ -152,7 +154,7 @@ impl ScalarUDFImpl for TextFunction {
                 arguments.map::<_, BooleanArray>(|text, query, _| Ok(query.matches(text)))?,
             ),
             FunctionKind::Snippet => {
-                Arc::new(arguments.map::<_, StringArray>(|text, query, row| {
+                Arc::new(arguments.map::<_, StringViewArray>(|text, query, row| {
                     query.snippet(text, arguments.style(row))
                 })?)
             }
@@ -195,7 +197,7 @@ impl Arguments {
 
     fn text(&self, argument: usize, row: usize) -> Option<&str> {
         let array = self.arrays.get(argument)?;
-        Some(array.as_string::<i32>().value(row % array.len()))
+        Some(array.as_string_view().value(row % array.len()))
     }
 
     fn style(&self, row: usize) -> SnippetStyle<'_> {

@@ -1,33 +1,33 @@
-//! Configures `DataFusion` with our options, rules and functions.
+//! Configures the optimizer and the executor of `DataFusion`.
 
-use std::sync::Arc;
+use datafusion::execution::SessionStateDefaults;
+use std::sync::{Arc, LazyLock};
 
 use datafusion::common::Result;
-use datafusion::execution::SessionStateBuilder;
 use datafusion::execution::disk_manager::DiskManager;
 use datafusion::execution::runtime_env::RuntimeEnvBuilder;
+use datafusion::execution::session_state::SessionStateBuilder;
 use datafusion::prelude::{SessionConfig, SessionContext};
 
-use super::{CATALOG, SCHEMA};
+use crate::bridge::check_time_limit;
 use crate::computed::ComputedValues;
-use crate::file::{ExternalTables, Warnings};
+use crate::failure::Failure;
+use crate::file::Warnings;
 use crate::joins::with_join_estimates;
-use crate::json::functions::JsonPlanner;
-use crate::rules;
 use crate::settings::Settings;
 use crate::spill::Encrypting;
 use crate::stores::Stores;
+use crate::{repeated, rewrites, rules};
 
-/// Returns the context of a new session.
-pub(super) fn new(settings: &Settings, warnings: Warnings) -> Result<SessionContext> {
-    let mut config = SessionConfig::new()
-        .with_information_schema(true)
-        .with_extension(Arc::new(warnings))
-        .with_target_partitions(settings.threads)
-        .with_default_catalog_and_schema(CATALOG, SCHEMA);
+/// The options that are the same in all sessions. Creating them takes longer than copying them.
+static CONFIG: LazyLock<SessionConfig> = LazyLock::new(|| {
+    pyralog_values::interrupt_with(|| {
+        check_time_limit()
+            .map_err(|it| pyralog_values::Error::new("57014", Failure::from(it).message()))
+    });
+    pyralog_documents::interrupt_with(|| check_time_limit().is_err());
+    let mut config = SessionConfig::new().with_create_default_catalog_and_schema(false);
     let options = config.options_mut();
-    options.sql_parser.enable_ident_normalization = false;
-    options.sql_parser.collect_spans = true;
     options.explain.physical_plan_only = true;
     // The check also compares field metadata, which logical and physical expressions propagate differently.
     options.execution.skip_physical_aggregate_schema_check = true;
@@ -36,10 +36,15 @@ pub(super) fn new(settings: &Settings, warnings: Warnings) -> Result<SessionCont
     options.optimizer.enable_aggregate_dynamic_filter_pushdown = false;
     // Of two windows that look ahead, only one would get the rows after the limit.
     options.optimizer.enable_window_limits = false;
-    // Tools wrap a sorted query in `SELECT * FROM (…) LIMIT n`, and expect its first rows.
-    options.sql_parser.enable_subquery_sort_elimination = false;
     // As nanoseconds, the timestamps of Spark and Hive would wrap around after the year 2262.
     options.execution.parquet.coerce_int96 = Some("us".to_owned());
+    config
+});
+
+/// Returns the context of a new session.
+pub(super) fn new(settings: &Settings, warnings: Warnings) -> Result<SessionContext> {
+    let mut config =
+        CONFIG.clone().with_extension(Arc::new(warnings)).with_target_partitions(settings.threads);
     let files = Arc::new(Encrypting::new()?);
     let runtime = RuntimeEnvBuilder::new()
         .with_disk_manager_builder(DiskManager::builder().with_temp_file_factory(files))
@@ -48,29 +53,17 @@ pub(super) fn new(settings: &Settings, warnings: Warnings) -> Result<SessionCont
         .with_object_list_cache_limit(0)
         .with_object_store_registry(Arc::new(Stores::default()))
         .build_arc()?;
-    options.extensions.insert(ComputedValues::new(settings, Arc::clone(&runtime.memory_pool)));
-    let mut state = SessionStateBuilder::new()
-        .with_analyzer_rules(rules::all())
+    config
+        .options_mut()
+        .extensions
+        .insert(ComputedValues::new(settings, Arc::clone(&runtime.memory_pool)));
+    let state = SessionStateBuilder::new()
+        .with_analyzer_rules(rewrites::all())
         .with_optimizer_rules(rules::optimizer_rules())
         .with_physical_optimizer_rules(rules::physical_rules())
-        .with_query_planner(Arc::new(crate::repeated::RepeatedPlanner::default()))
-        .with_relation_planners(vec![
-            Arc::new(rules::NameTableFunctions),
-            Arc::new(rules::UnifyUnions),
-        ])
+        .with_query_planner(Arc::new(repeated::RepeatedPlanner::default()))
+        .with_file_formats(SessionStateDefaults::default_file_formats())
         .with_config(config)
-        .with_runtime_env(runtime)
-        .with_default_features();
-    for format in ["ARROW", "CSV", "JSON", "NDJSON", "PARQUET"] {
-        state = state.with_table_factory(format.to_owned(), Arc::new(ExternalTables));
-    }
-    let planners = state.expr_planners().get_or_insert_default();
-    planners.splice(..0, [Arc::new(rules::TimeLimitedOperators) as _, Arc::new(JsonPlanner) as _]);
-    planners.push(Arc::new(rules::CorrectAggregates));
-    planners.insert(0, Arc::new(rules::CheckReplacedNames));
-    let functions = rules::scalar_functions().map(Arc::new);
-    state.scalar_functions().get_or_insert_default().extend(functions);
-    let aggregates = rules::statistics().chain(rules::sum_placeholders());
-    state.aggregate_functions().get_or_insert_default().extend(aggregates);
+        .with_runtime_env(runtime);
     Ok(SessionContext::new_with_state(with_join_estimates(state).build()))
 }

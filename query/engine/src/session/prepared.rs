@@ -1,71 +1,90 @@
-//! `PREPARE`, `EXECUTE` and `DEALLOCATE`. A prepared query is planned on each execution, because a plan has a snapshot.
+//! `PREPARE`, `EXECUTE` and `DEALLOCATE`. A prepared query is bound on each execution, because a plan has a snapshot.
 
 use std::collections::BTreeMap;
-use std::ops::ControlFlow::{self, Break, Continue};
 
 use datafusion::sql::parser::Statement;
-use datafusion::sql::sqlparser::ast::{CastKind, DataType, Expr, Statement as Sql, Value};
+use pyralog_sql::ast::{Query, Statement as Sql};
+use pyralog_sql::syntax::{self, dotted};
+use pyralog_sql::{Binder, Options, Parameter, declared_type};
+use pyralog_values::Declared;
+use pyralog_values::cast::Context;
 
+use super::{Names, Session, reference, sql_of};
 use crate::failure::Failure;
-use crate::statement::dotted;
-use crate::walk::visit_expressions_mut;
+use crate::rewrites::constant;
 
-/// The prepared queries of a session by lowercase name, each with the declared types of its parameters.
+/// The prepared queries of a session by name, each with the declared types of its parameters.
 #[derive(Default)]
-pub(super) struct PreparedQueries(BTreeMap<String, (Vec<DataType>, Box<Sql>)>);
+pub(super) struct PreparedQueries(BTreeMap<String, (Vec<Declared>, Query)>);
 
 impl PreparedQueries {
     /// Executes a `PREPARE` or `DEALLOCATE` statement. Returns `false` for any other statement.
     pub(super) fn change(&mut self, statement: &Statement) -> Result<bool, Failure> {
-        let Statement::Statement(statement) = statement else { return Ok(false) };
-        match &**statement {
-            Sql::Prepare { name, data_types, statement } => {
-                let key = name.value.to_lowercase();
-                if !matches!(**statement, Sql::Query(_)) {
-                    return Err(Failure::usage("PREPARE supports only queries"));
-                } else if self.0.contains_key(&key) {
-                    return Err(Failure::usage(format!("`{name}` is already prepared")));
+        match sql_of(statement) {
+            Some(Sql::Prepare { name, data_types, statement }) => {
+                let Sql::Query(query) = &**statement else {
+                    return Err(
+                        Failure::usage("PREPARE supports only queries").with_sqlstate("0A000")
+                    );
+                };
+                if self.0.contains_key(&syntax::name(name)) {
+                    return Err(Failure::usage(format!("`{name}` is already prepared"))
+                        .with_sqlstate("42P05"));
                 }
-                self.0.insert(key, (data_types.clone(), statement.clone()));
+                let types = data_types.iter().map(declared_type).collect::<Result<_, _>>()?;
+                self.0.insert(syntax::name(name), (types, Query::clone(query)));
             }
-            Sql::Deallocate { name, .. } => {
-                self.0.remove(&name.value.to_lowercase()).ok_or_else(|| missing(&name.value))?;
+            Some(Sql::Deallocate { name, .. })
+                if name.quote_style.is_none() && syntax::name(name) == "all" =>
+            {
+                self.0.clear()
+            }
+            Some(Sql::Deallocate { name, .. }) => {
+                drop(self.0.remove(&syntax::name(name)).ok_or_else(|| missing(&name.value))?)
             }
             _ => return Ok(false),
         }
         Ok(true)
     }
 
-    /// Returns the query that an `EXECUTE` statement stands for, or a copy of any other statement.
-    pub(super) fn expand(&self, statement: &Statement) -> Result<Statement, Failure> {
-        let Statement::Statement(sql) = statement else { return Ok(statement.clone()) };
-        let Sql::Execute { name: Some(name), parameters, .. } = &**sql else {
-            return Ok(statement.clone());
+    /// Returns the entry that an `EXECUTE` statement names.
+    pub(super) fn executed(&self, statement: &Statement) -> Option<&(Vec<Declared>, Query)> {
+        let Sql::Execute { name: Some(name), .. } = sql_of(statement)? else { return None };
+        self.0.get(&reference(name).to_string())
+    }
+}
+
+impl Session {
+    /// Returns the query of an `EXECUTE` statement, and the options that have its arguments as parameters.
+    pub(crate) fn prepared_query(
+        &self,
+        statement: &Statement,
+        options: Options,
+    ) -> Result<(Query, Options), Failure> {
+        let Some(Sql::Execute { name: Some(name), parameters: arguments, .. }) = sql_of(statement)
+        else {
+            return Err(Failure::usage("EXECUTE needs the name of a prepared query"));
         };
-        let name = dotted(name);
-        let (types, mut query) =
-            self.0.get(&name.to_lowercase()).ok_or_else(|| missing(&name))?.clone();
-        let flow = visit_expressions_mut(&mut query, |expr| -> ControlFlow<Failure> {
-            let Expr::Value(literal) = expr else { return Continue(()) };
-            let Value::Placeholder(id) = &literal.value else { return Continue(()) };
-            let at = id.strip_prefix('$').and_then(|it| it.parse::<usize>().ok()?.checked_sub(1));
-            let Some((at, value)) = at.and_then(|at| Some((at, parameters.get(at)?))) else {
-                return Break(Failure::usage(format!("EXECUTE has no value for {id}")));
-            };
-            let value = Box::new(value.clone());
-            *expr = match types.get(at).cloned() {
-                Some(data_type) => Expr::Cast {
-                    kind: CastKind::Cast,
-                    expr: value,
-                    data_type,
-                    array: false,
-                    format: None,
-                },
-                None => Expr::Nested(value),
-            };
-            Continue(())
-        });
-        flow.break_value().map_or(Ok(Statement::Statement(query)), Err)
+        let (types, query) =
+            self.prepared.executed(statement).ok_or_else(|| missing(&dotted(name)))?;
+        if arguments.len() < types.len() {
+            return Err(Failure::usage(format!(
+                "EXECUTE has no value for ${}",
+                arguments.len() + 1
+            ))
+            .with_sqlstate("42601"));
+        }
+        let (names, environment) = (Names::new(self), options.environment);
+        let (mut binder, mut parameters) = (Binder::new(&names, options), Vec::new());
+        for (at, argument) in arguments.iter().enumerate() {
+            let mut value = binder.expression(argument)?;
+            if let Some(declared) = types.get(at) {
+                value = binder.convert(value, declared, Context::Assignment)?;
+            }
+            parameters
+                .push(Parameter { value: Some(constant(value.expr)?), sql_type: value.sql_type });
+        }
+        Ok((query.clone(), Options { environment, parameters }))
     }
 }
 

@@ -1,19 +1,20 @@
 //! Resolves the table names of a statement to logs, files and materialized views.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
 use async_recursion::async_recursion as boxed;
-use datafusion::arrow::datatypes::Schema;
-use datafusion::common::{DataFusionError, Result, TableReference};
-use datafusion::datasource::empty::EmptyTable;
+use datafusion::common::{Result, ScalarValue, TableReference};
 use datafusion::sql::parser::Statement;
-use datafusion::sql::sqlparser::ast::{self, CreateTable};
 use futures_util::{StreamExt as _, stream};
 use pyralog_client::{ClientError, Permission, Scope};
+use pyralog_sql::ast::{ObjectName, SelectItem};
+use pyralog_sql::syntax::{dotted, referenced_tables, zarr_store};
+use pyralog_sql::{Binder, Relation};
+use pyralog_values::Type;
 use pyralog_wire::name::POSITIONS_LOG;
 
-use super::{CATALOG, SCHEMA, Session, log_name, parse};
+use super::listings::{INFORMATION, expanded};
+use super::{Names, Session, parse_query, reference, statement_of};
 use crate::error::external;
 use crate::failure::{Failure, explain, refused};
 use crate::file::{Files, is_file, zarr};
@@ -21,82 +22,102 @@ use crate::found::{ResolvedTable, Tables};
 use crate::limits::LOGS_OPENING_MAX;
 use crate::log::{Log, identity};
 use crate::moment::{self, Moment};
+use crate::rewrites::constant;
 use crate::schema::RecordSchema;
-use crate::statement::{dotted, lists_tables, made, quotes_table};
-use crate::tensors::zarr_store;
+use crate::views::beneath;
+
+/// All that a statement reads.
+#[derive(Default)]
+pub(crate) struct Reach {
+    /// The names that are not views.
+    pub(crate) tables: Vec<ObjectName>,
+    /// The queries of the views, and the query that the statement executes.
+    pub(crate) queries: Vec<Statement>,
+}
+
+pub(crate) fn no_files() -> Failure {
+    Failure::usage("this server does not read files: use `pyralog sql` to query them")
+}
 
 impl Session {
-    /// Resolves all tables that a statement refers to.
-    pub(crate) async fn find_tables(&mut self, statement: &Statement) -> Result<Tables, Failure> {
-        self.check_new_table(statement)?;
-        let mut named = self.named(statement)?;
-        let references: Vec<_> = named.iter().map(|(reference, _)| reference.clone()).collect();
-        let (mut tables, made) = (Tables::new(), made(statement));
-        // The context for PostgreSQL clients does not have this schema, and lists its tables itself.
-        let has_logs = self.context.catalog(CATALOG).is_some_and(|it| it.schema(SCHEMA).is_some());
-        if has_logs && lists_tables(statement, &references) {
-            for name in self.tables().await? {
-                let is_read = |table: &str| references.iter().any(|it| it.table() == table);
-                if is_read("columns") && !is_read(&name) {
-                    self.warn("information_schema.columns omits the logs that the statement does not read; use DESCRIBE".to_owned());
-                }
-                let table = Arc::new(EmptyTable::new(Arc::new(Schema::empty())));
-                tables.insert(TableReference::bare(name), ResolvedTable::Binary(table));
+    /// Follows the names of a statement through the views of the session and of its host.
+    pub(crate) fn reach(&self, statement: &Statement) -> Reach {
+        if let Statement::Explain(explain) = statement {
+            return self.reach(&explain.statement);
+        }
+        let query = self
+            .prepared
+            .executed(statement)
+            .map(|it| it.1.clone())
+            .or_else(|| expanded(statement));
+        let mut reach =
+            Reach { queries: query.iter().map(statement_of).collect(), ..Reach::default() };
+        let (mut open, mut seen) =
+            (referenced_tables(reach.queries.first().unwrap_or(statement)), BTreeSet::new());
+        open.reverse();
+        while let Some(name) = open.pop() {
+            if !seen.insert(name.to_string()) {
+                continue;
+            }
+            let (table, own) = (beneath(&name), self.views.relation(&name));
+            reach.tables.extend(own.is_none().then(|| table.clone()));
+            if let Some(Relation::View { query, .. }) =
+                own.or_else(|| self.host.relation(&reference(&table)))
+            {
+                let query = statement_of(&query);
+                open.extend(referenced_tables(&query));
+                reach.queries.push(query);
             }
         }
-        named.retain(|(reference, name)| {
-            !made.contains(name)
-                && !self.has_table(reference)
-                && self.context.table_function(reference.table()).is_err()
-                && reference.schema() != Some("information_schema")
+        reach
+    }
+
+    /// Returns the names that can only be logs, files or stored views.
+    fn outside_names(&self, statement: &Statement) -> Vec<ObjectName> {
+        let (mut names, mut seen) = (self.reach(statement).tables, BTreeSet::new());
+        names.retain(|name| {
+            let key = reference(name);
+            !self.has_table(&key) && key.schema() != Some(INFORMATION) && seen.insert(dotted(name))
         });
-        let is_log = |name: &str| moment::split(name).1.is_some() || !is_file(name, statement);
-        let opening = named.iter().filter(|it| is_log(&it.1)).map(|(_, name)| {
-            let (log, moment) = moment::split(name);
-            Box::pin(self.find_log(log, moment))
+        names
+    }
+
+    /// Resolves all tables that a statement refers to.
+    #[boxed(?Send)]
+    pub(crate) async fn find_tables(&mut self, statement: &Statement) -> Result<Tables, Failure> {
+        let (names, mut tables) = (self.outside_names(statement), Tables::new());
+        let is_log = |name: &ObjectName| moment::split(&dotted(name)).1.is_some() || !is_file(name);
+        let opening = names.iter().filter(|it| is_log(it)).map(async |name| {
+            let name = dotted(name);
+            let (log, moment) = moment::split(&name);
+            Box::pin(
+                self.find_log(log, moment.or(self.shared_moments.get(log).map(String::as_str))),
+            )
+            .await
         });
         let mut logs =
             stream::iter(opening).buffered(LOGS_OPENING_MAX).collect::<Vec<_>>().await.into_iter();
-        for (reference, name) in named {
-            let found = if is_log(&name) {
+        for written in &names {
+            let name = dotted(written);
+            let found = if is_log(written) {
                 logs.next().expect("each log has a result")?
             } else {
-                Some(self.find_file(&name).await.map_err(|error| explain(&error))?)
+                Some(self.find_file(&name).await?)
             };
-            if let Some(ResolvedTable::Log(log, _)) = &found {
-                self.check_spelling(statement, &name, log);
-            }
             if let Some(found) = found {
-                if !matches!(tables.get(&reference), Some(ResolvedTable::Log(..))) {
-                    tables.insert(reference, found);
-                }
+                tables.entry(TableReference::bare(name)).or_insert(found);
             } else if let Some((view, logs)) = self.find_view(&name).await? {
                 // If the statement also reads one of these logs directly, it shares the view's snapshot.
                 tables.extend(logs);
-                tables.insert(reference, ResolvedTable::View(view));
+                tables.insert(TableReference::bare(name), ResolvedTable::View(view));
             }
         }
         self.align_snapshots(&mut tables).await?;
         Ok(tables)
     }
 
-    /// Rejects a table that would be filled from the log that it hides.
-    fn check_new_table(&self, statement: &Statement) -> Result<(), Failure> {
-        if let Statement::Statement(sql) = statement
-            && let ast::Statement::CreateTable(CreateTable { name, query: Some(query), .. }) =
-                &**sql
-            && let query = Statement::Statement(Box::new(ast::Statement::Query(query.clone())))
-            && self.named(&query)?.iter().any(|it| it.1 == dotted(name) && !self.has_table(&it.0))
-        {
-            let failure =
-                Failure::usage(format!("the new table `{name}` would hide what its query reads"));
-            return Err(failure.hint("give the table another name"));
-        }
-        Ok(())
-    }
-
-    /// Makes statements that run one after another read their logs in one snapshot, by adding `AS OF` clauses. `is_table` accepts the
-    /// names that stand for something else.
+    /// Makes statements that run one after another read their logs in one snapshot, by adding `AS OF` clauses. A log that they read
+    /// through a view keeps that snapshot until the next call. `is_table` accepts the names that stand for something else.
     ///
     /// # Errors
     /// Fails if a log cannot be opened.
@@ -106,56 +127,41 @@ impl Session {
         statements: &mut [&mut Statement],
         is_table: &dyn Fn(&str) -> bool,
     ) -> Result<(), Failure> {
+        self.shared_moments.clear();
         let mut logs = Tables::new();
-        let expanded =
-            statements.iter().map(|it| self.with_views(it)).collect::<Result<Vec<_>, _>>()?;
-        for statement in &expanded {
-            for (reference, name) in self.named(statement)? {
-                let is_other = self.has_table(&reference)
-                    || is_table(reference.table())
-                    || is_file(&name, statement);
-                if !is_other && moment::split(&name).1.is_none() {
-                    logs.extend(self.find_log(&name, None).await?.map(|log| (reference, log)));
-                }
+        for written in statements.iter().flat_map(|it| self.outside_names(it)) {
+            let name = dotted(&written);
+            if !is_table(reference(&written).table())
+                && !is_file(&written)
+                && moment::split(&name).1.is_none()
+            {
+                logs.extend(
+                    self.find_log(&name, None).await?.map(|log| (TableReference::bare(name), log)),
+                );
             }
         }
-        if logs.is_empty() {
-            return Ok(());
-        }
-        statements
-            .iter_mut()
-            .zip(expanded)
-            .for_each(|(statement, expanded)| **statement = expanded);
         self.align_snapshots(&mut logs).await?;
-        for (reference, found) in logs {
+        let views = statements.iter().flat_map(|it| self.reach(it).queries);
+        let in_views: BTreeSet<_> =
+            views.flat_map(|it| referenced_tables(&it)).map(|it| dotted(&beneath(&it))).collect();
+        for (name, found) in logs {
             let ResolvedTable::Log(log, _) = found else { continue };
             let ends: Vec<_> = log.snapshot.iter().map(|it| it.end.to_string()).collect();
-            for statement in &mut *statements {
-                moment::set(statement, &[log_name(&reference)], &format!("({})", ends.join(", ")));
+            let (name, moment) = (name.table().to_owned(), format!("({})", ends.join(", ")));
+            if in_views.contains(&name) {
+                self.shared_moments.insert(name, moment);
+            } else {
+                for statement in &mut *statements {
+                    moment::set(statement, std::slice::from_ref(&name), &moment);
+                }
             }
         }
         Ok(())
     }
 
-    /// Returns and clears the warnings about the files that statements have read.
-    pub fn take_warnings(&mut self) -> BTreeSet<String> {
-        let mut taken = BTreeSet::new();
-        self.warnings.change(|all| taken = std::mem::take(all));
-        taken
-    }
-
-    /// Warns if a quoted name has opened a log that is spelled differently. Earlier releases accept that.
-    pub(crate) fn check_spelling(&self, statement: &Statement, name: &str, log: &Log) {
-        if log.name != name && log.name.eq_ignore_ascii_case(name) && quotes_table(statement, name)
-        {
-            self.warn(format!("this account has no log \"{name}\", so `{}` is used", log.name));
-        }
-    }
-
     async fn find_file(&mut self, name: &str) -> Result<ResolvedTable> {
         if !self.settings.files {
-            let text = "this server does not read files: use `pyralog sql` to query them";
-            return Err(DataFusionError::Plan(text.to_owned()));
+            return Err(external(no_files()));
         }
         if let Some(store) = zarr_store(name) {
             return Box::pin(zarr::table(store, self))
@@ -230,15 +236,30 @@ impl Session {
     ///
     /// # Errors
     /// Fails if it is neither a time nor a list of offsets.
+    #[expect(clippy::unused_async, reason = "a log reads the clock before it awaits the moment")]
     pub async fn moment(&self, text: &str) -> Result<Moment, Failure> {
         if let Some(offsets) = Moment::offsets(text) {
             return Ok(offsets);
         }
-        let Ok([query]) = <[_; 1]>::try_from(parse(&format!("SELECT {text}"))?) else {
-            return Err(Failure::usage(format!("AS OF {text} is not an expression")));
+        let invalid = || {
+            Failure::usage(format!("AS OF {text} is not a valid time or offset"))
+                .hint("use a time (AS OF '2026-01-01T12:00:00Z'), an offset (AS OF 100), or one offset per partition (AS OF (100, 80))")
         };
-        let plan = Box::pin(self.plan(self.context.state(), query, None)).await?;
-        let rows = Box::pin(self.context.execute_logical_plan(plan)).await?.collect().await?;
-        Moment::time(text, &rows, &self.time_zone())
+        let (query, names) = (parse_query(&format!("SELECT {text}"))?, Names::new(self));
+        let Some([SelectItem::UnnamedExpr(value)]) =
+            query.body.as_select().map(|it| &it.projection[..])
+        else {
+            return Err(invalid());
+        };
+        let mut binder = Binder::new(&names, self.options());
+        let value = binder.expression(value).map_err(|error| Failure::from(error).at(None))?;
+        // A computed offset would be read as seconds.
+        let time = Some(value)
+            .filter(|it| !it.sql_type.is_number())
+            .and_then(|it| binder.cast(it, &Type::TimestampTz).ok());
+        match time.map(|it| constant(it.expr)).transpose()? {
+            Some(ScalarValue::TimestampMicrosecond(Some(time), _)) => Ok(Moment::Time(time)),
+            _ => Err(invalid()),
+        }
     }
 }

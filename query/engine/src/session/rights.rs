@@ -145,14 +145,9 @@ impl Session {
         }
         let is_shown = |name: &str| {
             let log = moment::split(name).0;
-            rights.show(Scope::Log, log)
-                || rights.show(Scope::Log, &log.to_lowercase())
-                || self.context.table_function(name).is_ok()
+            rights.show(Scope::Log, log) || rights.show(Scope::Log, &log.to_lowercase())
         };
-        all.retain(|_, definition| {
-            let named = self.named(&definition.query);
-            named.is_ok_and(|named| named.iter().all(|(_, name)| is_shown(name)))
-        });
+        all.retain(|_, definition| definition.tables().iter().all(|name| is_shown(name)));
         Ok(all)
     }
 

@@ -4,24 +4,26 @@
 //! neither covers. The catalog is only an optimization for a single query: if it is unavailable, or the account may not
 //! use it, the query infers what it lacks.
 
-use std::sync::Arc;
-
+use super::{Names, Session};
+use crate::rewrites::simplified;
+use crate::views::beneath;
+use async_recursion::async_recursion as boxed;
 use datafusion::arrow::datatypes::Schema;
-use datafusion::common::{DataFusionError, Result, TableReference};
-use datafusion::datasource::empty::EmptyTable;
-use datafusion::datasource::provider_as_source;
+use datafusion::common::{DFSchema, DataFusionError, Result, TableReference};
+use datafusion::logical_expr::Expr;
 use datafusion::logical_expr::utils::split_conjunction;
-use datafusion::logical_expr::{LogicalPlan, LogicalPlanBuilder};
 use datafusion::sql::parser::Statement;
-use datafusion::sql::sqlparser::ast::{BinaryOperator, Expr as SqlExpr, ExprWithAlias};
 use futures_util::{StreamExt as _, stream};
 use pyralog_client::Permission;
+use pyralog_sql::ast::{BinaryOperator, Expr as SqlExpr, ObjectName};
+use pyralog_sql::syntax::{dotted, referenced_tables};
+use pyralog_sql::{Binder, Options};
+use pyralog_values::Type;
+use std::collections::BTreeMap;
 
-use super::Session;
 use crate::bounds::ScanBounds;
 use crate::bridge::within;
 use crate::catalog::{Catalog, Change};
-use crate::computed::limit_folding;
 use crate::error::{TypeMismatch, cause, external};
 use crate::failure::{Failure, explain};
 use crate::found::{ResolvedTable, Tables};
@@ -36,23 +38,31 @@ use crate::usage::{Extent, Usage};
 impl Session {
     /// Widens the schemas of `tables` for a statement and for the views that it reads. `extent`, if given, replaces the
     /// extents that follow from the statements. Returns whether the schemas cover all records.
+    #[boxed(?Send)]
     pub(crate) async fn infer_schemas(
         &mut self,
-        statement: &Statement,
+        (statement, options): (&Statement, &Options),
         tables: &mut Tables,
         extent: Option<&Extent>,
     ) -> Result<bool, Failure> {
-        let views = tables.values().filter_map(|table| match table {
+        if tables.is_empty() {
+            return Ok(true);
+        }
+        let (mut statements, mut is_complete) = (self.reach(statement).queries, true);
+        statements.extend(tables.values().filter_map(|table| match table {
             ResolvedTable::View(view) => Some(view.definition.query.clone()),
             _ => None,
-        });
-        let (statements, mut is_complete) = (views.collect::<Vec<_>>(), true);
+        }));
         for statement in statements.iter().chain([statement]) {
             let usage = Usage::of(statement);
-            let with_extent = |(reference, name): (_, String)| {
-                (reference, extent.cloned().unwrap_or_else(|| usage.extent(&name)))
+            let with_extent = |name: ObjectName| {
+                (
+                    TableReference::bare(dotted(&beneath(&name))),
+                    extent.cloned().unwrap_or_else(|| usage.extent(&dotted(&name))),
+                )
             };
-            let named: Vec<_> = self.named(statement)?.into_iter().map(with_extent).collect();
+            let named: BTreeMap<_, _> =
+                referenced_tables(statement).into_iter().map(with_extent).collect();
             let reads =
                 named.iter().map(async |(reference, extent)| match tables.get(reference)? {
                     ResolvedTable::Log(log, _) if !matches!(extent, Extent::Nothing) => {
@@ -65,7 +75,7 @@ impl Session {
                 let (schema, inferred) = match tables.get_mut(&reference) {
                     Some(ResolvedTable::Log(..)) if matches!(extent, Extent::Nothing) => continue,
                     Some(ResolvedTable::Log(log, schema)) => {
-                        (schema, Box::pin(self.log_schema(log, &extent, stored)).await)
+                        (schema, Box::pin(self.log_schema(log, (&extent, options), stored)).await)
                     }
                     Some(ResolvedTable::Files(files, schema)) => {
                         let (streams, records_max) = match extent {
@@ -89,14 +99,14 @@ impl Session {
     /// Returns a schema that holds all records of a log.
     pub(crate) async fn complete_schema(&mut self, log: &Log) -> Result<RecordSchema> {
         let stored = self.stored_schema(log).await;
-        Ok(self.log_schema(log, &Extent::All, stored).await?.0)
+        Ok(self.log_schema(log, (&Extent::All, &Options::default()), stored).await?.0)
     }
 
     /// Returns a schema that holds the records of `extent`, and whether it holds the log's whole snapshot.
     async fn log_schema(
         &self,
         log: &Log,
-        extent: &Extent,
+        (extent, options): (&Extent, &Options),
         stored: Option<LogSchema>,
     ) -> Result<(RecordSchema, bool)> {
         let mut schema = stored.clone().unwrap_or_default();
@@ -115,7 +125,7 @@ impl Session {
             }
         }
         if !is_complete {
-            self.extend_schema_partly(log, &mut schema, extent).await?;
+            self.extend_schema_partly(log, &mut schema, (extent, options)).await?;
         }
         if !log.has_stable_offsets {
             schema.covered.clear();
@@ -158,7 +168,7 @@ impl Session {
         &self,
         log: &Log,
         schema: &mut LogSchema,
-        extent: &Extent,
+        (extent, options): (&Extent, &Options),
     ) -> Result<()> {
         match extent {
             Extent::First(rows) => {
@@ -166,7 +176,7 @@ impl Session {
                 schema.records.widen(infer(tasks, *rows, Progress::default()).await?);
             }
             Extent::Where(alias, condition) => {
-                let bounds = self.bounds_of(alias, condition);
+                let bounds = self.bounds_of(alias, condition, options);
                 let ranges = log.ranges_within(&bounds).await.map_err(external)?;
                 self.extend_schema(log, schema, &ranges).await?;
             }
@@ -184,7 +194,7 @@ impl Session {
     }
 
     /// Returns the bounds that the conjuncts of a condition put on partitions, offsets and times.
-    fn bounds_of(&self, alias: &str, condition: &SqlExpr) -> ScanBounds {
+    fn bounds_of(&self, alias: &str, condition: &SqlExpr, options: &Options) -> ScanBounds {
         let (mut bounds, mut conjuncts) = (ScanBounds::default(), vec![condition]);
         while let Some(conjunct) = conjuncts.pop() {
             match conjunct {
@@ -193,36 +203,41 @@ impl Session {
                     conjuncts.extend([&**left, &**right]);
                 }
                 // A conjunct that needs another column cannot be planned here, and sets no bound.
-                _ => match self.plan_filter(alias, conjunct) {
-                    Ok(LogicalPlan::Filter(filter)) => {
-                        for part in split_conjunction(&filter.predicate) {
+                _ => match self.bind_filter(alias, conjunct, options) {
+                    Some(Expr::Literal(value, _)) if value != true.into() => bounds.offsets = 0..0,
+                    Some(filter) => {
+                        for part in split_conjunction(&filter) {
                             bounds.narrow(part);
                         }
                     }
-                    Ok(LogicalPlan::EmptyRelation(_)) => bounds.offsets = 0..0,
-                    _ => {}
+                    None => {}
                 },
             }
         }
         bounds
     }
 
-    /// Returns the optimized plan of a filter over the system columns.
-    fn plan_filter(&self, alias: &str, condition: &SqlExpr) -> Result<LogicalPlan> {
-        let columns = RecordSchema::default().log_columns(&|_| false, &self.time_zone());
-        let fields: Vec<_> = columns.into_iter().take(3).map(|column| column.field).collect();
-        let table = provider_as_source(Arc::new(EmptyTable::new(Arc::new(Schema::new(fields)))));
-        let scan = LogicalPlanBuilder::scan(TableReference::bare(alias), table, None)?;
-        let (state, expr) = (self.context.state(), condition.clone());
-        let condition = ExprWithAlias { expr, alias: None };
-        let condition = state.create_logical_expr_from_sql_expr(condition, scan.schema())?;
-        let plan = scan.filter(condition)?.build()?;
-        let plan = plan.with_param_values(self.parameters.clone())?;
-        limit_folding(|| state.optimize(&plan))
+    /// Returns the simplified form of a condition on the system columns.
+    fn bind_filter(&self, alias: &str, condition: &SqlExpr, options: &Options) -> Option<Expr> {
+        let fields: Vec<_> = RecordSchema::default()
+            .log_columns()
+            .into_iter()
+            .take(3)
+            .map(|column| column.field)
+            .collect();
+        let columns: Vec<_> =
+            fields.iter().map(|it| (it.name().clone(), Type::of_field(it))).collect();
+        let names = Names::new(self);
+        let mut binder = Binder::new(&names, options.clone());
+        binder.add_row(alias, &columns);
+        let schema =
+            DFSchema::try_from_qualified_schema(TableReference::bare(alias), &Schema::new(fields))
+                .ok()?;
+        simplified(binder.condition(condition).ok()?.expr, &schema).ok()
     }
 
     /// Forgets which offsets the schemas of these logs cover, because a record did not fit.
-    pub(super) async fn forget_coverage(&mut self, tables: &Tables, error: &DataFusionError) {
+    pub(super) async fn forget_coverage(&self, tables: &Tables, error: &DataFusionError) {
         let mismatch = cause::<TypeMismatch>(error);
         for table in tables.values() {
             if let ResolvedTable::Log(log, _) = table

@@ -3,6 +3,8 @@
 //! A view finds its tables and columns by name. After a change of definitions, these names could stand for other data. Likewise, its
 //! strings could stand for other instants in another time zone.
 
+use pyralog_sql::syntax::referenced_tables;
+use pyralog_values::time::{Zone, is_timestamp, text_instant};
 use std::collections::BTreeMap;
 use std::ops::ControlFlow::{self, Break, Continue};
 
@@ -13,8 +15,7 @@ use datafusion::sql::sqlparser::ast::{
 
 use super::Views;
 use crate::failure::Failure;
-use crate::time_text::to_rfc_3339;
-use crate::walk::{visit_expressions, visit_relations, walk};
+use pyralog_sql::walk::{visit_expressions, visit_relations, walk};
 
 /// The definitions of tables, by the names that a statement uses for them.
 pub type Definitions = BTreeMap<String, Definition>;
@@ -86,7 +87,7 @@ impl Views {
     pub fn tie(&mut self, tables: &Definitions, time_zone: &str) {
         for view in self.0.values_mut() {
             let earlier = std::mem::take(&mut view.tables);
-            let _flow: ControlFlow<()> = visit_relations(&view.query, |name| {
+            let _flow: ControlFlow<()> = visit_relations(&*view.query, |name| {
                 let name = name.0.last().and_then(|it| it.as_ident());
                 let known = name.and_then(|it| {
                     earlier.get_key_value(&it.value).or(tables.get_key_value(&it.value))
@@ -113,7 +114,7 @@ impl Views {
         if self.0.is_empty() {
             return Ok(());
         }
-        for key in self.substitute(&mut statement.clone(), |_| true) {
+        for key in self.used(&referenced_tables(statement)) {
             let view = &self.0[&key];
             let is_changed = |(name, earlier): &(&String, &Definition)| {
                 !tables.get(*name).is_some_and(|it| it.can_replace(earlier, &view.query))
@@ -146,8 +147,12 @@ fn has_time(query: &Query) -> bool {
             Expr::TypedString(it) => it.value.value.clone().into_string(),
             _ => None,
         };
-        let time = text.as_deref().and_then(to_rfc_3339);
-        stop_if(time.is_some_and(|it| !it[10..].contains(['Z', '+', '-'])))
+        let is_time = |it: &&str| {
+            is_timestamp(it.as_bytes())
+                || it.len() == 10 && text_instant(it, Zone::default()).is_some()
+        };
+        let time = text.as_deref().filter(is_time);
+        stop_if(time.and_then(|it| it.get(10..)).is_some_and(|it| !it.contains(['Z', '+', '-'])))
     });
     found.is_break()
 }

@@ -1,16 +1,18 @@
 //! Comma-separated values (RFC 4180), protected against formula injection in spreadsheets.
 
-use datafusion::arrow::array::{Array, RecordBatch};
+use datafusion::arrow::array::RecordBatch;
 use datafusion::arrow::datatypes::SchemaRef;
-use datafusion::arrow::error::ArrowError;
+use pyralog_engine::Quoting;
+use pyralog_engine::failure::Failure;
+use pyralog_values::Datum;
 
-use super::text::{Texts, is_text};
-use pyralog_engine::{JsonEncoders, Quoting};
+use super::columns::Columns;
 
 /// An encoder for a result in CSV format.
 #[derive(Debug)]
 pub(super) struct Csv {
     pub(super) text: Vec<u8>,
+    columns: Columns,
 }
 
 /// Appends a cell, and quotes it if necessary.
@@ -39,32 +41,27 @@ impl Csv {
             user_cell(field.name(), &mut line);
         }
         line.push('\n');
-        Self { text: line.into_bytes() }
+        Self { text: line.into_bytes(), columns: Columns::of(schema) }
     }
 
-    pub(super) fn write(&mut self, rows: &RecordBatch) -> Result<(), ArrowError> {
-        let (schema, options) = (rows.schema(), JsonEncoders::options());
-        let fields = schema.fields().iter();
-        let mut columns = Vec::with_capacity(fields.len());
-        for (field, column) in fields.zip(rows.columns()) {
-            columns.push((column, is_text(field), Texts::new(field, column, &options)?));
-        }
-        let (mut line, mut value) = (String::new(), String::new());
-        for row in 0..rows.num_rows() {
+    pub(super) fn write(&mut self, rows: &RecordBatch) -> Result<(), Failure> {
+        let (mut line, mut text) = (String::new(), String::new());
+        self.columns.for_each_row(rows, |values| {
             line.clear();
-            for (index, (column, is_text, texts)) in columns.iter_mut().enumerate() {
+            for (index, value) in values.iter().enumerate() {
                 line.push_str(if index == 0 { "" } else { "," });
-                if column.is_null(row) || column.data_type().is_null() {
-                    continue;
+                text.clear();
+                self.columns.write_text(index, value, &mut text);
+                match value {
+                    Datum::Text(_) => user_cell(&text, &mut line),
+                    Datum::Bytes(_) | Datum::List(_) => cell(&text, &mut line),
+                    _ => line.push_str(&text),
                 }
-                value.clear();
-                texts.write(row, &mut value)?;
-                if *is_text { user_cell(&value, &mut line) } else { cell(&value, &mut line) }
             }
             line.push('\n');
             self.text.extend_from_slice(line.as_bytes());
-        }
-        Ok(())
+            Ok(())
+        })
     }
 }
 

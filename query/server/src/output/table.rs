@@ -1,14 +1,13 @@
 //! The human-readable table format. Columns are sized to their content, and numbers are right-aligned.
 
-use datafusion::arrow::array::{Array, RecordBatch};
+use datafusion::arrow::array::RecordBatch;
 use datafusion::arrow::datatypes::SchemaRef;
-use datafusion::arrow::error::ArrowError;
-
+use pyralog_engine::failure::Failure;
+use pyralog_values::Type;
 use unicode_width::UnicodeWidthStr as _;
 
+use super::columns::Columns;
 use super::plain;
-use super::text::Texts;
-use pyralog_engine::{JsonEncoders, padded};
 
 /// The number of rows that determine the column widths. Later rows use the same widths, so that a long result need not
 /// be buffered.
@@ -24,6 +23,7 @@ const GAP: usize = 2;
 #[derive(Debug)]
 pub(super) struct Table {
     pub(super) text: Vec<u8>,
+    columns: Columns,
     names: Vec<String>,
     is_number: Vec<bool>,
     /// The width of the terminal.
@@ -39,16 +39,14 @@ pub(super) struct Table {
 
 impl Table {
     pub(super) fn new(schema: &SchemaRef, width: Option<usize>) -> Self {
-        let fields = schema.fields();
+        let (fields, columns) = (schema.fields(), Columns::of(schema));
         let names: Vec<String> = fields.iter().map(|field| plain(field.name())).collect();
         Self {
             text: Vec::new(),
             is_plan: names == ["plan_type", "plan"],
             names,
-            is_number: fields
-                .iter()
-                .map(|field| padded::value_type(field.data_type()).is_numeric())
-                .collect(),
+            is_number: columns.types.iter().map(Type::is_number).collect(),
+            columns,
             width,
             rows: Vec::new(),
             widths: None,
@@ -56,37 +54,28 @@ impl Table {
         }
     }
 
-    pub(super) fn write(&mut self, rows: &RecordBatch) -> Result<(), ArrowError> {
-        let (schema, options) = (rows.schema(), JsonEncoders::options());
-        let mut columns = Vec::with_capacity(rows.num_columns());
-        for (field, column) in schema.fields().iter().zip(rows.columns()) {
-            columns.push((column, Texts::new(field, column, &options)?));
-        }
-        let mut value = String::new();
-        for row in 0..rows.num_rows() {
-            let mut cells = Vec::with_capacity(columns.len());
-            for (column, texts) in &mut columns {
-                value.clear();
-                if !column.is_null(row) {
-                    texts.write(row, &mut value)?;
-                }
-                cells.push(if self.is_plan { value.clone() } else { plain(&value) });
-            }
+    pub(super) fn write(&mut self, rows: &RecordBatch) -> Result<(), Failure> {
+        let mut text = String::new();
+        self.columns.for_each_row(rows, |values| {
+            let mut cells = values.iter().enumerate().map(|(index, value)| {
+                text.clear();
+                self.columns.write_text(index, value, &mut text);
+                if self.is_plan { text.trim_end().to_owned() + "\n" } else { plain(&text) }
+            });
             if self.is_plan {
-                self.text.extend_from_slice(cells[1].trim_end().as_bytes());
-                self.text.push(b'\n');
-                continue;
+                self.text.extend(cells.nth(1).unwrap_or_default().bytes());
+            } else {
+                self.rows.push(cells.collect());
             }
-            self.rows.push(cells);
-            if self.widths.is_some() || self.rows.len() >= MEASURED_ROWS {
-                self.print();
-            }
+            Ok(())
+        })?;
+        if self.widths.is_some() || self.rows.len() >= MEASURED_ROWS {
+            self.print();
         }
         Ok(())
     }
 
-    #[expect(clippy::unnecessary_wraps, reason = "it matches the encoders of the other formats")]
-    pub(super) fn finish(&mut self) -> Result<(), ArrowError> {
+    pub(super) fn finish(&mut self) {
         if !self.is_plan {
             self.print();
         }
@@ -96,14 +85,13 @@ impl Table {
                     .as_bytes(),
             );
         }
-        Ok(())
     }
 
     /// Prints the buffered rows. The first call also prints the header.
     fn print(&mut self) {
         let rows = std::mem::take(&mut self.rows);
         let widths = self.widths.take().unwrap_or_else(|| {
-            let widths = self.measured(&rows);
+            let widths = self.measured(&rows[..rows.len().min(MEASURED_ROWS)]);
             let names = self.names.clone();
             self.line(&names, &widths);
             let rule: Vec<String> = widths.iter().map(|width| "─".repeat(*width)).collect();
@@ -192,7 +180,7 @@ mod tests {
         );
         let mut table = Table::new(&schema, width);
         table.write(&rows.unwrap()).unwrap();
-        table.finish().unwrap();
+        table.finish();
         String::from_utf8(table.text).unwrap()
     }
 

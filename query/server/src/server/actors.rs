@@ -11,15 +11,16 @@ use axum::response::Response;
 use datafusion::arrow::datatypes::{DataType, Field, Schema};
 use datafusion::arrow::json::ReaderBuilder;
 use datafusion::common::{Result, TableReference};
-use datafusion::datasource::MemTable;
+use datafusion::datasource::{MemTable, provider_as_source};
 use datafusion::sql::parser::Statement;
 use pyralog_actors::session::{
     Branch, Channel, End, Offers, Protocol, Receives, Sends, SessionError,
 };
 use pyralog_actors::{Actor, ActorStatus, Mailbox};
-use pyralog_engine::failure::{Failure, explain};
+use pyralog_engine::failure::Failure;
 use pyralog_engine::session::Session;
 use pyralog_http::ApiError;
+use pyralog_sql::{Relation, Table};
 use pyralog_tables::ShortMode;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -34,17 +35,17 @@ use crate::limits::{CONNECTIONS_MAX, INSPECTION_TIME_MAX};
 const TABLE: &str = "_pyralog.actors";
 
 const COLUMNS: [(&str, DataType); 11] = [
-    ("server", DataType::Utf8),
+    ("server", DataType::Utf8View),
     ("id", DataType::Int64),
     ("parent", DataType::Int64),
-    ("name", DataType::Utf8),
-    ("path", DataType::Utf8),
-    ("account", DataType::Utf8),
-    ("state", DataType::Utf8),
+    ("name", DataType::Utf8View),
+    ("path", DataType::Utf8View),
+    ("account", DataType::Utf8View),
+    ("state", DataType::Utf8View),
     ("age_ms", DataType::Int64),
     ("restarts", DataType::Int64),
     ("failures", DataType::Int64),
-    ("last_failure", DataType::Utf8),
+    ("last_failure", DataType::Utf8View),
 ];
 
 /// The inspector learns who is calling. It then either lists the actors, or kills the one with a given id.
@@ -132,13 +133,10 @@ pub(super) async fn register_table(
         return Ok(());
     }
     let is_table = |it: &TableReference| it.to_vec().join(".") == TABLE;
-    // The planner reports an invalid name.
-    for reference in session.referenced(statement).into_iter().flatten().filter(is_table) {
-        session.ensure_schema(&reference);
-        let table = table(&Box::pin(rows(user)).await);
-        let registered =
-            table.and_then(|it| session.context().register_table(reference, Arc::new(it)));
-        registered.map_err(|error| explain(&error))?;
+    for reference in session.referenced(statement).into_iter().filter(is_table) {
+        let source = provider_as_source(Arc::new(table(&Box::pin(rows(user)).await)?));
+        let relation = Relation::Table(Table::new(reference.table(), source));
+        session.host().add_relation(reference, relation);
     }
     Ok(())
 }

@@ -59,7 +59,7 @@ impl Call {
     /// Executes the request on a connection of its own, because a cancelled attempt may still use the previous one.
     pub(super) async fn execute(&self, user: &User, class: Class) -> Result<String, Failure> {
         let (shared, mut session) = (&user.shared, user.session()?);
-        pyralog_tables::install(&session)?;
+
         let connection = connection(shared, self.database.clone());
         let mut executor = Executor::new(&mut session, &connection, shared.settings.rows);
         if class == Class::Short {
@@ -160,7 +160,7 @@ pub(super) async fn run(user: &User, call: Call) -> Result<String, Failure> {
         statement: None,
         command: None,
         parameters: Vec::new(),
-        system: None,
+
         session: ConnectionSession::default(),
         cancel_key: None,
     };

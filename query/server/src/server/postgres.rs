@@ -1,11 +1,10 @@
 //! The `PostgreSQL` protocol, version 3: the simple and the extended query protocol, with values in text or binary format.
 
-mod blanks;
 mod control;
 mod database;
+mod describe;
 mod fields;
-mod hints;
-mod json_parameters;
+
 mod parameters;
 mod portal;
 mod startup;
@@ -28,7 +27,7 @@ use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout};
 
 pub(super) use self::startup::Capacity;
-pub(super) use self::statement::cast;
+
 use super::Shared;
 use super::session::{
     ConnectionSession, IDLE_TIMEOUT, MESSAGE_LEVEL, REPORTED, TRANSACTION_IDLE_TIMEOUT, Variables,
@@ -58,6 +57,9 @@ struct Connection {
     rights_checked: Option<Instant>,
     statements: BTreeMap<String, Arc<Prepared>>,
     portals: BTreeMap<String, Portal>,
+    /// The acknowledgements of a statement that has not been described, because it runs at once. They are sent before the next
+    /// output, unless that is an error which `Parse` should have reported.
+    held: Vec<u8>,
 }
 
 /// The reason why a message was not executed.
@@ -98,6 +100,7 @@ pub(super) async fn serve(stream: TcpStream, shared: Arc<Shared>, capacity: Arc<
         rights_checked: None,
         statements: BTreeMap::new(),
         portals: BTreeMap::new(),
+        held: Vec::new(),
     };
     // An I/O error affects only this connection.
     Box::pin(connection.run()).await.ok();
@@ -119,15 +122,23 @@ impl Connection {
                 (b'S', _) => Ok(()),
                 // The client still sends the data of a `COPY` that has failed.
                 (b'd' | b'c' | b'f', _) => continue,
+                _ if !b"BCDEFHPQ".contains(&kind) => {
+                    let failure =
+                        protocol_violation(format!("invalid frontend message type {kind}"));
+                    return send(&mut self.stream, |out| error_response(out, "FATAL", &failure))
+                        .await;
+                }
                 _ if skips_to_sync => continue,
                 (b'Q', Ok(fields)) => self.simple_query(fields).await,
+                (b'F', _) => Err(Failure::usage("no function can be called by its OID")
+                    .with_sqlstate("42883")
+                    .into()),
                 (_, Ok(fields)) => self.extended_query(kind, fields).await,
                 (_, Err(failure)) => Err(failure.into()),
             };
+            let is_last = matches!(kind, b'S' | b'Q' | b'F');
             let done = match done {
-                Ok(()) if matches!(kind, b'S' | b'Q') => {
-                    self.tables().end_implicit().await.map_err(Stop::Failed)
-                }
+                Ok(()) if is_last => self.tables().end_implicit().await.map_err(Stop::Failed),
                 done => done,
             };
             skips_to_sync = match done {
@@ -139,13 +150,19 @@ impl Connection {
                         .await;
                 }
                 Err(Stop::Failed(failure)) => {
+                    let mut held = std::mem::take(&mut self.held);
+                    if !held.is_empty() && is_invalid_statement(&failure) {
+                        held.clear();
+                        self.statements.remove("");
+                    }
+                    self.send_bytes(&held).await?;
                     send(&mut self.stream, |out| error_response(out, "ERROR", &failure)).await?;
                     self.tables().fail().await;
                     self.tables().end_implicit().await.ok(); // A rollback cannot fail.
-                    !matches!(kind, b'S' | b'Q')
+                    !is_last
                 }
             };
-            if matches!(kind, b'S' | b'Q') {
+            if is_last {
                 self.ready().await?;
             }
         }
@@ -227,19 +244,30 @@ impl Connection {
 
     async fn simple_query(&mut self, mut fields: Fields) -> Result<(), Stop> {
         self.portals.remove("");
-        let text = fields.text()?;
-        let statements = split(&text);
-        for &sql in &statements {
-            if statements.len() > 1 {
+        self.statements.remove("");
+        let statements: Vec<_> = split(&fields.text()?)
+            .into_iter()
+            .map(|sql| Prepared::new(sql.to_owned(), Vec::new()))
+            .collect();
+        // No statement runs if any has a syntax error.
+        if let Some(failure) =
+            statements.iter().filter_map(|it| it.as_ref().err()).find(|it| sqlstate(it) == "42601")
+        {
+            return Err(failure.clone().into());
+        }
+        let is_script = statements.len() > 1;
+        for statement in statements {
+            if is_script {
                 self.tables().begin_implicit().await;
             }
-            let statement = Prepared::new(sql.to_owned(), Vec::new())?;
+            let statement = statement?;
+            self.check_transaction(&statement).await?;
             if !statement.declared_types.is_empty() {
                 let failure = Failure::usage("a simple query cannot have parameters");
                 return Err(failure.with_sqlstate("42P02").into());
             }
-            let mut portal = Portal::new(Arc::new(statement), Vec::new(), Vec::new());
-            if let Some(description) = self.describe_portal(&mut portal).await? {
+            let mut portal = self.open(Arc::new(statement), Vec::new(), Vec::new()).await?;
+            if let Some(description) = self.describe_portal(&mut portal, true).await? {
                 self.send_bytes(&description).await?;
             }
             self.execute(&mut portal, u64::MAX).await?;
@@ -249,57 +277,71 @@ impl Connection {
 
     /// Handles one message of the extended query protocol.
     async fn extended_query(&mut self, kind: u8, mut fields: Fields) -> Result<(), Stop> {
-        let response = match kind {
-            b'P' => Box::pin(self.prepare(fields)).await.map(|()| b'1')?,
-            b'B' => self.bind(fields).await.map(|()| b'2')?,
-            b'C' => {
-                match (fields.take(1)?[0], fields.text()?) {
-                    (b'S', name) => drop(self.statements.remove(&name)),
-                    (_, name) => drop(self.portals.remove(&name)),
-                }
-                b'3'
-            }
-            b'D' if fields.take(1)?[0] == b'S' => {
-                return Box::pin(self.describe_statement(&fields.text()?)).await;
-            }
-            b'D' | b'E' => {
+        let object = if matches!(kind, b'C' | b'D') { fields.take(1)?[0] } else { b'P' };
+        match (kind, object) {
+            (b'P', _) => return Box::pin(self.parse(fields)).await,
+            (b'B', _) => return self.bind(fields).await,
+            (b'H', _) => return Ok(send(&mut self.stream, |_| ()).await?),
+            (b'C', b'S') => drop(self.statements.remove(&fields.text()?)),
+            (b'C', b'P') => drop(self.portals.remove(&fields.text()?)),
+            (b'D', b'S') => return Box::pin(self.describe_statement(&fields.text()?)).await,
+            (_, b'P') => {
                 // A portal that fails is dropped, which cancels its query.
                 let name = fields.text()?;
                 let mut portal = self.portals.remove(&name).ok_or_else(|| missing_portal(&name))?;
-                if kind == b'D'
-                    && let Some(description) = self.describe_write(&portal, &name).await?
-                {
-                    self.portals.insert(name, portal);
-                    return Ok(self.send_bytes(&description).await?);
-                }
-                self.prepare_write(&portal, kind).await?;
                 if kind == b'E' {
-                    let rows_max = Some(fields.long()?).filter(|rows| *rows > 0);
-                    self.execute(&mut portal, rows_max.map_or(u64::MAX, u64::from)).await?;
-                } else if let Some(description) = self.describe_portal(&mut portal).await? {
-                    self.send_bytes(&description).await?;
+                    let rows_max =
+                        u64::try_from(fields.long()?.cast_signed()).ok().filter(|rows| *rows > 0);
+                    self.prepare_write(&portal, 0).await?;
+                    self.execute(&mut portal, rows_max.unwrap_or(u64::MAX)).await?;
                 } else {
-                    self.send(|out| message(out, b'n', |_| ())).await?;
+                    let runs_next = self.executes_next(&name).await?;
+                    if runs_next {
+                        self.prepare_write(&portal, 1).await?;
+                    }
+                    let description = self.describe_portal(&mut portal, runs_next).await?;
+                    self.send_bytes(description.as_deref().unwrap_or(&empty_message(b'n'))).await?;
                 }
                 self.portals.insert(name, portal);
                 return Ok(());
             }
-            b'H' => return Ok(send(&mut self.stream, |_| ()).await?),
-            _ => {
-                let text = format!("messages of type {:?} are not supported", char::from(kind));
-                return Err(Failure::usage(text).with_sqlstate("08P01").into());
-            }
-        };
-        self.send(|out| message(out, response, |_| ())).await
+            _ => return Err(protocol_violation(format!("invalid kind of object {object}")).into()),
+        }
+        Ok(self.send_bytes(&empty_message(b'3')).await?)
     }
 
     /// Handles `Parse`.
-    async fn prepare(&mut self, mut fields: Fields) -> Result<(), Stop> {
+    async fn parse(&mut self, mut fields: Fields) -> Result<(), Stop> {
         let (name, sql) = (fields.text()?, fields.text()?);
         let types = (0..fields.short()?).map(|_| fields.long()).collect::<Result<_, _>>()?;
-        self.statements.remove("");
-        let statement = Prepared::new(sql, types)?;
+        if name.is_empty() {
+            self.statements.remove("");
+        }
+        if split(&sql).len() > 1 {
+            return Err(Failure::usage(
+                "cannot insert multiple commands into a prepared statement",
+            )
+            .into());
+        }
+        let statement = Arc::new(Prepared::new(sql, types)?);
+        // A statement that runs once, and at once, is planned only for that run.
+        let is_deferred = name.is_empty() && statement.is_planned() && {
+            let mut next = self.upcoming().await?.filter(|it| *it != (b'D', b"P\0"));
+            matches!((next.next(), next.next()), (Some((b'B', [0, 0, ..])), Some((b'E', [0, ..]))))
+        };
         self.check_transaction(&statement).await?;
+        if is_deferred {
+            self.held.extend(empty_message(b'1'));
+            self.statements.insert(name, statement);
+            return Ok(());
+        }
+        self.add_statement(name, statement).await?;
+        Ok(self.send_bytes(&empty_message(b'1')).await?)
+    }
+
+    /// Checks a statement, and keeps it under a name.
+    async fn add_statement(&mut self, name: String, statement: Arc<Prepared>) -> Result<(), Stop> {
+        self.parameter_types(&statement, true).await?;
         if self.statements.contains_key(&name) {
             let text = format!("prepared statement {name:?} already exists");
             return Err(Failure::usage(text).with_sqlstate("42P05").into());
@@ -308,12 +350,27 @@ impl Connection {
             let text = format!("a connection can have {PREPARED_MAX} prepared statements");
             return Err(Failure::usage(text).with_sqlstate("54000").into());
         }
-        // A client that sends `Sync` or `Flush` next waits for the errors of `Parse`. Otherwise, its next message finds them.
-        if matches!(self.stream.fill_buf().await?.first(), Some(b'S' | b'H')) {
-            self.check_statement(&statement).await?;
-        }
-        self.statements.insert(name, Arc::new(statement));
+        self.statements.insert(name, statement);
         Ok(())
+    }
+
+    /// Waits for more input, and returns the kind and the body of each message that has arrived completely.
+    async fn upcoming(&mut self) -> io::Result<impl Iterator<Item = (u8, &[u8])>> {
+        let mut rest = self.stream.fill_buf().await?;
+        Ok(std::iter::from_fn(move || {
+            let ([kind, length @ ..], after) = rest.split_first_chunk::<5>()?;
+            let body;
+            (body, rest) =
+                after.split_at_checked((u32::from_be_bytes(*length) as usize).checked_sub(4)?)?;
+            Some((*kind, body))
+        }))
+    }
+
+    /// Returns whether the next message executes a portal.
+    async fn executes_next(&mut self, name: &str) -> io::Result<bool> {
+        Ok(
+            matches!(self.upcoming().await?.next(), Some((b'E', body)) if matches!(body.strip_prefix(name.as_bytes()), Some([0, ..]))),
+        )
     }
 
     fn prepared(&self, name: &str) -> Result<Arc<Prepared>, Failure> {
@@ -338,8 +395,23 @@ impl Connection {
     }
 
     async fn send_bytes(&mut self, bytes: &[u8]) -> io::Result<()> {
+        write_bytes(&mut self.stream, &std::mem::take(&mut self.held)).await?;
         write_bytes(&mut self.stream, bytes).await
     }
+}
+
+/// Returns a message without a body.
+const fn empty_message(kind: u8) -> [u8; 5] {
+    [kind, 0, 0, 0, 4]
+}
+
+fn protocol_violation(text: impl Into<String>) -> Failure {
+    Failure::usage(text).with_sqlstate("08P01")
+}
+
+/// Returns whether the analysis of a statement has failed, and not its execution.
+fn is_invalid_statement(failure: &Failure) -> bool {
+    matches!(sqlstate(failure).as_bytes(), b"0A000" | [b'4', b'2', ..]) && !failure.is_refusal()
 }
 
 fn missing_statement(name: &str) -> Failure {
@@ -409,9 +481,8 @@ async fn unless_silent(write: impl Future<Output = io::Result<()>>) -> io::Resul
     }
 }
 
-/// Appends an `ErrorResponse`.
-fn error_response(out: &mut Vec<u8>, severity: &str, failure: &Failure) {
-    let code = failure.sqlstate().unwrap_or(match failure.status() {
+fn sqlstate(failure: &Failure) -> &str {
+    failure.sqlstate().unwrap_or(match failure.status() {
         _ if failure.needs_login() => "28P01",
         _ if failure.code() == Some(ErrorCode::TlsRequired) => "28000",
         _ if failure.is_refusal() => "42501",
@@ -419,7 +490,12 @@ fn error_response(out: &mut Vec<u8>, severity: &str, failure: &Failure) {
         Status::Unavailable => "08006",
         Status::Interrupted => "57014",
         _ => "XX000",
-    });
+    })
+}
+
+/// Appends an `ErrorResponse`.
+fn error_response(out: &mut Vec<u8>, severity: &str, failure: &Failure) {
+    let code = sqlstate(failure);
     let fields = [(b'S', severity), (b'V', severity), (b'C', code), (b'M', failure.message())];
     let hint = failure.advice().map(|hint| (b'H', hint));
     // JDBC and asyncpg prepare a statement again only if the error names this routine of `PostgreSQL`.

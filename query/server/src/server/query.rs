@@ -1,17 +1,18 @@
 //! Runs one statement for any of the protocols, in an actor with a thread of its own, and streams the encoded result.
 
 use std::io::{self, Write};
-use std::sync::Arc;
+use std::ops::ControlFlow;
+use std::sync::{Arc, OnceLock};
 
 use axum::body::Bytes;
 use datafusion::arrow::datatypes::Schema;
-use datafusion::common::ScalarValue;
+
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::Statement as Sql;
 use pyralog_actors::{Actor, Exit};
-use pyralog_tables::{
-    Command, ShortMode, Statement as TableStatement, is_not_short, without_locks,
-};
+use pyralog_sql::Parameter;
+use pyralog_sql::walk::visit_relations;
+use pyralog_tables::{Command, ShortMode, Statement as TableStatement, is_not_short};
 use serde_json::value::RawValue;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
@@ -20,16 +21,16 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::queue::{Class, Permit, Slot};
 use super::session::{ConnectionSession, Variables, parse_command, view_command};
-use super::system::{System, session_with_catalog};
+use super::system::{self, Identity};
 use super::user::User;
 use super::{Runtimes, actors};
-use crate::arguments::{placeholders, prepare_json};
+use crate::arguments::{self, placeholders};
 use crate::limits::{HELD_BYTES, SHORT_TIME_MAX, SILENCE_MAX};
-use crate::output::postgres::{Forms, oid, parameter_type, row_description};
+use crate::output::postgres::Forms;
 use crate::output::{Format, Printer};
 use pyralog_engine::bridge::{bounded, internal_error};
 use pyralog_engine::failure::{Failure, Status};
-use pyralog_engine::session::{SchemaProbe, Session, Sink as _, parse};
+use pyralog_engine::session::{Description, Session, Sink as _, parse};
 
 /// A part of an encoded result, or the failure that ends the result.
 pub(super) type Part = Result<Bytes, Failure>;
@@ -43,9 +44,7 @@ pub(super) struct Query {
     pub(super) statement: Option<Statement>,
     /// A statement for databases that the engine's grammar lacks. It takes the place of `statement`.
     pub(super) command: Option<Box<Command>>,
-    pub(super) parameters: Vec<ScalarValue>,
-    /// The system catalog, if the statement reads it instead of logs.
-    pub(super) system: Option<Arc<System>>,
+    pub(super) parameters: Vec<Parameter>,
     pub(super) session: ConnectionSession,
     /// The secret with which a `PostgreSQL` client cancels the query.
     pub(super) cancel_key: Option<u64>,
@@ -57,10 +56,8 @@ pub(super) enum Output {
     Result(Format),
     /// The result in the `PostgreSQL` protocol.
     Rows(Forms),
-    /// Only the `RowDescription` message of the result.
-    Columns(Forms),
-    /// The inferred OIDs of this many parameters, as big-endian integers. One that is compared with mixed values has [`oid::UNKNOWN`].
-    ParameterTypes(usize),
+    /// No bytes. The statement does not run, and its description is stored here.
+    Description(Arc<OnceLock<Description>>),
     /// The output of [`pyralog_tables::Connection::rdf_request`].
     Rdf,
     /// The response to a GraphQL request, in one part.
@@ -113,25 +110,28 @@ impl Query {
         arguments: &[Box<RawValue>],
         session: Option<&ConnectionSession>,
     ) -> Result<Self, Failure> {
-        Self::parse(sql, !arguments.is_empty(), session, |it| prepare_json(it, arguments)).await
+        let parameters =
+            arguments.iter().map(|it| arguments::of_json(it)).collect::<Result<_, _>>()?;
+        Self::parse(sql, parameters, session).await
     }
 
-    /// Works like [`Query::with_json`]. `bind` prepares the statement for its arguments, and returns their values.
+    /// Works like [`Query::with_json`], with values that have their types.
     ///
     /// # Errors
-    /// Fails if the statement is invalid or not allowed, or if `bind` fails.
+    /// Fails if the statement is invalid or not allowed, or if the values do not match it.
     pub(super) async fn parse(
         sql: String,
-        has_arguments: bool,
+        parameters: Vec<Parameter>,
         session: Option<&ConnectionSession>,
-        bind: impl FnOnce(&mut Statement) -> Result<Vec<ScalarValue>, Failure>,
     ) -> Result<Self, Failure> {
-        let (mut statement, mut parameters) = (None, Vec::new());
+        let mut statement = None;
         let own = database_statement(&sql).filter(|it| {
             session.is_some() || matches!(it, TableStatement::Command(_)) && !it.is_write()
         });
         let is_done = match (session, parse_command(&sql).filter(|_| own.is_none())) {
-            (Some(session), Some(command)) if !has_arguments => session.execute(&command).await?,
+            (Some(session), Some(command)) if parameters.is_empty() => {
+                session.execute(&command).await?
+            }
             _ => false,
         };
         let mut command = None;
@@ -143,11 +143,11 @@ impl Query {
                 check_read_only(statement)?;
             }
             check_view(statement)?;
-            parameters = bind(statement)?;
+            arguments::check_count(statement, parameters.len())?;
         }
         // The queries of a WebSocket connection run concurrently.
         let session = session.map_or_default(ConnectionSession::with_own_warnings);
-        Ok(Self { sql, statement, command, parameters, system: None, session, cancel_key: None })
+        Ok(Self { sql, statement, command, parameters, session, cancel_key: None })
     }
 
     /// Waits until the query may run, and starts it. A statement on tables is first tried as a short one.
@@ -195,8 +195,15 @@ impl Query {
         if statement.is_transaction_control() {
             return Class::Control;
         }
+        // Pools and drivers send queries without tables, which must not wait for analytical ones.
+        let has_no_tables = |sql: &Sql| {
+            matches!(sql, Sql::Query(_))
+                && visit_relations(sql, |_| ControlFlow::Break(())).is_continue()
+        };
+        if self.session.is_postgres && statement.standard().is_some_and(has_no_tables) {
+            return Class::Short;
+        }
         let is_on_tables = (statement.is_write() || user.shared.databases.has_open())
-            && self.system.is_none()
             && self.statement.as_ref().and_then(view_command).is_none();
         // A view may hide a table.
         if is_on_tables && !self.session.has_views().await {
@@ -294,69 +301,32 @@ impl Query {
         mode: Option<ShortMode>,
         pipe: &mut Pipe,
     ) -> Result<(), Failure> {
-        let mut session = match (&self.system, &mut self.statement) {
-            (Some(system), Some(statement)) => {
-                system.session(user, statement, &self.session).await?
-            }
-            (None, Some(statement)) if self.session.is_postgres => {
-                session_with_catalog(user, statement, &self.session).await?
-            }
-            _ => user.session()?,
-        };
+        let (mut session, tables) = (user.session()?, self.session.tables(&user.shared));
         session.report_warnings_to(self.session.warnings.clone());
         self.session.apply_variables(&mut session)?;
-        if let Some(statement) = &self.statement {
-            self.session.apply_views(&mut session, statement).await?;
-            actors::register_table(&session, statement, user, mode).await?;
-        }
-        pyralog_tables::install(&session)?;
-        let tables = self.session.tables(&user.shared);
-        if let Some(statement) = self.statement.as_mut().filter(|_| self.system.is_some()) {
-            tables.prepare_for_catalog(&mut session, statement).await?;
-        }
-        // In the default database, a query without tables keeps the types that it has had in all releases.
-        if let Some(statement) = self.statement.as_ref().filter(|_| self.session.is_postgres)
-            && pyralog_tables::has_no_tables(&session.referenced(statement)?)
-            && (tables.has_own_database().await || pyralog_tables::uses_tensors(statement.clone()))
-        {
-            pyralog_tables::POSTGRES_TYPES.enable(session.context());
-        }
+
         if let Some(mode) = mode {
             mode.apply_to(&session);
         }
         session.bind(std::mem::take(&mut self.parameters));
-        let unwritable = |error: io::Error| Failure::new(Status::Failure, error.to_string());
+        let mut _catalog = None;
+        if let Some(statement) = &self.statement {
+            self.session.apply_views(&mut session, statement).await?;
+            actors::register_table(&session, statement, user, mode).await?;
+            if self.session.is_postgres {
+                let identity = Identity { user, session: &self.session };
+                _catalog = Some(
+                    Box::pin(system::attach(&mut session, statement, &identity, tables)).await?,
+                );
+            }
+        }
         let (format, forms) = match (output, &self.statement) {
             (Output::Result(format), _) => (format, Forms::default()),
             (Output::Rows(forms), _) => (Format::Postgres, forms),
-            (Output::Columns(forms), Some(statement)) => {
-                let unlocked = TableStatement::Sql(without_locks(statement.clone()));
-                let schema = if self.system.is_some() {
-                    session.result_schema(statement).await?
-                } else if unlocked.is_write() {
-                    tables.describe(&mut session, statement).await?.schema
-                } else {
-                    let mut probe = SchemaProbe::default();
-                    let result = tables.run(&mut session, &unlocked, &mut probe).await;
-                    let Some(schema) = probe.0 else { return result.map(drop) };
-                    schema
-                };
-                return pipe.write_all(&row_description(&schema, &forms)).map_err(unwritable);
-            }
-            (Output::ParameterTypes(count), Some(statement)) => {
-                let described = if self.system.is_some() {
-                    session.describe(statement).await?
-                } else {
-                    tables.describe(&mut session, statement).await?
-                };
-                let names = (1..=count).map(|number| format!("${number}"));
-                let oids = names.map(|name| match described.arguments.get(&name) {
-                    _ if described.mixed_operands.contains(&name) => oid::UNKNOWN,
-                    Some(Some(field)) if !field.data_type().is_null() => parameter_type(field),
-                    _ => oid::UNSPECIFIED,
-                });
-                let bytes: Vec<u8> = oids.flat_map(u32::to_be_bytes).collect();
-                return pipe.write_all(&bytes).map_err(unwritable);
+            (Output::Description(cell), Some(statement)) => {
+                let description = tables.describe(&mut session, statement).await?;
+                cell.get_or_init(|| description);
+                return Ok(());
             }
             (Output::Rdf | Output::Graphql(_), _) | (_, None) => return Ok(()),
         };
@@ -374,11 +344,8 @@ impl Query {
     ) -> Result<(), Failure> {
         let statement = match self.statement {
             Some(statement) if view_command(&statement).is_some() => {
-                Box::pin(self.session.change_views(session, statement)).await?;
+                Box::pin(self.session.change_views(user, session, statement)).await?;
                 None
-            }
-            Some(statement) if self.system.is_some() => {
-                return session.run(&statement, &mut printer).await;
             }
             statement => {
                 statement.map(TableStatement::Sql).or(self.command.map(TableStatement::Command))

@@ -265,7 +265,7 @@ impl Dispatcher {
                 let text = format!("{REQUESTS_MAX} requests are in progress: wait for a response");
                 Err(Fault::new(-32019, text))
             }
-            method if let Some(name) = methods::stream_actor(method) => {
+            _ if let Some(name) = methods::stream_actor(&request) => {
                 if self.streams.len() >= STREAMS_MAX {
                     let text =
                         format!("a connection can have {STREAMS_MAX} streams and subscriptions");

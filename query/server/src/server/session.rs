@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::ops::ControlFlow;
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use datafusion::arrow::array::timezone::Tz;
 use datafusion::sql::parser::Statement;
@@ -19,24 +19,26 @@ use datafusion::sql::sqlparser::dialect::PostgreSqlDialect;
 use datafusion::sql::sqlparser::keywords::Keyword;
 use datafusion::sql::sqlparser::parser::Parser;
 use datafusion::sql::sqlparser::tokenizer::{Token, Tokenizer};
-use pyralog_engine::statement::make_printable;
-use pyralog_engine::walk::visit_relations;
+use pyralog_sql::syntax::make_printable;
+use pyralog_sql::walk::visit_relations;
 use pyralog_tables::{Connection, Interface, Isolation};
+use pyralog_values::Environment;
 use tokio::sync::Mutex;
 
+use super::user::User;
 use crate::limits::{EXPANDED_BYTES_MAX, SQL_BYTES_MAX, VARIABLE_BYTES_MAX, VARIABLES_MAX};
 use crate::output::{Format, Printer};
 use pyralog_engine::bridge::SharedCell;
 use pyralog_engine::failure::Failure;
 use pyralog_engine::search::settings::SearchSettings;
-use pyralog_engine::session::{Session, Views, Warnings};
+use pyralog_engine::session::{Session, Views, Warnings, reference};
 
 const TIME_ZONE: &str = "TimeZone";
 const STATEMENT_TIMEOUT: &str = "statement_timeout";
 pub(super) const IDLE_TIMEOUT: &str = "idle_session_timeout";
 pub(super) const TRANSACTION_IDLE_TIMEOUT: &str = "idle_in_transaction_session_timeout";
 pub(super) const MESSAGE_LEVEL: &str = "client_min_messages";
-pub(super) const LISTS: &str = "pyralog.lists";
+
 pub(super) const ISOLATION: &str = "transaction_isolation";
 pub(super) const DEFAULT_ISOLATION: &str = "default_transaction_isolation";
 pub(super) const DEFAULT_READ_ONLY: &str = "default_transaction_read_only";
@@ -66,12 +68,8 @@ pub(super) const REPORTED: [(&str, &str); 18] = [
 const CHANGEABLE: usize = 6;
 
 /// The other variables that have an effect, with their defaults.
-const UNREPORTED: [(&str, &str); 4] = [
-    (IDLE_TIMEOUT, "0"),
-    (TRANSACTION_IDLE_TIMEOUT, "0"),
-    (MESSAGE_LEVEL, "notice"),
-    (LISTS, "json"),
-];
+const UNREPORTED: [(&str, &str); 3] =
+    [(IDLE_TIMEOUT, "0"), (TRANSACTION_IDLE_TIMEOUT, "0"), (MESSAGE_LEVEL, "notice")];
 
 /// Values by lower-case name. Savepoints share them until they change.
 type Values = Arc<BTreeMap<String, String>>;
@@ -127,7 +125,7 @@ impl Variables {
             DEFAULT_ISOLATION => {
                 one_of(&["serializable", "repeatable read", "read committed", "read uncommitted"])
             }
-            LISTS => one_of(&["json", "array"]),
+
             MESSAGE_LEVEL if value.starts_with("debug") => Some(value.to_owned()),
             MESSAGE_LEVEL => one_of(&["log", "info", "notice", "warning", "error"]),
             DEFAULT_READ_ONLY => match value.to_lowercase().as_str() {
@@ -180,10 +178,16 @@ impl Variables {
         (isolation, self.get(DEFAULT_READ_ONLY) == Some("on"))
     }
 
-    /// Returns the time zone in a form that Arrow accepts.
+    /// Returns the time zone as a name, or as an offset east of Greenwich.
     pub(super) fn time_zone(&self) -> Arc<str> {
         let name = self.get(TIME_ZONE).unwrap_or_default();
         posix_offset(name).map_or_else(|| name.into(), Arc::from)
+    }
+
+    /// Returns the settings with which a value is read now.
+    pub(super) fn environment(&self) -> Environment {
+        let now_us = UNIX_EPOCH.elapsed().ok().and_then(|it| it.as_micros().try_into().ok());
+        Environment { zone: self.time_zone().parse().unwrap_or_default(), now_us }
     }
 
     pub(super) fn search(&self) -> SearchSettings {
@@ -229,11 +233,8 @@ impl ConnectionSession {
 
     /// Returns the connection's database and transaction.
     pub(super) fn tables(&self, shared: &super::Shared) -> &Connection {
-        self.tables.get_or_init(|| {
-            let connection =
-                Connection::new(Arc::clone(&shared.databases), Interface::Server, None);
-            if self.is_postgres { connection.with_postgres_names() } else { connection }
-        })
+        self.tables
+            .get_or_init(|| Connection::new(Arc::clone(&shared.databases), Interface::Server, None))
     }
 
     pub(super) fn take_warnings(&self) -> BTreeSet<String> {
@@ -324,9 +325,7 @@ impl ConnectionSession {
     /// Fails if the engine rejects the time zone.
     pub(super) fn apply_variables(&self, session: &mut Session) -> Result<(), Failure> {
         let variables = self.variables.read(Clone::clone);
-        if self.is_postgres || variables.session.contains_key(&TIME_ZONE.to_lowercase()) {
-            session.set_time_zone(&variables.time_zone())?;
-        }
+        session.set_time_zone(&variables.time_zone())?;
         variables.search().apply_to(session.context());
         Ok(())
     }
@@ -352,19 +351,33 @@ impl ConnectionSession {
     /// Fails without a change if the statement is invalid, or if the views would exceed their size limit.
     pub(super) async fn change_views(
         &self,
+        user: &User,
         session: &mut Session,
         mut statement: Statement,
     ) -> Result<(), Failure> {
-        let mut views = self.views.lock().await;
+        let (mut views, tables) = (self.views.lock().await, self.tables(&user.shared));
         if let Statement::Statement(sql) = &mut statement
             && let Sql::Drop { names, if_exists, .. } = &mut **sql
         {
-            // For any other name, the engine would drop the materialized view that all clients share.
-            let exists = |name: &ObjectName| {
+            let is_own = |name: &ObjectName| {
                 views.names().any(|view| view.to_lowercase() == dotted(name).to_lowercase())
             };
+            let stored = if names.iter().any(is_own) {
+                None
+            } else {
+                Some(tables.catalog(&user.rights).await?.1)
+            };
+            // For any other name, the engine would drop the materialized view that all clients share.
+            let exists = |name: &ObjectName| match (&stored, reference(name)) {
+                (Some(catalog), name) => {
+                    name.schema().is_none_or(|it| it == "public")
+                        && (catalog.views.contains_key(name.table())
+                            || catalog.tables.contains_key(name.table()))
+                }
+                (None, _) => is_own(name),
+            };
             if let Some(name) = names.iter().find(|name| !*if_exists && !exists(name)) {
-                let text = format!("this connection has no view `{}`", dotted(name));
+                let text = format!("there is no view `{}`", dotted(name));
                 return Err(Failure::usage(text).with_sqlstate("42P01"));
             }
             names.retain(exists);
@@ -374,12 +387,7 @@ impl ConnectionSession {
         }
         *session.views_mut() = views.clone();
         let sink = &mut Printer::new(io::sink(), Format::Csv, None, None);
-        match self.tables.get() {
-            Some(it) => {
-                drop(it.run(session, &pyralog_tables::Statement::Sql(statement), sink).await?);
-            }
-            None => session.run(&statement, sink).await?,
-        }
+        tables.run(session, &pyralog_tables::Statement::Sql(statement), sink).await?;
         if session.views_mut().bytes() > SQL_BYTES_MAX {
             let text =
                 format!("the views of a connection can have {} MiB of SQL", SQL_BYTES_MAX >> 20);
@@ -439,11 +447,11 @@ fn complete_fetch(tokens: &mut Vec<Token>) {
     }
 }
 
-/// Returns the command tag of a statement that creates or drops a session view.
+/// Returns the command tag of a statement that may create or drop a view of the session.
 pub(super) fn view_command(statement: &Statement) -> Option<&'static str> {
     let Statement::Statement(sql) = statement else { return None };
     match &**sql {
-        Sql::CreateView(view) if !view.materialized => Some("CREATE VIEW"),
+        Sql::CreateView(view) if view.temporary && !view.materialized => Some("CREATE VIEW"),
         Sql::Drop { object_type: ObjectType::View, .. } => Some("DROP VIEW"),
         _ => None,
     }

@@ -160,15 +160,8 @@ async fn run(
         session.tables(&user.shared).select(&name).await;
     }
     let command = Some(Box::new(Command::Rdf(command)));
-    let query = Query {
-        sql,
-        statement: None,
-        command,
-        parameters: Vec::new(),
-        system: None,
-        session,
-        cancel_key: None,
-    };
+    let query =
+        Query { sql, statement: None, command, parameters: Vec::new(), session, cancel_key: None };
     let mut running = query.start(user, Output::Rdf).await?;
     let start = running.next().await.transpose().map_err(refusal)?;
     let start =

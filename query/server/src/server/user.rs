@@ -13,7 +13,6 @@ use pyralog_http::tls::Peer;
 use pyralog_tables::Arrival;
 use tokio::time::sleep;
 
-use super::system::System;
 use super::{HttpError, Shared, peers};
 use crate::limits::RIGHTS_PAUSE;
 use crate::server::logins::{Credentials, Login};
@@ -144,12 +143,9 @@ impl User {
             .with_distribution(peers::distribution(self)))
     }
 
-    /// Returns the system catalog of this user.
-    ///
-    /// # Errors
-    /// As [`Session::new`].
-    pub(super) fn system(&self) -> Result<Arc<System>, Failure> {
-        self.login.catalog.system(&self.rights, &self.shared.settings)
+    /// Returns the part of the system catalog that this user's statements share.
+    pub(super) fn catalog(&self) -> &super::Catalog {
+        &self.login.catalog
     }
 
     fn checked(self) -> Result<Self, Failure> {

@@ -40,6 +40,7 @@ mod parquet_types;
 mod parsers;
 mod postgres;
 mod program;
+mod protocol;
 mod prql;
 mod rdf;
 mod refusals;

@@ -503,7 +503,8 @@ fn random_parameters_and_settings_never_break_a_connection() {
         let head = [0, 0, 0, 1, 0, u8::from(random(2) == 0), 0, 1];
         let bind = [&head[..], &length, value.as_bytes(), &[0, 0]].concat();
         let responses = client.exchange(&[("P", &parse), ("B", &bind), ("S", &[])]);
-        let is_rejected = ["1E22", "1E08P01", "1E0A000"].iter().any(|it| responses.starts_with(it));
+        let is_rejected =
+            ["1E22", "1E08P01", "1E0A000", "1E54000"].iter().any(|it| responses.starts_with(it));
         assert!(is_rejected || responses == "12Z", "{parse:?} {value:?}: {responses}");
         accepted += usize::from(!is_rejected);
     }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use datafusion::arrow::array::{ArrayRef, RecordBatch, StringArray};
+use datafusion::arrow::array::{ArrayRef, RecordBatch, StringViewArray};
 use datafusion::arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 
 use super::syntax::{Request, SchemaCommand};
@@ -28,7 +28,7 @@ impl SchemaCommand {
             Request::Show(_) => &["kind", "category", "name", "source", "target", "definition"],
             Request::Rewrite(_) => &["rule", "law", "plan"],
         };
-        let fields = names.iter().map(|name| Field::new(*name, DataType::Utf8, true));
+        let fields = names.iter().map(|name| Field::new(*name, DataType::Utf8View, true));
         Some(Arc::new(Schema::new(fields.collect::<Vec<_>>())))
     }
 
@@ -43,7 +43,7 @@ impl SchemaCommand {
         };
         let columns = (0..schema.fields().len()).map(|column| {
             let texts = rows.iter().map(|row| Some(&row[column]).filter(|it| !it.is_empty()));
-            Arc::new(texts.collect::<StringArray>()) as ArrayRef
+            Arc::new(texts.collect::<StringViewArray>()) as ArrayRef
         });
         let batch = RecordBatch::try_new(Arc::clone(&schema), columns.collect()).map_err(arrow)?;
         Ok(Outcome::table("SELECT", batch))

@@ -5,7 +5,7 @@ use datafusion::sql::sqlparser::ast::{Expr, Statement as Sql};
 use datafusion::sql::sqlparser::parser::{Parser, ParserError};
 use datafusion::sql::sqlparser::tokenizer::Token;
 use pyralog_engine::session::parse_statement;
-use pyralog_engine::statement::make_printable;
+use pyralog_sql::syntax::make_printable;
 
 use super::{Equation, path_text};
 use crate::ddl::migrate::{Parts, Step};

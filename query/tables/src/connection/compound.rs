@@ -6,25 +6,24 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use datafusion::arrow::array::RecordBatch;
-use datafusion::arrow::datatypes::{Schema, SchemaRef};
-use datafusion::common::{ScalarValue, TableReference};
-use datafusion::datasource::MemTable;
+use datafusion::arrow::datatypes::{Field, Schema, SchemaRef};
+use datafusion::common::TableReference;
+use datafusion::datasource::{MemTable, provider_as_source};
 use datafusion::sql::sqlparser::ast::{Cte, Query, SetExpr, Statement as Sql, With};
 use pyralog_engine::bridge::SharedCell;
-use pyralog_engine::is_volatile;
 use pyralog_engine::session::{Description, Session, Sink};
+use pyralog_sql::Relation;
 
-use super::read::{Attached, query_statement};
+use super::attach::{Attached, query_statement};
 use super::{Connection, View};
 use crate::change::{Action, Change, Clauses};
 use crate::ddl::Ddl;
-use crate::dialect::table_name;
+use crate::dialect::{is_volatile, name, table_name};
 use crate::error::{Result, too_large, unsupported};
 use crate::execution::{Execution, Outcome};
 use crate::expression::Planner;
 use crate::graph::call::statement_arguments;
 use crate::limits::RETURNED_BYTES_MAX;
-use crate::parameters::assigned_parameters;
 use crate::sequence::{Restart, Sequences};
 use crate::statement::change_in;
 use crate::writer::{Writer, check_immediate};
@@ -87,8 +86,8 @@ fn parts(sql: &Sql) -> Result<Vec<Part<'_>>> {
     let has_several_parts = tables().any(|it| change_in(&it.query.body).is_some());
     for cte in tables() {
         match change_in(&cte.query.body) {
-            Some(_) if cte.query.with.is_some() || !cte.alias.columns.is_empty() => {
-                return Err(unsupported("a column list or a nested WITH for a change in WITH"));
+            Some(_) if cte.query.with.is_some() => {
+                return Err(unsupported("a nested WITH for a change in WITH"));
             }
             Some(change) => {
                 parts.push(Part {
@@ -127,17 +126,30 @@ impl Part<'_> {
     /// Makes the result available to the later parts.
     fn publish(
         &self,
-        session: &Session,
         results: &mut Attached,
         rows: Option<(SchemaRef, Vec<RecordBatch>)>,
     ) -> Result<()> {
         let (Some(cte), Some((schema, batches))) = (self.name, rows) else { return Ok(()) };
+        let name = name(&cte.alias.name);
+        let names = cte
+            .alias
+            .columns
+            .iter()
+            .map(|it| Some(self::name(&it.name)))
+            .chain(std::iter::repeat(None));
+        let fields = schema.fields().iter().zip(names).map(|(field, name)| {
+            name.map_or_else(|| Field::clone(field), |it| Field::clone(field).with_name(it))
+        });
+        let schema = Arc::new(Schema::new(fields.collect::<Vec<_>>()));
+        let batches = batches
+            .iter()
+            .map(|it| RecordBatch::try_new(Arc::clone(&schema), it.columns().to_vec()))
+            .collect::<std::result::Result<_, _>>()?;
+        let source = provider_as_source(Arc::new(MemTable::try_new(schema, vec![batches])?));
         results.add(
-            session,
-            TableReference::bare(&*cte.alias.name.value),
-            MemTable::try_new(schema, vec![batches])?,
-        )?;
-        results.enable_json_for_tables();
+            TableReference::bare(&*name),
+            Relation::Table(pyralog_sql::Table::new(&name, source)),
+        );
         Ok(())
     }
 }
@@ -156,9 +168,8 @@ impl Connection {
         if !view.transaction.catalog.tables.contains_key(&name) {
             return Err(self.no_table(session, &name).await);
         }
-        let types: Vec<_> = session.parameters().iter().map(ScalarValue::data_type).collect();
-        let (table, modules) = (view.transaction.table(&name)?, &view.transaction.catalog.modules);
-        let change = Change::plan(sql, &table, (planner, modules), &types)?;
+        let change =
+            Change::plan(sql, &view.transaction.table(&name)?, planner, session.parameters())?;
         view.database.authorize(&session.rights().await?, &change.table, change.privileges())?;
         Ok(change)
     }
@@ -211,7 +222,7 @@ impl Connection {
                 }
                 Body::Query(query) => {
                     let (statement, mut rows) =
-                        (self.named(query_statement(&part.enclose(query)?)), Collected::default());
+                        (query_statement(&part.enclose(query)?), Collected::default());
                     let attached = self
                         .attach(session, &statement, before.as_ref().unwrap_or(view), None)
                         .await?;
@@ -224,7 +235,7 @@ impl Connection {
                     }
                 }
             };
-            part.publish(session, &mut results, outcome.rows.clone())?;
+            part.publish(&mut results, outcome.rows.clone())?;
         }
         if std::mem::take(&mut view.transaction.constraints.is_statement_open) {
             check_immediate(&mut view.transaction)?;
@@ -269,7 +280,9 @@ impl Connection {
             _ => {}
         }
         match &attached {
-            Some(attached) => session.run(&attached.statement, &mut execution).await?,
+            Some(attached) => {
+                session.run_assigned(attached.query()?, &change.targets(), &mut execution).await?;
+            }
             None => execution.insert_values()?,
         }
         execution.finish()
@@ -288,52 +301,42 @@ impl Connection {
         if let Some(arguments) = statement_arguments(sql) {
             return self.describe_cypher(session, arguments, &view).await;
         }
-        let planner = self.databases.planner(&session.time_zone().into())?;
+        let planner = self.databases.planner(session.environment())?;
         let (mut results, _) = Self::begin_parts(session, sql, &view).await?;
         let mut all = Description::new(Arc::new(Schema::empty()));
         for part in parts(sql)? {
-            let sql = match &part.body {
-                Body::Change(sql) => *sql,
+            let described = match &part.body {
                 Body::Query(query) => {
                     let attached = self
-                        .attach(
-                            session,
-                            &self.named(query_statement(&part.enclose(query)?)),
-                            &view,
-                            None,
-                        )
+                        .attach(session, &query_statement(&part.enclose(query)?), &view, None)
                         .await?;
-                    all.add_parameters(session.describe(&attached.statement).await?);
-                    all.schema = session.result_schema(&attached.statement).await?;
-                    drop(attached);
-                    part.publish(
-                        session,
-                        &mut results,
-                        Some((Arc::clone(&all.schema), Vec::new())),
-                    )?;
-                    continue;
+                    session.describe(&attached.statement).await?
+                }
+                Body::Change(sql) => {
+                    let change = self.plan_change(session, sql, &view, &planner).await?;
+                    let mut described = change.describe(session.parameters().len());
+                    if let Some(query) = &change.query {
+                        let attached = self
+                            .attach(
+                                session,
+                                &query_statement(&part.enclose(query)?),
+                                &view,
+                                Some(&change.table),
+                            )
+                            .await?;
+                        described.add_parameters(
+                            session.describe_assigned(attached.query()?, &change.targets()).await?,
+                        );
+                    }
+                    described
                 }
             };
-            let change = self.plan_change(session, sql, &view, &planner).await?;
-            if let Some(query) = change.query.filter(|_| !session.parameters().is_empty()) {
-                let statement = query_statement(&part.enclose(&query)?);
-                let attached = self.attach(session, &statement, &view, Some(&change.table)).await?;
-                match session.describe(&attached.statement).await {
-                    Ok(description) => all.add_parameters(description),
-                    Err(failure) if failure.message().contains(crate::MIXED_TYPES) => {
-                        return Err(failure);
-                    }
-                    // Some queries can be planned only with their values.
-                    Err(_) => {}
-                }
-            }
-            for (number, slot) in assigned_parameters(sql, &change.table)? {
-                let field = change.table.field(slot, &planner.time_zone);
-                all.arguments.insert(format!("${}", number + 1), Some(Arc::new(field)));
-            }
-            let schema = change.returning.map(|it| it.schema);
-            part.publish(session, &mut results, schema.clone().map(|it| (it, Vec::new())))?;
-            all.schema = schema.unwrap_or_else(|| Arc::new(Schema::empty()));
+            all.schema = Arc::clone(&described.schema);
+            all.add_parameters(described);
+            part.publish(
+                &mut results,
+                Some((Arc::clone(&all.schema), Vec::new())).filter(|it| !it.0.fields().is_empty()),
+            )?;
         }
         Ok(all)
     }

@@ -1,5 +1,6 @@
 //! Runs the statements for graphs, and attaches the results of Cypher queries to the SQL around them.
 
+use pyralog_values::time::Zone;
 use std::any::Any;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,13 +16,13 @@ use pyralog_client::{Permission, Rights};
 use pyralog_engine::bridge::run_blocking;
 use pyralog_engine::moment::{self, Moment};
 use pyralog_engine::session::{Description, Session, Sink as _};
-use pyralog_engine::statement::CYPHER_STATEMENT;
 use pyralog_graph::{Budget, Environment, Execution, Plan, Store};
+use pyralog_sql::syntax::CYPHER_STATEMENT;
 
+use super::attach::query_statement;
 use super::attempts::Attempts;
 use super::compound::Collected;
-use super::read::query_statement;
-use super::{Connection, Interface, View};
+use super::{Connection, View};
 use crate::access::Access;
 use crate::catalog::{Catalog, Privilege};
 use crate::ddl::Ddl;
@@ -53,7 +54,7 @@ impl Connection {
             tables.extend(table_names(&graph.name));
         }
         let (planner, state) =
-            (self.databases.planner(&session.time_zone().into())?, &mut *self.state.lock().await);
+            (self.databases.planner(session.environment())?, &mut *self.state.lock().await);
         if !command.is_drop {
             self.prepare_creation(session, state, &tables).await?;
         }
@@ -108,19 +109,8 @@ impl Connection {
         Ok(())
     }
 
-    fn arguments<'a>(
-        &self,
-        session: &'a Session,
-        planner: &'a Planner,
-        view: &View,
-    ) -> Arguments<'a> {
-        // A server binds all placeholders before it runs a statement.
-        let is_unbound = self.interface == Interface::Server && session.parameters().is_empty();
-        Arguments {
-            planner,
-            placeholders: (!is_unbound).then(|| session.parameters()),
-            time_us: view.transaction.time_us,
-        }
+    fn arguments<'a>(session: &'a Session, planner: &'a Planner, view: &View) -> Arguments<'a> {
+        Arguments { planner, placeholders: session.parameters(), time_us: view.transaction.time_us }
     }
 
     /// Rewrites the graph patterns and calls of a statement, and returns a table for each call.
@@ -130,11 +120,11 @@ impl Connection {
         statement: &mut EngineStatement,
         view: &View,
     ) -> Result<Vec<(TableReference, StreamingTable)>> {
-        let planner = self.databases.planner(&session.time_zone().into())?;
+        let planner = self.databases.planner(session.environment())?;
         join::rewrite(statement, &view.transaction)?;
-        self.arguments(session, &planner, view).name_calls(statement)?;
+        Self::arguments(session, &planner, view).name_calls(statement)?;
         let (mut calls, catalog) = (Vec::new(), &view.transaction.catalog);
-        for reference in session.referenced(statement)? {
+        for reference in session.referenced(statement) {
             let Some(call) = CypherCall::of(&reference) else { continue };
             let (name, moment) = moment::split(&call.graph);
             let graph = view.transaction.graph(name)?;
@@ -168,8 +158,8 @@ impl Connection {
         (call, loads): (&CypherCall, &[EngineStatement]),
         view: &View,
     ) -> Result<CypherRows> {
-        let ((query, mut environment), time_zone) =
-            (call.prepare(view.transaction.time_us)?, session.time_zone().into());
+        let ((query, mut environment), settings) =
+            (call.prepare(view.transaction.time_us)?, session.environment());
         if query.is_write() {
             let failure = fail("25006", "a table function cannot change a graph");
             return Err(failure.hint("use the statement CYPHER graph $$ … $$"));
@@ -180,7 +170,7 @@ impl Connection {
             .register(&session.context().runtime_env().memory_pool);
         let store: Box<dyn Store> = match moment {
             None if let Some(store) =
-                view.ready_graph(&graph, (&rights, &time_zone), &mut environment)? =>
+                view.ready_graph(&graph, (&rights, settings.zone), &mut environment)? =>
             {
                 store
             }
@@ -191,14 +181,14 @@ impl Connection {
                 let mapped = self.load_graph(session, &graph, loads, view).await?;
                 memory.try_grow(mapped.bytes())?;
                 if moment.is_none() && shared_tables(&graph, &view.transaction).is_some() {
-                    view.database.images.keep(mapped.clone(), &time_zone, &view.transaction);
+                    view.database.images.keep(mapped.clone(), settings.zone, &view.transaction);
                 }
                 environment.property_types = BTreeMap::clone(&mapped.property_types);
                 Box::new(mapped)
             }
         };
         let plan = Plan::new(&query, &environment).map_err(failure)?;
-        let mut rows = call.rows(Execution::new(plan, store), &time_zone)?;
+        let mut rows = call.rows(Execution::new(plan, store), settings)?;
         rows.memory = Some(Arc::new(memory));
         Ok(rows)
     }
@@ -254,8 +244,9 @@ impl Connection {
         arguments: &[FunctionArg],
         view: &View,
     ) -> Result<(CypherCall, Plan, GraphTables)> {
-        let planner = self.databases.planner(&session.time_zone().into())?;
-        let call = self.arguments(session, &planner, view).evaluate(CYPHER_STATEMENT, arguments)?;
+        let planner = self.databases.planner(session.environment())?;
+        let call =
+            Self::arguments(session, &planner, view).evaluate(CYPHER_STATEMENT, arguments)?;
         let (name, moment) = moment::split(&call.graph);
         if !view.transaction.graph(name)?.is_native() {
             return Err(unsupported("changing a property graph with Cypher")
@@ -275,7 +266,7 @@ impl Connection {
         view: &View,
     ) -> Result<Description> {
         let (call, plan, _) = self.plan_cypher(session, arguments, view).await?;
-        Ok(Description::new(call.columns(&plan, &session.time_zone().into())?.0))
+        Ok(Description::new(call.columns(&plan, session.environment())?.0))
     }
 
     /// Runs the statement `CYPHER` with a query that changes a graph. Without `RETURN`, its count is that of the changes.
@@ -286,12 +277,12 @@ impl Connection {
         view: &mut View,
     ) -> Result<Outcome> {
         let (call, plan, tables) = self.plan_cypher(session, arguments, view).await?;
-        let (rights, time_zone) = (session.rights().await?, session.time_zone().into());
+        let (rights, settings) = (session.rights().await?, session.environment());
         let store =
-            NativeGraph::writer(view.clone(), tables, rights, self.databases.planner(&time_zone)?);
+            NativeGraph::writer(view.clone(), tables, rights, self.databases.planner(settings)?);
         // Without the other reference to its changes, the statement need not copy them.
         view.transaction.release();
-        let rows = call.rows(Execution::new(plan, Box::new(store)), &time_zone)?;
+        let rows = call.rows(Execution::new(plan, Box::new(store)), settings)?;
         let (mut batches, mut result) =
             (rows.start(session.context().task_ctx()), Collected::default());
         while let Some(batch) = batches.try_next().await? {
@@ -388,7 +379,7 @@ impl View {
     pub(super) fn ready_graph(
         &self,
         graph: &Graph,
-        (rights, time_zone): (&Rights, &Arc<str>),
+        (rights, time_zone): (&Rights, Zone),
         environment: &mut Environment,
     ) -> Result<Option<Box<dyn Store>>> {
         let Self { database, transaction } = self;

@@ -16,16 +16,15 @@ use datafusion::sql::sqlparser::ast::{
     VisitorMut, With,
 };
 use pyralog_engine::failure::Failure;
-use pyralog_engine::is_volatile;
 use pyralog_engine::session::{Session, Sink};
-use pyralog_engine::statement::{try_visit, visit};
-use pyralog_engine::walk::walk;
+use pyralog_sql::syntax::{try_visit, visit};
+use pyralog_sql::walk::walk;
 
-use super::read::query_statement;
+use super::attach::query_statement;
 use super::{Connection, View};
 use crate::catalog::{Catalog, Privilege, Table};
 use crate::change::TARGET;
-use crate::dialect::{last_name, name, parse_query, quoted, table_name};
+use crate::dialect::{is_volatile, last_name, name, parse_query, quoted, table_name};
 use crate::error::{Result, fail, unsupported};
 use crate::provider::KEY_COLUMN;
 use crate::statement::change_in;
@@ -93,8 +92,7 @@ pub(super) fn is_locking(sql: &Sql) -> Result<bool> {
 }
 
 /// Returns a statement that has the same columns and locks nothing, so that it can be run only to describe it.
-#[must_use]
-pub fn without_locks(mut statement: EngineStatement) -> EngineStatement {
+pub(super) fn without_locks(mut statement: EngineStatement) -> EngineStatement {
     struct Unlock;
     impl VisitorMut for Unlock {
         type Break = ();
@@ -219,7 +217,7 @@ impl KeyQueries<'_> {
     /// Returns the table of the database that a source is.
     fn table(&self, source: &TableFactor) -> Option<Arc<Table>> {
         let TableFactor::Table { name, args: None, .. } = source else { return None };
-        let table = self.catalog.find(&table_name(name).ok()?)?;
+        let table = self.catalog.tables.get(&table_name(name).ok()?)?;
         let is_hidden = self.session.is_temporary(name)
             || self.views.contains(&table.name.to_lowercase())
             || self.is_with_query(&table.name);
@@ -279,10 +277,6 @@ fn order_totally(query: &mut Query, aliases: &[String], tables: &[Option<Arc<Tab
     let OrderByKind::Expressions(order) = &mut query.order_by.get_or_insert_with(none).kind else {
         return false;
     };
-    // In a key query, `*` includes the key, which moves the columns of later tables.
-    if tables.len() > 1 && order.iter().any(|it| matches!(it.expr, Expr::Value(_))) {
-        return false;
-    }
     order.extend(keys);
     true
 }

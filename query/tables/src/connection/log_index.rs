@@ -4,7 +4,7 @@ use datafusion::sql::sqlparser::ast::{ObjectType, Statement as Sql};
 use pyralog_client::Permission;
 use pyralog_engine::search::definition::search_index;
 use pyralog_engine::session::Session;
-use pyralog_engine::statement::dotted;
+use pyralog_sql::syntax::dotted;
 
 use super::Connection;
 use crate::dialect::{last_name, table_name};

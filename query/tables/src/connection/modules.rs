@@ -5,16 +5,17 @@ use std::iter::successors;
 use std::sync::Arc;
 
 use async_recursion::async_recursion as boxed;
-use datafusion::arrow::array::{ArrayRef, Int64Array, RecordBatch, StringArray};
+use datafusion::arrow::array::{ArrayRef, Int64Array, RecordBatch, StringViewArray};
 use datafusion::arrow::datatypes::SchemaRef;
 use pyralog_client::{Permission, Rights, Scope};
 use pyralog_engine::session::Session;
 
 use super::attempts::Attempts;
-use super::routines::{is_built_in, job_key, result_type};
+use super::routines::{is_built_in, job_key};
 use super::{Connection, View};
 use crate::catalog::Table;
 use crate::cell::StorageId;
+use crate::column_type::ColumnType;
 use crate::error::{Result, arrow, fail, too_large};
 use crate::execution::Outcome;
 use crate::limits::{BACKGROUND_ROUTINES_MAX, MODULE_BYTES_MAX, MODULES_MAX, NAME_BYTES_MAX};
@@ -162,7 +163,7 @@ fn check_routines(session: &Session, modules: &Modules, rights: &Rights) -> Resu
             return Err(fail("42723", format!("a function or routine `{name}` already exists")));
         }
         match kind {
-            RoutineKind::Function { returns } => result_type(returns).map(drop)?,
+            RoutineKind::Function { returns } => ColumnType::named(returns).map(drop)?,
             RoutineKind::Transform(logs) | RoutineKind::Actor(logs) => {
                 rights.require(Permission::Read, Scope::Log, &logs.from)?;
                 for log in logs.outputs() {
@@ -249,7 +250,7 @@ fn schedule_jobs(transaction: &mut Transaction, old: &[Routine], new: &[Routine]
 
 fn listing(modules: &Modules, columns: SchemaRef) -> Result<Outcome> {
     let texts = |text: fn(&Module) -> String| -> ArrayRef {
-        Arc::new(StringArray::from_iter_values(modules.all.values().map(text)))
+        Arc::new(StringViewArray::from_iter_values(modules.all.values().map(text)))
     };
     let values = vec![
         texts(|it| it.name.clone()),

@@ -12,8 +12,8 @@ use datafusion::physical_plan::streaming::PartitionStream as _;
 use datafusion::prelude::SessionConfig;
 use datafusion::sql::sqlparser::ast::{FunctionArg, Statement as Sql};
 use futures_util::TryStreamExt as _;
-use pyralog_engine::statement::CYPHER_STATEMENT;
 use pyralog_graph::{Execution, Plan, Query};
+use pyralog_sql::syntax::CYPHER_STATEMENT;
 use tokio::time::timeout;
 
 use super::{Connection, PointRequest, View};
@@ -64,21 +64,22 @@ impl Connection {
     async fn try_cypher(
         &self,
         statement: &PointCypher,
-        &PointRequest { parameters, time_zone, rights, .. }: &PointRequest<'_>,
+        &PointRequest { parameters, environment: settings, rights, .. }: &PointRequest<'_>,
         view: &View,
     ) -> Result<Option<Outcome>> {
-        let (planner, time_us) = (&*self.databases.planner(time_zone)?, view.transaction.time_us);
-        let call = Arguments { planner, placeholders: Some(parameters), time_us }
+        let (planner, time_us) = (&*self.databases.planner(settings)?, view.transaction.time_us);
+        let call = Arguments { planner, placeholders: parameters, time_us }
             .evaluate(CYPHER_STATEMENT, &statement.arguments)?;
         // A name with `AS OF` is not that of a graph.
         let (graph, mut environment) =
             (view.transaction.graph(&call.graph)?, call.environment(time_us)?);
-        let Some(store) = view.ready_graph(&graph, (rights, time_zone), &mut environment)? else {
+        let Some(store) = view.ready_graph(&graph, (rights, settings.zone), &mut environment)?
+        else {
             return Ok(None);
         };
         environment.steps_max = Some(SMALL_QUERY_STEPS_MAX);
         let plan = Plan::new(&statement.query, &environment).map_err(failure)?;
-        let rows = call.rows(Execution::new(plan, store), time_zone)?;
+        let rows = call.rows(Execution::new(plan, store), settings)?;
         let (mut stream, mut batches, mut bytes) = (rows.start(small_context()?), Vec::new(), 0);
         while let Some(batch) = stream.try_next().await? {
             bytes += batches.push_mut(batch).get_array_memory_size();

@@ -167,8 +167,10 @@ impl Connection {
         command: &RdfCommand,
         rights: &Rights,
     ) -> Result<Outcome> {
-        let (planner, memory) =
-            (self.databases.planner(&"UTC".into())?, self.databases.settings.memory);
+        let (planner, memory) = (
+            self.databases.planner(pyralog_values::Environment::default())?,
+            self.databases.settings.memory,
+        );
         let privileges: &[_] = match *command.action {
             RdfAction::Change(GraphChange::Add(..)) => &[Privilege::Insert],
             _ => &[Privilege::Select, Privilege::Insert, Privilege::Delete],

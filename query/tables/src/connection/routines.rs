@@ -3,23 +3,22 @@
 //! The code gets a second connection, whose open transaction is that of the caller. Its statements therefore take the same path
 //! as those of a client, and commit or fail with the caller.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::ops::ControlFlow;
+use crate::dialect::{parse_query, table_name};
+use datafusion::sql::sqlparser::ast::{
+    self, FunctionArg, FunctionArgExpr, FunctionArguments, Query, SelectItem, SetExpr,
+    Statement as Sql,
+};
+use pyralog_sql::Typed;
+use pyralog_sql::functions::{Functions, Implementation, Pattern, Signature, from_datafusion};
+use pyralog_values::Type;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use async_recursion::async_recursion as boxed;
-use datafusion::arrow::array::{ArrayRef, RecordBatch, StringArray, TimestampMicrosecondArray};
+use datafusion::arrow::array::{ArrayRef, RecordBatch, StringViewArray, TimestampMicrosecondArray};
 use datafusion::arrow::datatypes::Schema;
-use datafusion::logical_expr::{ScalarFunctionArgs, ScalarUDF, Volatility};
-use datafusion::sql::parser::Statement as EngineStatement;
-use datafusion::sql::sqlparser::ast::{
-    self, Expr, FunctionArg, FunctionArgExpr, FunctionArguments, SelectItem, SetExpr,
-    Statement as Sql, VisitorMut,
-};
 use pyralog_client::{Grant, Permission, Rights, Scope};
-use pyralog_engine::Function;
 use pyralog_engine::session::Session;
-use pyralog_engine::statement::visit;
 use tokio::sync::Mutex;
 use tokio::time::timeout;
 
@@ -27,16 +26,13 @@ use super::attempts::Attempts;
 use super::control::{Modes, OpenTransaction};
 use super::{Connection, Interface, State, View};
 use crate::cell::{self, StorageId};
-use crate::change::Clauses;
 use crate::column_type::ColumnType;
 use crate::databases::log_name;
-use crate::dialect::{last_name, parse_expression, parse_query, quoted, table_name};
-use crate::error::{Result, arrow, fail, too_large, unsupported};
+use crate::error::{Result, arrow, fail, for_function, too_large, unsupported};
 use crate::execution::Outcome;
 use crate::expression::Planner;
 use crate::limits::{TRIGGER_ROUNDS_MAX, TRIGGER_TIME_MAX};
 use crate::module::{Invocation, Modules, RoutineKind, RoutineName, Work, result_columns};
-use crate::parameters::assigned_parameters;
 
 impl Connection {
     /// Runs a job for a scheduled time in microseconds, unless it has run for that time or a later one. The time commits with the
@@ -67,20 +63,19 @@ impl Connection {
         }
     }
 
-    /// Returns the indexes of the parameters that a change assigns directly, each with whether its column is JSON.
+    /// Returns whether a statement names a table that has a column of JSON.
     #[boxed(?Send)]
-    pub async fn assigned_parameters(&self, sql: &Sql) -> BTreeMap<usize, bool> {
-        let found = async {
-            let name = table_name(Clauses::of(sql)?.table).ok()?;
-            let view = self.view(&mut *self.state.lock().await).await.ok()??;
-            let table = view.transaction.table(&name).ok()?;
-            let is_json = |slot: usize| {
-                matches!(table.columns[slot].column_type, ColumnType::Json | ColumnType::Jsonb)
-            };
-            let assigned = assigned_parameters(sql, &table).ok()?.into_iter();
-            Some(assigned.map(|(parameter, slot)| (parameter, is_json(slot))).collect())
-        };
-        found.await.unwrap_or_default()
+    pub async fn uses_documents(&self, statement: &pyralog_sql::syntax::Statement) -> bool {
+        let Ok(Some(view)) = self.view(&mut *self.state.lock().await).await else { return false };
+        let (mut names, catalog) =
+            (pyralog_sql::syntax::referenced_tables(statement), &view.transaction.catalog);
+        names
+            .extend(crate::Statement::Sql(statement.clone()).changed_tables().into_iter().cloned());
+        let mut columns = names
+            .iter()
+            .filter_map(|it| catalog.tables.get(&table_name(it).ok()?))
+            .flat_map(|it| &it.columns);
+        columns.any(|it| matches!(it.column_type, ColumnType::Json | ColumnType::Jsonb))
     }
 
     /// Runs one attempt of `CALL`.
@@ -99,7 +94,8 @@ impl Connection {
             procedure.ok_or_else(|| fail("42883", format!("there is no procedure `{name}`")))?;
         let mut arguments = RecordBatch::new_empty(Arc::new(Schema::empty()));
         if let Some(query) = arguments_query(call)? {
-            let rows = Box::pin(self.run_parts(session, &query, view, planner)).await?.rows;
+            let rows =
+                Box::pin(self.run_parts(session, &Sql::Query(query), view, planner)).await?.rows;
             let mut batches = rows.into_iter().flat_map(|it| it.1).filter(|it| it.num_rows() > 0);
             arguments = match (batches.next(), batches.next()) {
                 (Some(batch), None) if batch.num_rows() == 1 => batch,
@@ -186,7 +182,7 @@ impl Connection {
         let connection = Self {
             databases: Arc::clone(&self.databases),
             interface: Interface::Server,
-            has_postgres_names: false,
+
             state: Arc::new(Mutex::new(state)),
         };
         let (rights, settings) =
@@ -194,58 +190,61 @@ impl Connection {
         Invocation { work, modules, connection, rights, settings }
     }
 
-    /// Returns the state of the database, if a statement calls a function of its modules.
-    pub(super) async fn view_for_functions(
-        &self,
-        session: &Session,
-        statement: &EngineStatement,
-        state: &mut State,
-    ) -> Result<Option<View>> {
-        let names = unknown_functions(session, statement)?;
-        if names.is_empty() {
-            return Ok(None);
-        }
-        // Some built-in functions are only added later, and a query that calls them needs no database.
-        let view = self.view(state).await.ok().flatten();
-        Ok(view.filter(|view| {
-            view.transaction.catalog.modules.routines().any(|it| names.contains(&it.name.in_sql()))
-        }))
-    }
-
-    /// Returns the functions of modules that a statement calls.
+    /// Returns the functions of modules that have these names.
     pub(super) async fn stored_functions(
         &self,
-        session: &mut Session,
-        statement: &EngineStatement,
+        names: &BTreeSet<String>,
         view: &View,
-    ) -> Result<Vec<ScalarUDF>> {
-        let mut functions = Vec::new();
-        if view.transaction.catalog.modules.all.is_empty() {
+        rights: &Rights,
+    ) -> Result<Functions> {
+        let mut functions = Functions::default();
+        if names.is_empty() || view.transaction.catalog.modules.all.is_empty() {
             return Ok(functions);
         }
-        let names = unknown_functions(session, statement)?;
-        if names.is_empty() {
-            return Ok(functions);
-        }
-        let modules = view.modules_for(&session.rights().await?);
+        let modules = view.modules_for(rights);
         for routine in modules.routines().filter(|it| names.contains(&it.name.in_sql())) {
             let RoutineKind::Function { returns } = &routine.kind else { continue };
-            let (name, zone) = (routine.name.in_sql(), Arc::<str>::from(session.time_zone()));
-            let (language, column_type) = (self.databases.language()?, result_type(returns)?);
-            let texts = language.function(Arc::clone(&modules), routine.name.clone()).await?;
-            let field = column_type.field(&name, &zone);
+            let (name, column_type) = (routine.name.in_sql(), ColumnType::named(returns)?);
+            let texts = self
+                .databases
+                .language()?
+                .function(Arc::clone(&modules), routine.name.clone())
+                .await?;
             // As in an assignment, a number with a fraction is rounded to an integer.
-            let parsed = match column_type {
-                ColumnType::SmallInt | ColumnType::Integer | ColumnType::BigInt => {
-                    ColumnType::PlainNumeric
-                }
-                other => other,
-            };
-            let body = move |call: &ScalarFunctionArgs| {
-                column_type.assign(parsed.assign(Arc::new(texts(call)?), &zone)?, &zone)
-            };
-            functions
-                .push(Function::new(name, field, body).with_volatility(Volatility::Stable).into());
+            let parsed =
+                if column_type.is_integer() { ColumnType::PlainNumeric } else { column_type };
+            let internal = format!("${name}");
+            let body = functions.insert(
+                Signature {
+                    is_variadic: true,
+                    ..Signature::new(&internal, vec![Pattern::Any], Pattern::Any)
+                },
+                Implementation::Batch(Box::new(move |call, arguments, rows| {
+                    let arrays = arguments
+                        .iter()
+                        .map(|it| it.to_array(rows).map_err(from_datafusion))
+                        .collect::<pyralog_values::Result<Vec<_>>>()?;
+                    let read = texts(call, &arrays, rows).and_then(|it| {
+                        parsed.assign(Arc::new(it), &Type::Unknown, &call.environment)
+                    });
+                    read.and_then(|it| {
+                        column_type.assign(it, &parsed.sql_type(), &call.environment)
+                    })
+                    .map_err(for_function)
+                })),
+            );
+            body.stable().partial();
+            for parameters in [Vec::new(), vec![Pattern::Any]] {
+                let (internal, is_variadic) = (internal.clone(), !parameters.is_empty());
+                let signature = Signature {
+                    is_variadic,
+                    ..Signature::new(&name, parameters, Pattern::Exact(column_type.sql_type()))
+                };
+                let rewrite = move |binder: &mut pyralog_sql::Binder<'_>, arguments: Vec<Typed>| {
+                    binder.call_as(&internal, arguments, column_type.sql_type())
+                };
+                functions.insert(signature, Implementation::Rewrite(Box::new(rewrite))).stable();
+            }
         }
         Ok(functions)
     }
@@ -260,14 +259,8 @@ impl View {
     }
 }
 
-/// Returns whether a function is that of a module. The other stable functions of this type return the time, and have no arguments.
-pub(crate) fn is_stored_function(function: &ScalarUDF) -> bool {
-    function.inner().downcast_ref::<Function>().is_some()
-        && function.signature().volatility == Volatility::Stable
-}
-
 fn outcome(command: &'static str, json: String) -> Result<Outcome> {
-    let column: ArrayRef = Arc::new(StringArray::from(vec![json]));
+    let column: ArrayRef = Arc::new(StringViewArray::from(vec![json]));
     Ok(Outcome::table(
         command,
         RecordBatch::try_new(result_columns(), vec![column]).map_err(arrow)?,
@@ -275,16 +268,15 @@ fn outcome(command: &'static str, json: String) -> Result<Outcome> {
 }
 
 /// Returns the query that computes the arguments of `CALL`, if it has any.
-fn arguments_query(call: &ast::Function) -> Result<Option<Sql>> {
+pub(super) fn arguments_query(call: &ast::Function) -> Result<Option<Box<Query>>> {
     let arguments = match &call.args {
         FunctionArguments::List(list) if list.clauses.is_empty() => &list.args[..],
         FunctionArguments::None => &[],
         _ => return Err(unsupported("this form of CALL")),
     };
-    let items = arguments.iter().enumerate().map(|(index, argument)| match argument {
+    let items = arguments.iter().map(|argument| match argument {
         FunctionArg::Unnamed(FunctionArgExpr::Expr(expr)) => {
-            let alias = quoted(&format!("argument{index}"));
-            Ok(SelectItem::ExprWithAlias { expr: expr.clone(), alias })
+            Ok(SelectItem::UnnamedExpr(expr.clone()))
         }
         _ => Err(unsupported("a named argument of CALL")),
     });
@@ -292,49 +284,16 @@ fn arguments_query(call: &ast::Function) -> Result<Option<Sql>> {
     if let SetExpr::Select(select) = &mut *query.body {
         select.projection = items.collect::<Result<_>>()?;
     }
-    Ok((!arguments.is_empty()).then_some(Sql::Query(query)))
+    Ok((!arguments.is_empty()).then_some(query))
 }
 
-/// Returns the names of the functions that a statement calls, but the session lacks.
-fn unknown_functions(session: &Session, statement: &EngineStatement) -> Result<BTreeSet<String>> {
-    struct Calls(BTreeSet<String>);
-    impl VisitorMut for Calls {
-        type Break = ();
-
-        // The stored rows of a materialized view would outlive the version of a function.
-        fn pre_visit_statement(&mut self, sql: &mut Sql) -> ControlFlow<()> {
-            match sql {
-                Sql::CreateView(view) if view.materialized => ControlFlow::Break(()),
-                _ => ControlFlow::Continue(()),
-            }
-        }
-
-        fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
-            if let Expr::Function(function) = expr {
-                self.0.insert(last_name(&function.name));
-            }
-            ControlFlow::Continue(())
-        }
-    }
-    let mut calls = Calls(BTreeSet::new());
-    visit(&mut session.with_views(statement)?, &mut calls);
-    calls.0.retain(|name| !is_built_in(session, name));
-    Ok(calls.0)
-}
-
-pub(super) fn is_built_in(session: &Session, function: &str) -> bool {
-    let state = session.context().state_ref();
-    let state = state.read();
-    state.scalar_functions().contains_key(function)
-        || state.aggregate_functions().contains_key(function)
-        || state.window_functions().contains_key(function)
-}
-
-pub(super) fn result_type(name: &str) -> Result<ColumnType> {
-    match parse_expression(&format!("CAST(NULL AS {name})")) {
-        Ok(Expr::Cast { data_type, .. }) => ColumnType::from_sql(&data_type),
-        _ => Err(fail("42704", format!("`{name}` is not a type"))),
-    }
+pub(super) fn is_built_in(session: &Session, name: &str) -> bool {
+    let sets = [
+        pyralog_sql::functions::built_in(),
+        pyralog_engine::functions(),
+        &crate::functions::of_session(session),
+    ];
+    sets.iter().any(|it| !it.named(name).is_empty())
 }
 
 /// Returns the key whose value is the time up to which a job has run.

@@ -1,9 +1,10 @@
 //! Runs point statements.
 
+use pyralog_engine::session::Description;
+use pyralog_sql::Parameter;
+use pyralog_values::{Environment, Type};
 use std::sync::Arc;
 
-use datafusion::arrow::datatypes::{DataType, Field};
-use datafusion::common::ScalarValue;
 use pyralog_client::Rights;
 use pyralog_engine::search::settings::SearchSettings;
 
@@ -23,9 +24,9 @@ use crate::writer::Writer;
 /// The inputs of a statement that may be a point statement.
 pub struct PointRequest<'a> {
     /// The values of its own parameters.
-    pub parameters: &'a [ScalarValue],
-    /// The time zone of the connection.
-    pub time_zone: &'a Arc<str>,
+    pub parameters: &'a [Parameter],
+    /// The settings of the connection.
+    pub environment: Environment,
     /// Its variables for searches.
     pub search: SearchSettings,
     /// The rights of the user.
@@ -39,7 +40,7 @@ pub struct PointRequest<'a> {
 /// A point statement with the values of all its parameters.
 struct PointCall<'a> {
     shape: &'a Shape,
-    parameters: Vec<ScalarValue>,
+    parameters: Vec<Parameter>,
     planner: Arc<Planner>,
     rights: &'a Rights,
 }
@@ -62,29 +63,32 @@ impl Connection {
         self.known_table(&*self.state.lock().await, &shape.table).is_some()
     }
 
-    /// Returns the type of the column that each parameter of a point statement is assigned to or compared with. `types` has the types
-    /// that are known, and null for the others. Returns `None` if the statement needs the engine.
+    /// Describes a point statement whose parameters have these types, of which the unknown ones are inferred. Returns `None` if the
+    /// statement needs the engine.
     pub async fn point_parameters(
         &self,
         shape: &Shape,
-        types: Vec<DataType>,
-        time_zone: &Arc<str>,
+        mut types: Vec<Type>,
+        environment: Environment,
         rights: &Rights,
-    ) -> Option<Vec<Option<Field>>> {
-        let (database, table) = self.known_table(&*self.state.lock().await, &shape.table)?;
-        let mut fields = vec![None; types.len()];
-        let types =
-            types.into_iter().chain(shape.literals.iter().map(ScalarValue::data_type)).collect();
-        let plan =
-            database.plans.plan(shape, &table, &*self.databases.planner(time_zone).ok()?, types)?;
+    ) -> Option<Description> {
+        let ((database, table), count) =
+            (self.known_table(&*self.state.lock().await, &shape.table)?, types.len());
+        types.extend(shape.literals.iter().map(|it| it.sql_type.clone()));
+        let plan = database.plans.plan(
+            shape,
+            &table,
+            &*self.databases.planner(environment).ok()?,
+            types.clone(),
+        )?;
         database.authorize(rights, &table, plan.privileges()).ok()?;
-        for (number, slot) in plan.typed_parameters(shape, &table) {
-            fields
-                .get_mut(number)
-                .into_iter()
-                .for_each(|field| *field = Some(table.field(slot, time_zone)));
+        let mut description = plan.describe(count);
+        for (inferred, given) in
+            description.parameters.iter_mut().zip(types).filter(|it| it.1 != Type::Unknown)
+        {
+            *inferred = given;
         }
-        Some(fields)
+        Some(description)
     }
 
     /// Requests the snapshot for a point read at the same time as `rights`, so that the read waits for one round trip. Concurrent
@@ -122,7 +126,7 @@ impl Connection {
         Ok(PointCall {
             shape,
             parameters: [request.parameters, &shape.literals].concat(),
-            planner: self.databases.planner(request.time_zone)?,
+            planner: self.databases.planner(request.environment)?,
             rights: request.rights,
         })
     }
@@ -183,7 +187,7 @@ impl PointCall<'_> {
         database: &OpenDatabase,
         table: &Arc<Table>,
     ) -> Result<Option<Arc<PointPlan>>> {
-        let types = self.parameters.iter().map(ScalarValue::data_type).collect();
+        let types = self.parameters.iter().map(|it| it.sql_type.clone()).collect();
         let plan = database.plans.plan(self.shape, table, &self.planner, types);
         plan.map(|it| database.authorize(self.rights, table, it.privileges()).map(|()| it))
             .transpose()
@@ -209,7 +213,7 @@ impl PointCall<'_> {
             }
             PointPlan::Change(_) => return Ok(None),
         };
-        let lookup = select.lookup.bind(&table, &self.planner, inputs)?;
+        let lookup = select.lookup.bind(&table, inputs)?;
         let Some(mut rows) =
             lookup.rows(&view.transaction, &table, state.read_isolation(), inputs)?
         else {
@@ -234,7 +238,7 @@ impl PointCall<'_> {
         let (storage, transaction, mut rows) =
             (&view.database.storage, &mut view.transaction, None);
         if let Some(lookup) = &change.lookup {
-            let lookup = lookup.bind(&table, &self.planner, inputs)?;
+            let lookup = lookup.bind(&table, inputs)?;
             if let Some(key) = lookup
                 .access
                 .as_ref()

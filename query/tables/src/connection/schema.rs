@@ -61,7 +61,7 @@ impl Connection {
                 run_blocking(|| view.inspect(request, category, rights))?
             }
             request => {
-                let planner = self.databases.planner(&session.time_zone().into())?;
+                let planner = self.databases.planner(session.environment())?;
                 let state = &mut *self.state.lock().await;
                 let mut attempts = Attempts::new(self, state);
                 attempts.definitions = Some(Arc::clone(&planner));

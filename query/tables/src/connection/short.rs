@@ -3,16 +3,17 @@
 //! The names in a statement are checked before it is planned. Only the optimizer knows which indexes apply, so a scan checks its
 //! own size while it is planned. It then fails with [`not_short`] before the statement has had any effect.
 
+use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use async_recursion::async_recursion as boxed;
 use datafusion::common::TableReference;
 use datafusion::sql::parser::Statement as EngineStatement;
-use datafusion::sql::resolve::resolve_table_references;
-use datafusion::sql::sqlparser::ast::{ObjectName, Statement as Sql};
+use datafusion::sql::sqlparser::ast::{ObjectName, Statement as Sql, TableFactor, VisitorMut};
 use pyralog_engine::failure::{Failure, Status};
 use pyralog_engine::search::definition::search_index;
-use pyralog_engine::session::Session;
+use pyralog_engine::session::{Session, reference};
+use pyralog_sql::syntax::{referenced_tables, try_visit};
 
 use super::{Connection, View};
 use crate::access::Access;
@@ -42,6 +43,23 @@ pub(crate) fn not_short() -> Failure {
 #[must_use]
 pub fn is_not_short(failure: &Failure) -> bool {
     failure.sqlstate() == Some(NOT_SHORT)
+}
+
+/// Returns whether a statement calls a function in `FROM`, whose rows are not counted.
+fn has_table_function(statement: &EngineStatement) -> bool {
+    struct Search;
+    impl VisitorMut for Search {
+        type Break = ();
+
+        fn pre_visit_table_factor(&mut self, factor: &mut TableFactor) -> ControlFlow<()> {
+            let is_call = matches!(
+                factor,
+                TableFactor::Table { args: Some(_), .. } | TableFactor::Function { .. }
+            );
+            if is_call { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        }
+    }
+    try_visit(&mut statement.clone(), &mut Search).is_err()
 }
 
 impl ShortMode {
@@ -78,10 +96,11 @@ impl Connection {
                 !matches!(search_index(create), Ok(Some(_)))
                     && self.is_small(&create.table_name).await
             }
-            (Statement::Sql(sql), _) => match resolve_table_references(sql, false) {
-                Ok((names, _)) => names.is_empty() || self.view_with(&names).await.is_some(),
-                Err(_) => false,
-            },
+            (Statement::Sql(sql), _) if has_table_function(sql) => false,
+            (Statement::Sql(sql), _) => {
+                let names: Vec<_> = referenced_tables(sql).iter().map(reference).collect();
+                names.is_empty() || self.view_with(&names).await.is_some()
+            }
         };
         if is_short { Ok(()) } else { Err(not_short()) }
     }

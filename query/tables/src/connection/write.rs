@@ -1,22 +1,26 @@
 //! Runs the statements that change tables or their definitions.
 
+use datafusion::arrow::datatypes::Field;
 use std::io::Read as _;
 use std::sync::Arc;
 use std::time::Duration;
 
-use datafusion::arrow::datatypes::DataType;
+use crate::column_type::ColumnType;
 use datafusion::sql::parser::Statement as EngineStatement;
-use datafusion::sql::sqlparser::ast::{CreateTable, Ident, ObjectName, Statement as Sql};
+use datafusion::sql::sqlparser::ast::{
+    CreateTable, CreateView, Ident, ObjectName, Statement as Sql,
+};
 use pyralog_client::{Permission, Rights};
-use pyralog_engine::decompressed;
+use pyralog_engine::decoded;
 use pyralog_engine::failure::Failure;
 use pyralog_engine::search::definition::search_index;
 use pyralog_engine::session::{Session, Sink};
+use pyralog_values::{Environment, Type};
 use tokio::time::timeout;
 
+use super::attach::query_statement;
 use super::attempts::Attempts;
 use super::locks::is_locking;
-use super::read::query_statement;
 use super::{Connection, Interface, State, View};
 use crate::catalog::{Fill, Model, Privilege, Table};
 use crate::change::{Action, Change, listed_slots};
@@ -113,9 +117,11 @@ impl Connection {
             };
         }
         let (rights, state) = (session.rights().await?, &mut *self.state.lock().await);
-        let planner = self.databases.planner(&session.time_zone().into())?;
-        if let Sql::CreateTable(create) = &**sql {
-            self.prepare_creation(session, state, &[last_name(&create.name)]).await?;
+        let planner = self.databases.planner(session.environment())?;
+        if let Sql::CreateTable(CreateTable { name, .. })
+        | Sql::CreateView(CreateView { name, .. }) = &**sql
+        {
+            self.prepare_creation(session, state, &[last_name(name)]).await?;
         }
         let mut attempts = Attempts::new(self, state);
         attempts.definitions =
@@ -149,6 +155,9 @@ impl Connection {
     async fn outside(&self, session: &mut Session, sql: &Sql) -> Result<Option<Outside>> {
         let (is_local, state) =
             (self.interface == Interface::CommandLine, &mut *self.state.lock().await);
+        if self.is_for_session(session, sql, state).await? {
+            return Ok(Some(Outside::Engine(Box::new(sql.clone()))));
+        }
         if let Sql::CreateTable(create) = sql
             && is_local
             && (create.temporary || state.database.is_none())
@@ -177,6 +186,13 @@ impl Connection {
         }
         let is_table = |it: &&ObjectName| is_known(it) && !session.is_temporary(it);
         match sql {
+            _ if let Some(name) = targets.iter().find(|it| {
+                !session.is_temporary(it)
+                    && table_name(it).is_ok_and(|it| catalog.views.contains_key(&it))
+            }) =>
+            {
+                Err(fail("42809", format!("`{name}` is a view, not a table")))
+            }
             _ if targets.iter().any(is_table) => Ok(None),
             Sql::Analyze(_) if targets.is_empty() && !is_local => {
                 Ok(Some(Outside::Nothing("ANALYZE")))
@@ -194,8 +210,7 @@ impl Connection {
                 ))
             }
             _ if is_local => Ok(Some(Outside::Engine(Box::new(sql.clone())))),
-            _ => match self.no_table(session, &pyralog_engine::statement::dotted(targets[0])).await
-            {
+            _ => match self.no_table(session, &pyralog_sql::syntax::dotted(targets[0])).await {
                 failure
                     if failure.sqlstate() == Some("42P01")
                         && matches!(sql, Sql::Drop { if_exists: true, .. }) =>
@@ -252,7 +267,11 @@ impl Connection {
                 .await?;
         }
         let Some(view) = self.view(state).await? else { return Ok(()) };
-        for name in tables.iter().filter(|it| !view.transaction.catalog.tables.contains_key(*it)) {
+        let catalog = &view.transaction.catalog;
+        for name in tables
+            .iter()
+            .filter(|it| !catalog.tables.contains_key(*it) && !catalog.views.contains_key(*it))
+        {
             if session.tables().await?.iter().any(|log| log.eq_ignore_ascii_case(name)) {
                 return Err(fail("42P07", format!("a log or view `{name}` already exists")));
             }
@@ -268,7 +287,7 @@ impl Connection {
         (planner, rights): (&Arc<Planner>, &Rights),
     ) -> Result<Outcome> {
         let database = Arc::clone(&view.database);
-        crate::names::check_views(sql, session.views_mut(), &view.transaction.catalog)?;
+        crate::temporary::check_views(session, changed_tables(sql), &view.transaction.catalog)?;
         let locked = if is_locking(sql)? {
             Some(Statement::Sql(Box::pin(self.lock_rows(session, sql, view)).await?))
         } else {
@@ -291,23 +310,30 @@ impl Connection {
                 for index in &table.search_indexes {
                     SearchFiles::build(&database, &table, index).await?;
                 }
-                let scan = TableScan {
-                    database: Arc::clone(&database),
-                    planner: Arc::clone(planner),
-                    transaction: view.transaction.clone(),
-                    table,
-                    has_keys: true,
-                };
+                let scan = TableScan::new(&database, planner, view.transaction.clone(), table);
                 database.columnar.build(&scan).await.map(|_| Outcome::done("ANALYZE"))
+            }
+            Sql::CreateView(create) => {
+                database.require(rights, Permission::Manage)?;
+                let stored = Box::pin(self.bind_view(session, create, view)).await?;
+                Ddl::new(&mut view.transaction, &database.storage, planner)?
+                    .create_view(create, stored)
+                    .map(|()| Outcome::done("CREATE VIEW"))
             }
             Sql::CreateTable(create @ CreateTable { query: Some(query), .. }) => {
                 database.require(rights, Permission::Manage)?;
                 let attached = self.attach(session, &query_statement(query), view, None).await?;
-                let schema = session.result_schema(&attached.statement).await?;
+                let schema = session.describe(&attached.statement).await?.schema;
+                let columns = schema.fields().iter().map(|it| {
+                    Ok((
+                        it.name().clone(),
+                        view.queried_type(it, &query.to_string(), attached.definitions.keys())?,
+                    ))
+                });
+                let columns = columns.collect::<Result<Vec<_>>>()?;
                 drop(attached);
                 let mut ddl = Ddl::new(&mut view.transaction, &database.storage, planner)?;
-                let Some(table) = ddl.create_table(create, Model::Relational, Some(&schema))?
-                else {
+                let Some(table) = ddl.create_table(create, Model::Relational, &columns)? else {
                     return Ok(Outcome::done("CREATE TABLE AS"));
                 };
                 let change = Change {
@@ -338,7 +364,7 @@ impl Connection {
         rights: &Rights,
     ) -> Result<Outcome> {
         let (planner, state) =
-            (self.databases.planner(&session.time_zone().into())?, &mut *self.state.lock().await);
+            (self.databases.planner(session.environment())?, &mut *self.state.lock().await);
         if let Command::CreateModel(_, create) = command {
             self.prepare_creation(session, state, &[last_name(&create.name)]).await?;
         }
@@ -366,12 +392,12 @@ impl Connection {
             None => Box::new(std::io::stdin()),
             Some(path) => {
                 let file = std::fs::OpenOptions::new().read(true).open(path);
-                file.and_then(|it| decompressed(Box::new(it))).map_err(|error| {
+                file.and_then(|it| decoded(Box::new(it))).map_err(|error| {
                     fail("58P01", format!("cannot read {}: {error}", path.display()))
                 })?
             }
         };
-        self.copy(copy, &mut CopyFile(input), &session.time_zone().into(), rights).await
+        self.copy(copy, &mut CopyFile(input), session.environment(), rights).await
     }
 
     /// Loads rows into a table, all or none.
@@ -382,10 +408,11 @@ impl Connection {
         &self,
         copy: &CopyFrom,
         input: &mut impl CopyInput,
-        time_zone: &Arc<str>,
+        environment: Environment,
         rights: &Rights,
     ) -> Result<Outcome> {
-        let (planner, state) = (self.databases.planner(time_zone)?, &mut *self.state.lock().await);
+        let (planner, state) =
+            (self.databases.planner(environment)?, &mut *self.state.lock().await);
         let mut attempts = Attempts::new(self, state);
         attempts.is_single = true;
         let mut view = attempts.begin().await?.ok_or_else(|| self.missing_database())?;
@@ -415,6 +442,26 @@ impl Change {
 }
 
 impl View {
+    /// Returns the type for a column of `CREATE TABLE … AS`, whose query has this text and reads these tables.
+    fn queried_type<'a>(
+        &self,
+        field: &Field,
+        sql: &str,
+        tables: impl Iterator<Item = &'a String>,
+    ) -> Result<ColumnType> {
+        let column_type = ColumnType::of(&Type::of_field(field))
+            .map_err(|it| it.within(&format!("column `{}`", field.name())))?;
+        let ColumnType::Numeric(precision, scale) = column_type else { return Ok(column_type) };
+        let mut columns = tables
+            .filter_map(|it| self.transaction.catalog.tables.get(it))
+            .flat_map(|it| &it.columns);
+        // A computed value has no declared scale, to which later values would be rounded.
+        let is_declared = sql.contains(&format!("({precision},{scale})"))
+            || columns
+                .any(|it| it.column_type == column_type && it.name.as_ref() == Some(field.name()));
+        Ok(if is_declared { column_type } else { ColumnType::PlainNumeric })
+    }
+
     /// Returns the table to which a statement adds a search index.
     fn searched_table(&self, sql: &Sql) -> Option<(Arc<OpenDatabase>, Arc<Table>)> {
         let Sql::CreateIndex(create) = sql else { return None };
@@ -435,7 +482,7 @@ impl View {
         let (table, feed) =
             match command {
                 Command::CreateModel(model, create) => {
-                    return ddl.create_table(create, *model, None).map(|_| "CREATE TABLE");
+                    return ddl.create_table(create, *model, &[]).map(|_| "CREATE TABLE");
                 }
                 Command::Alter(alteration) => return ddl.execute_alteration(alteration),
                 Command::CreateFeed(table, log) => (
@@ -486,7 +533,7 @@ impl View {
             |slot: &usize| matches!(table.columns[*slot].fill, Fill::Generated(_) | Fill::Version);
         if let Some(slot) = slots.iter().find(|slot| is_computed(slot) && !copy.columns.is_empty())
         {
-            crate::change::check_writable(&table, *slot, &DataType::Utf8)
+            crate::change::check_writable(&table, *slot)
                 .map_err(|failure| failure.with_sqlstate("42P10"))?;
         }
         slots.retain(|slot| !is_computed(slot));
@@ -502,7 +549,7 @@ impl View {
             let piece = input.next().await?;
             if let Some(columns) = parser.push(piece.as_deref())? {
                 pyralog_engine::bridge::run_blocking(|| {
-                    execution.insert_columns(&columns, columns[0].len()).map_err(|failure| {
+                    execution.insert_texts(&columns, columns[0].len()).map_err(|failure| {
                         match execution.find_invalid(&columns, &failure) {
                             Some(row) => failure.within(&format!("record {}", parser.numbers[row])),
                             None => failure,

@@ -88,6 +88,8 @@ fn options(parser: &mut Parser<'_>, file: Option<&str>) -> Parsed<(CopyFormat, R
         delimiter: delimiter.unwrap_or(if is_csv { b',' } else { b'\t' }),
         null: null.unwrap_or_else(|| if is_csv { "" } else { "\\N" }.to_owned()),
         has_header,
+        is_file: file.is_some(),
+        states_delimiter: delimiter.is_some(),
     };
     Ok((format, rdf))
 }

@@ -99,10 +99,14 @@ impl Ddl<'_> {
                 return Err(changed_feed_keys());
             }
             let conversion = match using {
-                Some(using) => check_not_generated(old, slot).and_then(|()| scope.plan(using))?,
+                Some(using) => {
+                    check_not_generated(old, slot).and_then(|()| scope.value(using, column_type))?
+                }
                 None => scope.column(slot),
             };
-            column_type.accept(conversion.field.data_type())?;
+            column_type
+                .accept(&conversion.sql_type)
+                .map_err(|it| it.hint("convert the values with USING"))?;
             let column = &mut table.columns[slot];
             // The new type could read the string of a default as another value.
             if let Fill::Default(default) = &mut column.fill

@@ -46,7 +46,10 @@ pub(super) struct Rewrite {
 impl Rewrite {
     pub(super) fn apply(&self, writer: &Writer<'_>, rows: &[Bytes]) -> Result<Vec<Bytes>> {
         let inputs = writer.inputs().on(rows);
-        let converted = self.converted.iter().map(|(slot, it)| Ok((*slot, it.evaluate(inputs)?)));
+        let converted = self
+            .converted
+            .iter()
+            .map(|(slot, it)| Ok((*slot, it.assign(&self.table, *slot, inputs)?)));
         let added = (self.old_columns..self.table.columns.len())
             .map(|slot| Ok((slot, writer.defaults(&self.table, slot, rows.len())?)));
         writer.changed_rows(&self.table, rows, converted.chain(added).collect::<Result<_>>()?)

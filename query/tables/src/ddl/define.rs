@@ -7,16 +7,15 @@ use datafusion::sql::sqlparser::ast::{
     IndexColumn, NullsDistinctOption, ReferentialAction as SqlAction, SequenceOptions,
     TableConstraint,
 };
-use pyralog_engine::walk::visit_expressions_mut;
+use pyralog_sql::walk::visit_expressions_mut;
 
 use super::Ddl;
 use crate::catalog::{Column, Fill, ForeignKey, Identity, Index, ReferentialAction, Table};
 use crate::cell::StorageId;
 use crate::column_type::ColumnType;
-use crate::dialect::{checked, name, quoted, table_name};
+use crate::dialect::{checked, indexed_form, name, quoted, table_name};
 use crate::error::{Result, fail, too_large, unsupported};
 use crate::expression::Scope;
-use crate::json::indexed_form;
 use crate::limits::{COLUMNS_MAX, NAME_BYTES_MAX};
 
 impl Index {
@@ -152,7 +151,13 @@ impl Ddl<'_> {
             is_required: false,
             fill: Fill::Null,
         };
-        if definition.data_type.to_string().to_lowercase().ends_with("serial") {
+        if definition
+            .data_type
+            .to_string()
+            .to_lowercase()
+            .trim_end_matches(['2', '4', '8'])
+            .ends_with("serial")
+        {
             column.fill = self.identity(&[], None)?;
         }
         let (mut constraints, own) =
@@ -378,7 +383,7 @@ impl Ddl<'_> {
         if let Some(slot) = scope.slot(expr) {
             return Ok(slot);
         }
-        let column_type = ColumnType::from_arrow(scope.plan(expr)?.field.data_type())?;
+        let column_type = ColumnType::of(&scope.plan(expr)?.sql_type)?;
         let fill = Fill::Generated(stored_text(table, expr, |it| it));
         table.add_column(Column { name: None, column_type, is_required: false, fill })
     }

@@ -1,14 +1,14 @@
 //! Fixes the `timestamptz` literals of a stored expression in the time zone of the session that defines it.
 
+use pyralog_values::{Type, text};
 use std::ops::ControlFlow;
 
-use datafusion::sql::sqlparser::ast::{CastKind, DataType, Expr, TimezoneInfo, Value};
-use pyralog_engine::walk::visit_expressions_mut;
+use datafusion::sql::sqlparser::ast::{Expr, Value};
+use pyralog_sql::walk::visit_expressions_mut;
 
 use super::Ddl;
 use crate::catalog::Table;
 use crate::column_type::ColumnType;
-use crate::dialect::parse_expression;
 use crate::expression::Scope;
 
 /// An offset that no time zone has.
@@ -29,26 +29,20 @@ impl Ddl<'_> {
         let scope =
             Scope { planner: self.planner, tables: &[(&table.name, table)], parameters: &[] };
         let plan = |expr: &Expr| {
-            let cast = assigned.filter(|it| *it == ColumnType::TimestampTz).map(|_| Expr::Cast {
-                kind: CastKind::Cast,
-                expr: Box::new(expr.clone()),
-                data_type: DataType::Timestamp(None, TimezoneInfo::Tz),
-                array: false,
-                format: None,
-            });
-            scope.plan(cast.as_ref().unwrap_or(expr)).ok()?.logical
+            let is_instant = assigned.is_some_and(|it| it.unrounded() == ColumnType::TimestampTz);
+            if is_instant { scope.cast(expr, &Type::TimestampTz) } else { scope.plan(expr) }
+                .ok()?
+                .logical
         };
-        let converted = |text: &str, to: &str| {
-            let text = Value::SingleQuotedString(text.to_owned());
-            let sql = format!("CAST(CAST({text} AS {to}) AS text)");
-            let value = scope.plan(&parse_expression(&sql).ok()?).ok()?.logical?;
-            Some(value.as_literal()?.try_as_str()??.to_owned())
+        let environment = &self.planner.environment;
+        let converted = |text: &str, to: Type| {
+            Some(text::to_string(&to, &text::parse(&to, text, environment).ok()?, environment))
         };
         let (mut expr, mut texts) = (expr.clone(), Vec::new());
         for_strings(&mut expr, |text| texts.push(text.clone()));
         for (position, text) in texts.iter().enumerate() {
-            let Some(local) = converted(text, "timestamp") else { continue };
-            let Some(instant) = converted(text, "timestamptz") else { continue };
+            let Some(local) = converted(text, Type::Timestamp) else { continue };
+            let Some(instant) = converted(text, Type::TimestampTz) else { continue };
             let [fixed, shifted] = [instant, local + OTHER_OFFSET].map(|new| {
                 let (mut expr, mut positions) = (expr.clone(), 0..);
                 for_strings(&mut expr, |text| {

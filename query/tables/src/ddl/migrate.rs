@@ -161,6 +161,7 @@ impl Ddl<'_> {
             self.apply(&step, &table).map_err(within)?;
             migration.steps.push(ClassifiedStep { inverse: step.inverse(&table)?, step, loss });
         }
+        self.check_views(false)?;
         self.transaction.catalog.check_graphs()?;
         self.transaction.catalog.check_categories()?;
         let rows = migration.rows();
@@ -212,7 +213,15 @@ impl Ddl<'_> {
                 format!("RENAME COLUMN {} TO {}", quoted(column), quoted(to))
             }
             Step::RenameTable { to, .. } => format!("RENAME TO {}", quoted(to)),
-            Step::Cast { column, to, .. } => format!("ALTER COLUMN {} TYPE {to}", quoted(column)),
+            Step::Cast { column, to, .. } => {
+                // A step converts text to any type, and its classification has checked that no value is cut off.
+                let own = table.columns[table.slot(column)?].column_type.sql_type();
+                let using = ColumnType::named(to)?.accept(&own).map_or_else(
+                    |_| format!(" USING CAST({} AS {to})", quoted(column)),
+                    |()| String::new(),
+                );
+                format!("ALTER COLUMN {} TYPE {to}{using}", quoted(column))
+            }
             Step::Split(parts @ Parts { whole, names: [first, second], .. }) => {
                 self.check_plain(table, parts, whole)?;
                 let ([before, after], added) =
@@ -278,7 +287,7 @@ impl Step {
         inputs: Inputs<'_>,
     ) -> Result<Option<String>> {
         let scope = Scope { planner, tables: &[(&table.name, table)], parameters: &[] };
-        let zone = &planner.time_zone;
+        let environment = &planner.environment;
         // `None` stands for nulls.
         let first_difference = |slot: usize, expected: Option<Cells>| {
             let expected = |index| expected.as_ref().map_or(NULL, |it| it.get(index));
@@ -288,24 +297,27 @@ impl Step {
         let (row, problem) = match self {
             Self::RemoveAddedColumn { column, .. } => {
                 let (slot, rules) = (table.slot(column)?, table.rules(planner)?);
-                let defaults = rules.fills[slot].as_ref().map(|fill| {
-                    table.columns[slot].column_type.assign(fill.evaluate(inputs)?, zone)
+                let defaults = rules.fills[slot].as_ref().map(|it| {
+                    Cells::of(&it.assign(table, slot, inputs)?, table.columns[slot].column_type)
                 });
-                let defaults = defaults.transpose()?.map(|it| Cells::of(&it));
+                let defaults = defaults.transpose()?;
                 (first_difference(slot, defaults), "has a value other than the default")
             }
             Self::Cast { column, to, .. } => {
                 let slot = table.slot(column)?;
                 let old = table.columns[slot].column_type;
+                let new = ColumnType::named(to)?;
                 let converted =
-                    column_type(to)?.assign(scope.column(slot).evaluate(inputs)?, zone)?;
-                let restored = if let Ok(all) = old.assign(Arc::clone(&converted), zone) {
-                    Cells::of(&all)
+                    new.assign(scope.column(slot).evaluate(inputs)?, &old.sql_type(), environment)?;
+                let restore =
+                    |values| Cells::of(&old.assign(values, &new.sql_type(), environment)?, old);
+                let restored = if let Ok(all) = restore(Arc::clone(&converted)) {
+                    all
                 } else {
                     // One value that cannot be converted back fails its whole batch.
-                    let singles = (0..converted.len())
-                        .map(|row| old.assign(converted.slice(row, 1), zone).ok());
-                    Cells::collect(singles, |out, it| out.extend(Cells::of(&it).get(0)))
+                    let singles =
+                        (0..converted.len()).map(|row| restore(converted.slice(row, 1)).ok());
+                    Cells::collect(singles, |out, it| out.extend(it.get(0)))
                 };
                 (
                     first_difference(slot, Some(restored)),
@@ -316,7 +328,7 @@ impl Step {
                 let mut row = None;
                 for (name, restored) in parts.names.iter().zip(parts.split(&parts.merged())) {
                     let restored = scope.plan(&parse_expression(&restored)?)?.evaluate(inputs)?;
-                    let restored = Cells::of(&ColumnType::Text.assign(restored, zone)?);
+                    let restored = Cells::of(&restored, ColumnType::Text)?;
                     row = row.or(first_difference(table.slot(name)?, Some(restored)));
                 }
                 (row, "has values that splitting does not restore")
@@ -414,14 +426,5 @@ impl Parts {
             format!("split_part({text}, {separator}, 1)"),
             format!("CASE WHEN {position} > 0 THEN substr({text}, {position} + {length}) END"),
         ]
-    }
-}
-
-fn column_type(name: &str) -> Result<ColumnType> {
-    match parse_expression(&format!("CAST(x AS {name})"))? {
-        datafusion::sql::sqlparser::ast::Expr::Cast { data_type, .. } => {
-            ColumnType::from_sql(&data_type)
-        }
-        _ => Err(unsupported(format!("the column type {name}"))),
     }
 }

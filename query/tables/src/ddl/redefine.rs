@@ -49,7 +49,16 @@ impl Ddl<'_> {
             index.id = self.new_id()?;
         }
         let table = self.transaction.save_table(table)?;
-        table.rules(self.planner)?;
+        for (slot, fill) in table.rules(self.planner)?.fills.iter().enumerate() {
+            // A stored expression may rely on any cast, and keeps its meaning.
+            let column = &table.columns[slot];
+            let is_stored = old
+                .and_then(|it| it.columns.get(slot))
+                .is_some_and(|it| it.column_type == column.column_type && it.fill == column.fill);
+            fill.iter()
+                .filter(|_| !is_stored)
+                .try_for_each(|it| column.column_type.accept(&it.sql_type))?;
+        }
         self.check_key_types(&table)?;
         let Some(old) = old else { return Ok(table) };
         for index in

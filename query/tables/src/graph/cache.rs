@@ -3,6 +3,7 @@
 //! The first statement that reads much of a native graph builds its image. The image of a mapped graph serves until one of its
 //! tables changes.
 
+use pyralog_values::time::Zone;
 use std::sync::Arc;
 
 use datafusion::common::DataFusionError;
@@ -84,11 +85,11 @@ impl ImageCache {
     /// Returns a mapped graph as a transaction sees it, if the cache has that state. `tables` is from [`shared_tables`].
     pub(crate) fn mapped(
         &self,
-        (name, time_zone): (&str, &Arc<str>),
+        (name, time_zone): (&str, Zone),
         tables: &[Arc<Table>],
         Transaction { snapshot, .. }: &Transaction,
     ) -> Option<MappedGraph> {
-        let name = (name.to_owned(), Arc::clone(time_zone));
+        let name = (name.to_owned(), time_zone.to_string());
         let entry = self.images.read(|all| all.mapped.get(&name).cloned())?;
         let is_unchanged =
             |table: &Arc<Table>| snapshot.undo(table.primary().id, entry.offset).next().is_none();
@@ -102,10 +103,10 @@ impl ImageCache {
     pub(crate) fn keep(
         &self,
         graph: MappedGraph,
-        time_zone: &Arc<str>,
+        time_zone: Zone,
         Transaction { snapshot, .. }: &Transaction,
     ) {
-        let name = (graph.definition.name.clone(), Arc::clone(time_zone));
+        let name = (graph.definition.name.clone(), time_zone.to_string());
         let catalog = Arc::clone(&snapshot.catalog);
         self.images.change(|all| {
             all.mapped.retain(|key, it| {

@@ -1,11 +1,13 @@
 //! The table functions `CYPHER` and `graph_…`, which run a query or an algorithm, and the statement `CYPHER`.
 
+use pyralog_sql::Parameter;
+use pyralog_values::{Environment as Settings, Type};
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use datafusion::arrow::array::RecordBatch;
-use datafusion::arrow::datatypes::{DataType, Field, Schema, SchemaRef};
-use datafusion::common::{ScalarValue, TableReference};
+use datafusion::arrow::datatypes::SchemaRef;
+use datafusion::common::TableReference;
 use datafusion::execution::memory_pool::MemoryReservation;
 use datafusion::execution::{SendableRecordBatchStream, TaskContext};
 use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
@@ -19,11 +21,11 @@ use futures_util::stream::BoxStream;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use pyralog_engine::error::external;
 use pyralog_engine::failure::Failure;
-use pyralog_engine::statement::{CYPHER_STATEMENT, try_visit};
 use pyralog_graph::{Environment, Execution, Plan, Procedure, Properties, Query, Value};
+use pyralog_sql::syntax::{CYPHER_STATEMENT, try_visit};
 use serde::{Deserialize, Serialize};
 
-use super::values::{from_sql, to_sql};
+use super::values::{from_sql, result_type, to_sql};
 use super::{failure, stream_failure};
 use crate::cell::Bytes;
 use crate::column_type::ColumnType;
@@ -50,8 +52,8 @@ pub(crate) struct CypherCall {
 #[derive(Clone, Copy)]
 pub(crate) struct Arguments<'a> {
     pub(crate) planner: &'a Planner,
-    /// The values of the statement's placeholders, or `None` if it is only described and has none yet.
-    pub(crate) placeholders: Option<&'a [ScalarValue]>,
+    /// They have no values if the statement is only described.
+    pub(crate) placeholders: &'a [Parameter],
     pub(crate) time_us: i64,
 }
 
@@ -61,13 +63,13 @@ pub(crate) struct CypherRows {
     pub(crate) execution: Execution,
     schema: SchemaRef,
     types: Vec<ColumnType>,
-    time_zone: Arc<str>,
+    settings: Settings,
     /// The reservation for the image of a mapped graph.
     pub(crate) memory: Option<Arc<MemoryReservation>>,
 }
 
 /// Returns whether a name is that of one of the functions.
-fn is_function(name: &str) -> bool {
+pub(crate) fn is_function(name: &str) -> bool {
     [FUNCTION, CYPHER_STATEMENT].contains(&name) || algorithm(name).is_some()
 }
 
@@ -140,20 +142,20 @@ impl CypherCall {
     pub(crate) fn columns(
         &self,
         plan: &Plan,
-        time_zone: &Arc<str>,
+        settings: Settings,
     ) -> Result<(SchemaRef, Vec<ColumnType>)> {
         let (mut fields, mut types) = (Vec::new(), Vec::new());
         for (index, field) in plan.schema().fields().iter().enumerate() {
             let declared = self.types.get(index).copied().flatten();
-            types.push(declared.map_or_else(|| ColumnType::of_field(field), Ok)?);
-            fields.push(types[index].field(field.name(), time_zone));
+            types.push(declared.map_or_else(|| ColumnType::of(&result_type(field)), Ok)?);
+            fields.push(types[index].sql_type().field(field.name()));
         }
-        Ok((Arc::new(Schema::new(fields)), types))
+        Ok((Arc::new(settings.schema(fields)), types))
     }
 
-    pub(crate) fn rows(&self, execution: Execution, time_zone: &Arc<str>) -> Result<CypherRows> {
-        let (schema, types) = self.columns(execution.plan(), time_zone)?;
-        Ok(CypherRows { execution, schema, types, time_zone: Arc::clone(time_zone), memory: None })
+    pub(crate) fn rows(&self, execution: Execution, settings: Settings) -> Result<CypherRows> {
+        let (schema, types) = self.columns(execution.plan(), settings)?;
+        Ok(CypherRows { execution, schema, types, settings, memory: None })
     }
 }
 
@@ -235,7 +237,7 @@ impl Arguments<'_> {
                 let columns = outputs.iter().map(|it| &*it.0).collect::<Vec<_>>().join(", ");
                 format!("CALL {name}($options) YIELD {columns} RETURN id(node) AS id, {columns}")
             }
-            None => rest.next().and_then(string).ok_or_else(usage)?,
+            None => rest.next().and_then(|it| self.text(it)).ok_or_else(usage)?,
         };
         let mut parameters = Properties::new();
         for argument in rest {
@@ -255,26 +257,38 @@ impl Arguments<'_> {
         })
     }
 
+    /// Returns a string literal, or the value of a parameter.
+    fn text(self, argument: &FunctionArg) -> Option<String> {
+        let FunctionArg::Unnamed(FunctionArgExpr::Expr(expr)) = argument else { return None };
+        string(argument).or_else(|| {
+            Some(
+                self.placeholders
+                    .get(dialect::parameter(expr)?)?
+                    .value
+                    .as_ref()?
+                    .try_as_str()??
+                    .to_owned(),
+            )
+        })
+    }
+
     fn value(self, expr: &Expr) -> Result<Value> {
-        if self.placeholders.is_none()
-            && dialect::contains(expr, |it| dialect::parameter(it).is_some())
-        {
+        let is_open = |it: &Expr| {
+            dialect::parameter(it)
+                .is_some_and(|it| self.placeholders.get(it).is_none_or(|it| it.value.is_none()))
+        };
+        if dialect::contains(expr, is_open) {
             return Ok(Value::Null);
         }
-        let parameters = self.placeholders.unwrap_or_default();
-        // Planning would take longer than a lookup by this value.
-        if let Some(value) = dialect::parameter(expr).and_then(|it| parameters.get(it))
-            && (value.data_type().is_integer() || value.data_type() == DataType::Utf8)
-        {
-            return Ok(from_sql(&Field::new("", value.data_type(), true), &value.to_array()?)?
-                .0
-                .swap_remove(0));
-        }
-        let types: Vec<_> = parameters.iter().map(ScalarValue::data_type).collect();
-        let planned =
-            Scope { planner: self.planner, tables: &[], parameters: &types }.value(expr)?;
+        let parameters = self.placeholders;
+        let planned = Scope { planner: self.planner, tables: &[], parameters }
+            .value(expr, ColumnType::Text)?;
         let inputs = Inputs { rows: [&[Bytes::empty()], &[]], parameters, time_us: self.time_us };
-        Ok(from_sql(&planned.field, &planned.evaluate(inputs)?)?.0.swap_remove(0))
+        let sql_type =
+            if planned.sql_type == Type::Unknown { &Type::Text } else { &planned.sql_type };
+        Ok(from_sql(sql_type, &planned.evaluate(inputs)?, &self.planner.environment)?
+            .0
+            .swap_remove(0))
     }
 }
 
@@ -297,7 +311,7 @@ impl CypherRows {
             .columns()
             .iter()
             .zip(&self.types)
-            .map(|(it, target)| to_sql(it, *target, &self.time_zone));
+            .map(|(it, target)| to_sql(it, *target, &self.settings));
         RecordBatch::try_new(Arc::clone(&self.schema), columns.collect::<Result<_>>()?)
             .map_err(arrow)
     }

@@ -10,18 +10,18 @@ use std::ops::ControlFlow;
 
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{
-    BinaryOperator, Delete, Expr, FromTable, FunctionArg, FunctionArgExpr, FunctionArguments, Join,
-    JoinConstraint, JoinOperator, Query, Select, SelectItem, SetExpr, Statement as Sql, TableAlias,
-    TableFactor, TableWithJoins, Value, VisitorMut,
+    BinaryOperator, Delete, Expr, FromTable, FunctionArg, FunctionArgExpr, Join, JoinConstraint,
+    JoinOperator, Query, Select, SetExpr, Statement as Sql, TableAlias, TableFactor,
+    TableWithJoins, Value, VisitorMut,
 };
 use pyralog_engine::failure::Failure;
 use pyralog_engine::moment;
-use pyralog_engine::statement::{GRAPH_PATTERN, try_visit};
+use pyralog_sql::syntax::{GRAPH_PATTERN, try_visit};
 
 use super::schema::{identifier, table_names};
 use super::{EdgeTable, ElementTable, missing_graph};
 use crate::catalog::Catalog;
-use crate::dialect::{binary, last_name, name, parse_expression, parse_query, quoted, take};
+use crate::dialect::{self, binary, last_name, name, parse_expression, parse_query, quoted};
 use crate::error::{Result, fail, unsupported};
 use crate::storage::Transaction;
 use resolution::Resolution;
@@ -44,8 +44,6 @@ struct Rewriter<'a> {
     transaction: &'a Transaction,
     catalog: &'a Catalog,
     anonymous: usize,
-    /// The variables of the patterns in the current `SELECT`.
-    variables: Vec<String>,
     /// The aliases of each query that is being visited.
     queries: Vec<Vec<String>>,
     /// For each enclosing subquery that may be correlated, the aliases of the query around it.
@@ -60,7 +58,7 @@ pub(crate) fn rewrite(statement: &mut Statement, transaction: &Transaction) -> R
             transaction,
             catalog: &transaction.catalog,
             anonymous: 0,
-            variables: Vec::new(),
+
             queries: Vec::new(),
             outer: Vec::new(),
         },
@@ -99,7 +97,7 @@ impl VisitorMut for Rewriter<'_> {
         };
         let aliases = targets.iter().filter_map(|it| match &it.relation {
             TableFactor::Table { name, alias, .. } => {
-                Some(alias.as_ref().map_or_else(|| last_name(name), |it| it.name.value.clone()))
+                Some(alias.as_ref().map_or_else(|| last_name(name), |it| dialect::name(&it.name)))
             }
             _ => None,
         });
@@ -121,10 +119,6 @@ impl VisitorMut for Rewriter<'_> {
                 }
                 Err(failure) => return ControlFlow::Break(failure),
             }
-        }
-        let variables = std::mem::take(&mut self.variables);
-        for item in &mut select.projection {
-            count_matches(item, &variables);
         }
         ControlFlow::Continue(())
     }
@@ -210,7 +204,7 @@ impl Rewriter<'_> {
             }
             ([], alias) => {
                 let table = moment::split(&table).0.to_owned();
-                aliases.insert(alias.map_or_else(|| table.clone(), |it| it.name.value), table);
+                aliases.insert(alias.map_or_else(|| table.clone(), |it| name(&it.name)), table);
             }
             (_, Some(_)) => return Err(unsupported("an alias for a graph pattern")),
             ([graph, elements @ ..], None) => {
@@ -274,12 +268,9 @@ impl Rewriter<'_> {
             return Err(invalid());
         };
         let variable = if let Expr::Identifier(variable) = variable {
-            // The engine distinguishes the cases of an alias, so all occurrences get the first spelling.
-            let is_same = |it: &&String| {
-                variable.quote_style.is_none() && it.eq_ignore_ascii_case(&variable.value)
-            };
-            if !aliases.keys().any(|it| is_same(&it))
-                && self.outer.iter().flatten().any(|it| is_same(&it) || *it == variable.value)
+            let variable = name(variable);
+            if !aliases.contains_key(&variable)
+                && self.outer.iter().flatten().any(|it| *it == variable)
             {
                 let failure = fail(
                     "42712",
@@ -289,10 +280,7 @@ impl Rewriter<'_> {
                 );
                 return Err(failure.hint("rename it, and compare the keys of the two in WHERE"));
             }
-            let known = aliases.keys().chain(&self.variables).find(is_same);
-            let variable = quoted(known.unwrap_or(&variable.value));
-            self.variables.push(variable.value.clone());
-            variable
+            quoted(&variable)
         } else {
             self.anonymous += 1;
             quoted(&format!("$element {}", self.anonymous))
@@ -393,26 +381,6 @@ impl Rewriter<'_> {
 
 fn is_subquery(expr: &Expr) -> bool {
     matches!(expr, Expr::Exists { .. } | Expr::Subquery(_) | Expr::InSubquery { .. })
-}
-
-/// Turns the result column `count(variable)` into `count(variable.*)`, which does not build the value of each row.
-fn count_matches(item: &mut SelectItem, variables: &[String]) {
-    let (SelectItem::UnnamedExpr(expr) | SelectItem::ExprWithAlias { expr, .. }) = item else {
-        return;
-    };
-    let written = quoted(&expr.to_string());
-    if let Expr::Function(call) = expr
-        && last_name(&call.name) == "count"
-        && let FunctionArguments::List(list) = &mut call.args
-        && let [FunctionArg::Unnamed(argument)] = &mut list.args[..]
-        && let FunctionArgExpr::Expr(Expr::Identifier(variable)) = argument
-        && variables.contains(&variable.value)
-    {
-        *argument = FunctionArgExpr::QualifiedWildcard(variable.clone().into());
-        if let SelectItem::UnnamedExpr(expr) = item {
-            *item = SelectItem::ExprWithAlias { expr: take(expr), alias: written };
-        }
-    }
 }
 
 fn expression(argument: &FunctionArg) -> Result<&Expr> {

@@ -1,11 +1,11 @@
 //! Builds the image on which Cypher reads a mapped graph.
 
+use pyralog_values::{Environment, Type as SqlType};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use datafusion::arrow::array::RecordBatch;
-use datafusion::arrow::compute::cast;
-use datafusion::arrow::datatypes::{Field, SchemaRef};
+use datafusion::arrow::datatypes::SchemaRef;
 use datafusion::common::HashMap;
 use datafusion::execution::memory_pool::{MemoryConsumer, MemoryPool, MemoryReservation};
 use pyralog_engine::session::Sink;
@@ -18,8 +18,7 @@ use super::values::{differs_from_json, from_sql, properties};
 use super::{ElementTable, Graph, failure};
 use crate::catalog::Catalog;
 use crate::column_type::ColumnType;
-use crate::error::{Result, arrow, fail, unsupported};
-use crate::json::JSONB;
+use crate::error::{Result, fail, unsupported};
 
 /// The memory of a node in the table of keys, apart from its key.
 const KEY_ENTRY_BYTES: usize = 64;
@@ -75,16 +74,18 @@ impl ElementRows {
         Self { batches: Vec::new(), memory: MemoryConsumer::new("property graph").register(pool) }
     }
 
-    /// Returns the columns that the query also needs, so that the objects and mixed fields of a log are as they were written.
+    /// Returns the columns that the query also needs, so that the objects of a log are as they were written.
     pub(crate) fn json_columns(&self) -> Vec<String> {
         let fields = self.batches.iter().take(1).flat_map(|it| it.schema_ref().fields());
-        let mixed = fields.filter(|it| differs_from_json(it) && !it.name().starts_with(KEY_PREFIX));
+        let mixed = fields.filter(|it| {
+            differs_from_json(&SqlType::of_field(it)) && !it.name().starts_with(KEY_PREFIX)
+        });
         let column = |name: &str| {
             let path =
                 if name.starts_with('$') { format!("$.\"{name}\"") } else { name.to_owned() };
             let (path, alias) =
                 (path.replace('\'', "''"), identifier(&format!("{JSON_PREFIX}{name}")));
-            format!("json_extract(value, '{path}') AS {alias}")
+            format!("CAST(json_extract(value, '{path}') AS json) AS {alias}")
         };
         mixed.map(|it| column(it.name())).collect()
     }
@@ -306,11 +307,13 @@ impl Columns {
         types: &mut BTreeMap<Name, Type>,
     ) -> Result<Self> {
         let mut columns = Self { keys: Vec::new(), time_types: Vec::new(), properties: Vec::new() };
+        let environment = &Environment::of_schema(batch.schema_ref());
         for (field, array) in batch.schema_ref().fields().iter().zip(batch.columns()) {
+            let sql_type = &SqlType::of_field(field);
             if columns.keys.len() < key_count {
-                let (values, value_type) = from_sql(field, array)?;
+                let (values, value_type) = from_sql(sql_type, array, environment)?;
                 if value_type == Type::TEMPORAL {
-                    columns.time_types.push(ColumnType::of_field(field)?.unrounded());
+                    columns.time_types.push(ColumnType::of(sql_type)?);
                 }
                 // In Cypher, a day differs from 24 hours.
                 if columns.time_types.contains(&ColumnType::Interval) {
@@ -324,11 +327,8 @@ impl Columns {
                     Some(json) if json.null_count() > array.null_count() => {
                         return Err(unsupported(format!("Cypher on the field `{}`", field.name())));
                     }
-                    Some(json) => properties(
-                        &Field::new("", JSONB, true),
-                        &cast(json, &JSONB).map_err(arrow)?,
-                    )?,
-                    None => properties(field, array)?,
+                    Some(json) => properties(&SqlType::Json, json, environment)?,
+                    None => properties(sql_type, array, environment)?,
                 };
                 let known = types.entry(field.name().as_str().into()).or_default();
                 *known = *known | value_type;

@@ -103,8 +103,7 @@ impl NativeGraph {
             && let own = cell::cells(row).count()
             && (table.columns.len() > own || table.checks.keys().any(|it| it != OWN_CHECK))
         {
-            let types = (0..own)
-                .map(|slot| (slot, table.field(slot, &planner.time_zone).data_type().clone()));
+            let types = (0..own).map(|slot| (slot, table.columns[slot].column_type));
             let values = rows::decode(std::slice::from_ref(row), &types.collect::<Vec<_>>())?;
             let values = values.into_iter().enumerate().collect();
             let mut rows = match &old {

@@ -3,14 +3,11 @@
 //! Labels and properties are JSON, so SQL and change feeds can read them, and `COPY` can load them. An index on a property is an
 //! ordinary index on a call of [`PROPERTY_KEY`], so it is maintained whichever language changes a row.
 
+use pyralog_sql::functions::{Arguments, Functions};
+use pyralog_values::Datum;
 use std::sync::Arc;
 
-use datafusion::arrow::array::{Array as _, ArrayRef, AsArray, StringBuilder};
-use datafusion::arrow::compute::cast;
-use datafusion::arrow::datatypes::{DataType, Field};
-use datafusion::logical_expr::ScalarUDF;
 use datafusion::sql::parser::Statement;
-use pyralog_engine::Function;
 use pyralog_engine::session::parse;
 use pyralog_graph::{IndexCommand, Node, Value};
 
@@ -18,7 +15,7 @@ use super::failure;
 use super::values::check_json;
 use crate::catalog::{Catalog, Fill, Index, Table};
 use crate::column_type::ColumnType;
-use crate::error::{Result, arrow, fail, unsupported};
+use crate::error::{Result, fail, for_function, unsupported};
 use crate::limits::INDEXED_PROPERTY_BYTES_MAX;
 
 /// The function that returns the index key of a property, if the node has a label.
@@ -186,49 +183,31 @@ impl Catalog {
     }
 }
 
-/// Returns the functions in the definitions of the tables and their indexes.
-pub(crate) fn functions() -> [ScalarUDF; 2] {
-    let is_valid = function(IS_VALID, DataType::Boolean, |[labels, properties]| {
-        Node::parse_labels(labels).and(Value::parse_properties(properties))?;
-        // A change of any property writes all of them again.
-        check_json(properties).map_err(pyralog_graph::Error::external)?;
-        Ok(Some(true.to_string()))
-    });
-    let key = function(PROPERTY_KEY, DataType::Utf8, |[labels, properties, label, key]| {
-        if !Node::parse_labels(labels)?.iter().any(|it| **it == *label) {
-            return Ok(None);
-        }
-        Ok(Value::parse_properties(properties)?.get(key).map(property_key))
-    });
-    [is_valid, key]
-}
-
-/// Returns a function that is evaluated on the texts of each row's arguments, unless one of them is null.
-fn function<const LEN: usize>(
-    name: &'static str,
-    output: DataType,
-    body: fn([&str; LEN]) -> pyralog_graph::Result<Option<String>>,
-) -> ScalarUDF {
-    let function = Function::new(name, Field::new("", output, true), move |call| {
-        let columns = call
-            .args
-            .iter()
-            .map(|it| it.cast_to(&DataType::Utf8, None)?.into_array(call.number_rows));
-        let columns = columns.collect::<datafusion::common::Result<Vec<ArrayRef>>>()?;
-        let columns = <[_; LEN]>::try_from(columns)
-            .map_err(|_| fail("42883", format!("{name} takes {LEN} arguments")))?;
-        let columns = columns.each_ref().map(AsArray::as_string::<i32>);
+/// Declares the functions in the definitions of the tables and their indexes.
+pub(crate) fn declare(all: &mut Functions) {
+    let error = |it| for_function(failure(it));
+    all.row(&format!("{IS_VALID}(json, json) bool"), move |it: &Arguments<'_>| {
+        Node::parse_labels(it.text(0)).map_err(error)?;
         // The relationships of a load often have the same properties.
-        let (mut results, mut last) = (StringBuilder::new(), (None, None));
-        for row in 0..call.number_rows {
-            let is_valid = columns.iter().all(|it| it.is_valid(row));
-            let texts = is_valid.then(|| columns.map(|it| it.value(row)));
-            if texts != last.0 {
-                last = (texts, texts.map_or(Ok(None), body).map_err(failure)?);
-            }
-            results.append_option(last.1.as_deref());
-        }
-        cast(&results.finish(), call.return_type()).map_err(arrow)
+        it.compiled(it.text(1), || {
+            Value::parse_properties(it.text(1)).map_err(error)?;
+            // A change of any property writes all of them again.
+            check_json(it.text(1)).map_err(for_function)
+        })?;
+        Ok(true.into())
     });
-    function.into()
+    all.row(&format!("{PROPERTY_KEY}(json, json, text, text) text"), move |it| {
+        if !Node::parse_labels(it.text(0))
+            .map_err(error)?
+            .iter()
+            .any(|label| **label == *it.text(2))
+        {
+            return Ok(Datum::Null);
+        }
+        Ok(Value::parse_properties(it.text(1))
+            .map_err(error)?
+            .get(it.text(3))
+            .map(property_key)
+            .into())
+    });
 }

@@ -3,119 +3,139 @@
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use datafusion::arrow::array::{Array as _, ArrayRef, AsArray as _, StringArray};
-use datafusion::arrow::compute::cast;
-use datafusion::arrow::datatypes::{
-    DataType, Field, Float64Type, Int64Type, IntervalMonthDayNanoType,
-};
+use datafusion::arrow::array::{ArrayRef, AsArray as _, StringViewArray};
+use datafusion::arrow::datatypes::{DataType, Field};
 use pyralog_engine::failure::Failure;
 use pyralog_engine::is_double;
-use pyralog_engine::tensors::TensorColumn;
 use pyralog_graph::{Type, Value};
 use pyralog_tensor::{Element, Number, Tensor};
+use pyralog_values::column::Reader;
+use pyralog_values::{Datum, Environment, Type as SqlType, foreign, mixed, text, time};
 use serde::de::IgnoredAny;
 
 use super::failure;
 use crate::column_type::ColumnType;
-use crate::error::{Result, arrow, fail};
-use crate::json::{self, JSONB};
+use crate::error::{Result, fail};
 
 /// The SQLSTATE of a number that a float would change.
 const INEXACT: &str = "22003";
-
-/// The number of significant digits that a float always keeps.
-const FLOAT_DIGITS: u8 = 15;
 
 /// The integers of 64 bits of which floats represent only some.
 const SPARSE_INTEGERS: RangeInclusive<f64> = 9_007_199_254_740_992.0..=9_223_372_036_854_775_808.0;
 
 /// Like [`from_sql`] for properties. A null is `None`, and a value with a number that a float would change is [`Value::Null`], so
 /// that only the queries that read it fail.
-pub(super) fn properties(field: &Field, array: &ArrayRef) -> Result<(Vec<Option<Value>>, Type)> {
-    match from_sql(field, array) {
-        Ok((values, value_type)) => {
-            let values = values.into_iter().map(|it| Some(it).filter(|it| *it != Value::Null));
-            Ok((values.collect(), value_type))
-        }
-        Err(failure) if failure.sqlstate() != Some(INEXACT) => Err(failure),
-        Err(_) => {
-            let mut values = Vec::new();
-            for row in 0..array.len() {
-                values.push(match from_sql(field, &array.slice(row, 1)) {
-                    Err(failure) if failure.sqlstate() == Some(INEXACT) => Some(Value::Null),
-                    other => other?.0.pop().filter(|it| *it != Value::Null),
-                });
-            }
-            Ok((values, from_sql(field, &array.slice(0, 0))?.1))
-        }
-    }
+pub(super) fn properties(
+    sql_type: &SqlType,
+    array: &ArrayRef,
+    environment: &Environment,
+) -> Result<(Vec<Option<Value>>, Type)> {
+    let reader = Reader::new(sql_type, array);
+    let values = (0..array.len()).map(|row| match value(sql_type, &reader.get(row), environment) {
+        Err(failure) if failure.sqlstate() == Some(INEXACT) => Ok(Some(Value::Null)),
+        other => Ok(Some(other?).filter(|it| *it != Value::Null)),
+    });
+    Ok((values.collect::<Result<_>>()?, type_of(sql_type)))
 }
 
 /// Returns the values of a column, and their type. A `numeric` becomes a float, and fails if that would change it.
-pub(super) fn from_sql(field: &Field, array: &ArrayRef) -> Result<(Vec<Value>, Type)> {
-    let zone = &Arc::from("UTC");
-    if let Some(values) = nested(array)? {
-        return Ok((values, Type::ANY));
+pub(super) fn from_sql(
+    sql_type: &SqlType,
+    array: &ArrayRef,
+    environment: &Environment,
+) -> Result<(Vec<Value>, Type)> {
+    let reader = Reader::new(sql_type, array);
+    let values = (0..array.len()).map(|row| value(sql_type, &reader.get(row), environment));
+    Ok((values.collect::<Result<_>>()?, type_of(sql_type)))
+}
+
+fn type_of(sql_type: &SqlType) -> Type {
+    match sql_type {
+        SqlType::Boolean => Type::BOOLEAN,
+        SqlType::Mixed
+        | SqlType::Json
+        | SqlType::Jsonb
+        | SqlType::Tensor(_)
+        | SqlType::Array(_)
+        | SqlType::Record(_)
+        | SqlType::Map(_) => Type::ANY,
+        _ if sql_type.is_integer() => Type::INTEGER,
+        _ if sql_type.is_number() => Type::FLOAT,
+        _ if *sql_type == SqlType::Interval || constructor(sql_type).is_some() => Type::TEMPORAL,
+        _ => Type::STRING,
     }
-    let parsed = |texts: ArrayRef, parse: &dyn Fn(&str) -> pyralog_graph::Result<Value>| {
-        let values = texts.as_string::<i32>().iter().map(|it| it.map_or(Ok(Value::Null), parse));
-        values.collect::<pyralog_graph::Result<Vec<_>>>().map_err(failure)
-    };
-    let printed = || cast(array, &DataType::Utf8).map_err(arrow);
-    let temporal = |constructor| {
-        Result::Ok((parsed(printed()?, &|it| Value::temporal(constructor, it))?, Type::TEMPORAL))
-    };
-    if pyralog_engine::is_mixed(field) {
-        let is_number = |text: &str| text.parse::<serde_json::Number>().is_ok();
-        let texts = printed()?;
-        texts
-            .as_string::<i32>()
-            .iter()
-            .flatten()
-            .filter(|it| is_number(it))
-            .try_for_each(check_json)?;
-        let parse =
-            |text: &str| if is_number(text) { Value::from_json(text) } else { Ok(text.into()) };
-        return Ok((parsed(texts, &parse)?, Type::NUMBER | Type::STRING));
-    }
-    Ok(match ColumnType::of_field(field)? {
-        ColumnType::Boolean => {
-            (array.as_boolean().iter().map(Value::from).collect(), Type::BOOLEAN)
-        }
-        it if it.is_integer() => {
-            let numbers = ColumnType::BigInt.convert(array, zone)?;
-            (numbers.as_primitive::<Int64Type>().iter().map(Value::from).collect(), Type::INTEGER)
-        }
-        it if it.is_number() => {
-            let precision = ColumnType::of_values(array.data_type())?.digits().map(|it| it.0);
-            if precision > Some(FLOAT_DIGITS) {
-                let texts = ColumnType::Text.convert(array, zone)?;
-                texts.as_string::<i32>().iter().flatten().try_for_each(check_float)?;
-            }
-            let numbers = ColumnType::Double.convert(array, zone)?;
-            (numbers.as_primitive::<Float64Type>().iter().map(Value::from).collect(), Type::FLOAT)
-        }
-        ColumnType::Date => temporal("date")?,
-        ColumnType::Time => temporal("localtime")?,
-        ColumnType::Timestamp => temporal("localdatetime")?,
-        ColumnType::TimestampTz => temporal("datetime")?,
-        ColumnType::Interval => {
-            let texts = durations(&ColumnType::Interval.convert(array, zone)?);
-            (parsed(texts, &|it| Value::temporal("duration", it))?, Type::TEMPORAL)
-        }
-        ColumnType::Tensor(_) => {
-            let tensors =
-                TensorColumn::of(array).into_iter().flat_map(|it| it.values().collect::<Vec<_>>());
-            let values = tensors.map(|it| it?.map_or(Ok(Value::Null), |it| tensor(&it)));
-            (values.collect::<Result<_>>()?, Type::ANY)
-        }
-        ColumnType::Json | ColumnType::Jsonb => {
-            let texts = printed()?;
-            texts.as_string::<i32>().iter().flatten().try_for_each(check_json)?;
-            (parsed(texts, &Value::from_json)?, Type::ANY)
-        }
-        _ => (parsed(ColumnType::Text.convert(array, zone)?, &|it| Ok(it.into()))?, Type::STRING),
+}
+
+/// Returns the function of Cypher that reads a date or a time.
+fn constructor(sql_type: &SqlType) -> Option<&'static str> {
+    Some(match sql_type {
+        SqlType::Date => "date",
+        SqlType::Time => "localtime",
+        SqlType::Timestamp | SqlType::Nanoseconds { has_zone: false } => "localdatetime",
+        SqlType::TimestampTz | SqlType::Nanoseconds { has_zone: true } => "datetime",
+        _ => return None,
     })
+}
+
+fn value(sql_type: &SqlType, datum: &Datum<'_>, environment: &Environment) -> Result<Value> {
+    let json = |json: &str| check_json(json).map(|()| Value::from_json(json));
+    let value = match (sql_type, datum) {
+        (_, Datum::Null) => Ok(Value::Null),
+        (_, Datum::Bool(it)) => Ok((*it).into()),
+        (_, Datum::Int(it)) if sql_type.is_integer() => Ok((*it).into()),
+        (_, Datum::Float(it)) => Ok((*it).into()),
+        (_, Datum::Numeric(it)) => check_float(&it.to_string()).map(|()| Ok(it.to_f64().into()))?,
+        (_, Datum::Interval(it)) => {
+            let (sign, nanos, second) = (
+                if it.nanoseconds < 0 { "-" } else { "" },
+                it.nanoseconds.unsigned_abs(),
+                1_000_000_000,
+            );
+            Value::temporal(
+                "duration",
+                &format!(
+                    "P{}M{}DT{sign}{}.{:09}S",
+                    it.months,
+                    it.days,
+                    nanos / second,
+                    nanos % second
+                ),
+            )
+        }
+        _ if let Some(constructor) = constructor(sql_type) => {
+            let mut text = String::new();
+            time::write_iso(sql_type, datum, environment, true, &mut text);
+            Value::temporal(constructor, &text)
+        }
+        (SqlType::Tensor(_), _) => {
+            return tensor(&Tensor::decode(datum.bytes()).map_err(pyralog_values::Error::from)?);
+        }
+        (SqlType::Json | SqlType::Jsonb, _) => json(datum.text())?,
+        (SqlType::Mixed, _) => json(&mixed::json(datum.text()))?,
+        (SqlType::Array(element), _) => Value::list(
+            datum
+                .list()
+                .iter()
+                .map(|it| value(element, it, environment))
+                .collect::<Result<Vec<_>>>()?,
+        ),
+        (SqlType::Record(fields), _) => {
+            let entries = fields
+                .iter()
+                .zip(datum.list())
+                .map(|((name, own), it)| Ok((name.as_str().into(), value(own, it, environment)?)));
+            Value::map(entries.collect::<Result<Vec<_>>>()?)
+        }
+        (SqlType::Map(own), _) => {
+            let entries = datum.list().iter().map(|it| {
+                Ok((it.list()[0].text().into(), value(own, &it.list()[1], environment)?))
+            });
+            Value::map(entries.collect::<Result<Vec<_>>>()?)
+        }
+        (SqlType::Char(_), _) => Ok(datum.text().into()),
+        _ => Ok(text::to_string(sql_type, datum, environment).as_str().into()),
+    };
+    value.map_err(failure)
 }
 
 /// Returns the exact elements of a tensor as nested lists.
@@ -136,17 +156,6 @@ fn lists(shape: &[usize], values: &mut impl Iterator<Item = Result<Value>>) -> R
     };
     Value::list((0..*length).map(|_| lists(inner, values)).collect::<Result<Vec<_>>>()?)
         .map_err(failure)
-}
-
-/// Returns the ISO 8601 text of intervals.
-fn durations(intervals: &ArrayRef) -> ArrayRef {
-    let texts = intervals.as_primitive::<IntervalMonthDayNanoType>().iter().map(|it| {
-        let (it, second) = (it?, 1_000_000_000);
-        let (sign, nanos) =
-            (if it.nanoseconds < 0 { "-" } else { "" }, it.nanoseconds.unsigned_abs());
-        Some(format!("P{}M{}DT{sign}{}.{:09}S", it.months, it.days, nanos / second, nanos % second))
-    });
-    Arc::new(texts.collect::<StringArray>())
 }
 
 /// Fails unless a number is the shortest text of a float and, if it is a large integer, also the value of that float.
@@ -190,69 +199,38 @@ pub(super) fn check_json(mut json: &str) -> Result<()> {
     Ok(())
 }
 
-/// Returns whether a column of a log differs from its JSON: mixed values are text, and each object has the members of all others.
-pub(super) fn differs_from_json(field: &Field) -> bool {
-    match field.data_type() {
-        DataType::List(items) => pyralog_engine::is_mixed(field) || differs_from_json(items),
-        own @ DataType::Struct(_) => ColumnType::of_values(own).is_err(),
-        _ => pyralog_engine::is_mixed(field),
-    }
+/// Returns whether a column of a log differs from its JSON, because each object has the members of all others.
+pub(super) fn differs_from_json(sql_type: &SqlType) -> bool {
+    matches!(sql_type, SqlType::Record(_)) || sql_type.element().is_some_and(differs_from_json)
 }
 
-/// Returns the values of a column of lists, structs or maps, or `None` for any other column.
-fn nested(array: &ArrayRef) -> Result<Option<Vec<Value>>> {
-    let values = match array.data_type() {
-        DataType::List(field) => {
-            let lists = array.as_list::<i32>().iter().map(|items| match items {
-                Some(items) => Value::list(from_sql(field, &items)?.0).map_err(failure),
-                None => Ok(Value::Null),
-            });
-            lists.collect::<Result<_>>()?
-        }
-        DataType::Struct(fields) if ColumnType::of_values(array.data_type()).is_err() => {
-            let members = fields.iter().zip(array.as_struct().columns());
-            let members =
-                members.map(|(field, it)| Ok((field.name().as_str(), from_sql(field, it)?.0)));
-            let members = members.collect::<Result<Vec<_>>>()?;
-            let maps = (0..array.len()).map(|row| {
-                let entries =
-                    members.iter().map(|(name, values)| ((*name).into(), values[row].clone()));
-                if array.is_null(row) {
-                    Ok(Value::Null)
-                } else {
-                    Value::map(entries).map_err(failure)
-                }
-            });
-            maps.collect::<Result<_>>()?
-        }
-        DataType::Map(..) => {
-            let maps = array.as_map().iter().map(|entries| {
-                let Some(entries) = entries else { return Ok(Value::Null) };
-                let [keys, values] =
-                    [0, 1].map(|it| from_sql(&entries.fields()[it], entries.column(it)));
-                let keys = keys?.0.into_iter().map(|it| it.to_text().unwrap_or_default().into());
-                Value::map(keys.zip(values?.0)).map_err(failure)
-            });
-            maps.collect::<Result<_>>()?
-        }
-        _ => return Ok(None),
-    };
-    Ok(Some(values))
+/// Returns the type of a result column of Cypher.
+pub(super) fn result_type(field: &Field) -> SqlType {
+    if *field.data_type() == DataType::LargeUtf8 { SqlType::Jsonb } else { foreign::type_of(field) }
 }
 
 /// Converts a result column to a type. A JSON string loses its quotes, unless the type is JSON.
 pub(super) fn to_sql(
     column: &ArrayRef,
     target: ColumnType,
-    time_zone: &Arc<str>,
+    environment: &Environment,
 ) -> Result<ArrayRef> {
-    if *column.data_type() != JSONB {
-        return target.assign(Arc::clone(column), time_zone);
-    }
+    let Some(documents) = column.as_string_opt::<i64>() else {
+        let source = foreign::type_of(&Field::new("", column.data_type().clone(), true));
+        return target.assign(foreign::import(column, &source)?, &source, environment);
+    };
     if matches!(target, ColumnType::Json | ColumnType::Jsonb) {
-        return target.assign(json::canonical(column)?, time_zone);
+        let canonical = ColumnType::Jsonb.assign(
+            Arc::new(documents.iter().collect::<StringViewArray>()),
+            &SqlType::Unknown,
+            environment,
+        )?;
+        return target.assign(canonical, &SqlType::Jsonb, environment);
     }
     let unquoted = |json: &str| serde_json::from_str(json).unwrap_or_else(|_| json.to_owned());
-    let texts: StringArray = column.as_string::<i64>().iter().map(|it| it.map(unquoted)).collect();
-    target.assign(Arc::new(texts), time_zone)
+    target.assign(
+        Arc::new(documents.iter().map(|it| it.map(unquoted)).collect::<StringViewArray>()),
+        &SqlType::Unknown,
+        environment,
+    )
 }

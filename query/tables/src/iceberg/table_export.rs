@@ -3,14 +3,14 @@
 //! An update rewrites the files whose ranges have changed keys, all from one snapshot of the database. It rewrites every file if the
 //! table's columns have changed, or if the database's history no longer reaches back to the exported offset.
 
+use datafusion::arrow::array::RecordBatch;
+use datafusion::arrow::datatypes::Schema;
+use pyralog_values::cast::{self, Context};
+use pyralog_values::{Environment, Type};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use datafusion::arrow::array::{ArrayRef, AsArray as _, RecordBatch, StringArray};
-use datafusion::arrow::datatypes::{IntervalMonthDayNanoType, Time64MicrosecondType};
 use pyralog_engine::iceberg::{IcebergTable, PendingCommit, source_fields};
-use pyralog_engine::padded::Form;
-use pyralog_engine::{format_clock, format_interval};
 use pyralog_iceberg::limits::TABLE_FILE_BYTES;
 use pyralog_iceberg::{DataFile, Evolution, Extent, Operation, Position, plan_rewrites};
 
@@ -138,19 +138,20 @@ fn first_key(file: &DataFile) -> &[u8] {
     }
 }
 
-/// Converts the values that have no Iceberg type to the text that SQL shows. That includes times of day, which Spark cannot read.
+/// Converts times of day, which Spark cannot read, to text.
 fn exportable(rows: &RecordBatch) -> Result<RecordBatch> {
-    let rows = Form::Text.batch(rows)?;
-    let columns = rows.columns().iter().map(|column| -> ArrayRef {
-        if let Some(intervals) = column.as_primitive_opt::<IntervalMonthDayNanoType>() {
-            Arc::new(intervals.iter().map(|it| it.map(format_interval)).collect::<StringArray>())
-        } else if let Some(times) = column.as_primitive_opt::<Time64MicrosecondType>() {
-            Arc::new(times.iter().map(|it| Some(format_clock(it? * 1000))).collect::<StringArray>())
-        } else {
-            Arc::clone(column)
-        }
-    });
-    Ok(RecordBatch::try_from_iter(
-        rows.schema_ref().fields().iter().map(|it| it.name()).zip(columns),
-    )?)
+    let (mut fields, mut columns) = (rows.schema_ref().fields().to_vec(), rows.columns().to_vec());
+    for (field, column) in
+        fields.iter_mut().zip(&mut columns).filter(|it| Type::of_field(it.0) == Type::Time)
+    {
+        *column = cast::array(
+            column,
+            &Type::Time,
+            &Type::Text.into(),
+            Context::Explicit,
+            &Environment::default(),
+        )?;
+        *field = Arc::new(Type::Text.field(field.name()));
+    }
+    Ok(RecordBatch::try_new(Arc::new(Schema::new(fields)), columns)?)
 }

@@ -31,7 +31,7 @@ pub(crate) enum ModuleChange {
 impl ModuleCommand {
     /// Returns the columns of the result, or `None` if the statement changes a module.
     pub(crate) fn columns(&self) -> Option<SchemaRef> {
-        let text = |name| Field::new(name, DataType::Utf8, false);
+        let text = |name| Field::new(name, DataType::Utf8View, false);
         match self.0 {
             Request::Change(..) => None,
             Request::Evaluate(_) => Some(super::result_columns()),

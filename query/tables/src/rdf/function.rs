@@ -7,7 +7,7 @@ use std::io::{self, Write};
 use std::path::Path;
 use std::sync::Arc;
 
-use datafusion::arrow::array::{ArrayRef, RecordBatch, RecordBatchOptions, StringBuilder};
+use datafusion::arrow::array::{ArrayRef, RecordBatch, RecordBatchOptions, StringViewBuilder};
 use datafusion::arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use datafusion::catalog::streaming::StreamingTable;
 use datafusion::sql::parser::{CopyToSource, Statement};
@@ -26,8 +26,9 @@ const DUMP: &str = "rdf dump";
 /// Collects rows of text into batches.
 struct TextRows {
     schema: SchemaRef,
-    columns: Vec<StringBuilder>,
+    columns: Vec<StringViewBuilder>,
     count: usize,
+    bytes: usize,
     output: BatchSender,
 }
 
@@ -47,14 +48,15 @@ impl QuadReader {
             let environment = self.transaction.rdf_environment(memory, Arc::default())?;
             pyralog_rdf::columns(&request, environment).map_err(failure)?
         };
-        let fields = names.into_iter().map(|name| Field::new(name, DataType::Utf8, true));
+        let fields = names.into_iter().map(|name| Field::new(name, DataType::Utf8View, true));
         let schema = Arc::new(Schema::new(fields.collect::<Vec<_>>()));
         provider(Arc::clone(&schema), move |Evaluation { memory: pool, is_cancelled, output }| {
             let reserve = Box::new(move |bytes| pool.try_resize(bytes).is_ok());
             let environment =
                 Environment { reserve, ..self.transaction.rdf_environment(memory, is_cancelled)? };
-            let columns = schema.fields().iter().map(|_| StringBuilder::new()).collect();
-            let mut rows = TextRows { schema: Arc::clone(&schema), columns, count: 0, output };
+            let columns = schema.fields().iter().map(|_| StringViewBuilder::new()).collect();
+            let mut rows =
+                TextRows { schema: Arc::clone(&schema), columns, count: 0, bytes: 0, output };
             let result = if is_dump {
                 self.dump_lines(&request.text, environment, &mut rows)
             } else {
@@ -79,14 +81,21 @@ impl QuadReader {
 
 impl TextRows {
     fn push(&mut self, row: &mut dyn Iterator<Item = Option<&str>>) -> pyralog_rdf::Result<()> {
-        self.columns.iter_mut().zip(row).for_each(|(column, value)| column.append_option(value));
+        for (column, value) in self.columns.iter_mut().zip(row) {
+            self.bytes += value.map_or(0, str::len);
+            column.append_option(value);
+        }
         self.count += 1;
-        let bytes: usize = self.columns.iter().map(|it| it.values_slice().len()).sum();
-        if self.count == BATCH_ROWS || bytes > SCAN_BATCH_BYTES { self.flush() } else { Ok(()) }
+        if self.count == BATCH_ROWS || self.bytes > SCAN_BATCH_BYTES {
+            self.flush()
+        } else {
+            Ok(())
+        }
     }
 
     fn flush(&mut self) -> pyralog_rdf::Result<()> {
         let columns = self.columns.iter_mut().map(|it| Arc::new(it.finish()) as ArrayRef).collect();
+        self.bytes = 0;
         let options =
             RecordBatchOptions::new().with_row_count(Some(std::mem::take(&mut self.count)));
         let batch = RecordBatch::try_new_with_options(Arc::clone(&self.schema), columns, &options);

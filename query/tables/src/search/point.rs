@@ -2,6 +2,10 @@
 //!
 //! The search itself takes less time than the engine needs to plan such a query.
 
+use crate::change::parameter_types;
+use pyralog_engine::session::Description;
+use pyralog_tensor::{Tensor, TensorType};
+use pyralog_values::Type;
 use std::sync::Arc;
 
 use datafusion::arrow::array::{AsArray as _, RecordBatch};
@@ -11,7 +15,6 @@ use datafusion::sql::sqlparser::ast::{
 };
 use pyralog_engine::search::nearest::distance;
 use pyralog_engine::search::settings::SearchSettings;
-use pyralog_engine::tensors::TensorColumn;
 use pyralog_search::Effort;
 use pyralog_tensor::vector::floats;
 
@@ -23,7 +26,7 @@ use crate::cell::Bytes;
 use crate::connection::{PointRequest, View};
 use crate::databases::OpenDatabase;
 use crate::derived::rows_of;
-use crate::dialect::{name, parse_expression};
+use crate::dialect::name;
 use crate::expression::{Expression, Inputs, Scope};
 use crate::limits::POINT_ROWS_MAX;
 use crate::lookup::{Lookup, Projection};
@@ -78,9 +81,8 @@ impl NearestSelect {
         let Some(LimitClause::LimitOffset { limit: Some(limit), .. }) = &query.limit_clause else {
             return None;
         };
-        let constant = |expr: &Expr, to: &str| {
-            let planned =
-                scope.plan(&parse_expression(&format!("CAST({expr} AS {to})")).ok()?).ok()?;
+        let constant = |expr: &Expr, to: Type| {
+            let planned = scope.cast(expr, &to).ok()?;
             (planned.slots().next().is_none() && !planned.is_volatile()).then_some(planned)
         };
         let mut key = sort_key(query)?;
@@ -95,19 +97,31 @@ impl NearestSelect {
         };
         Some(Self {
             index: scope.tables[0].1.vector_index(scope.slot(column)?, metric)?.clone(),
-            query: constant(value, "vector")?,
+            query: constant(value, Type::Tensor(TensorType::VECTOR))?,
             distance: planned,
             condition,
-            limit: constant(limit, "bigint")?,
+            limit: constant(limit, Type::BigInt)?,
             projection,
         })
+    }
+
+    pub(crate) fn describe(&self, count: usize) -> Description {
+        let expressions = self
+            .condition
+            .iter()
+            .chain([&self.distance, &self.limit])
+            .chain(&self.projection.expressions);
+        Description {
+            parameters: parameter_types(expressions, count),
+            schema: Arc::clone(&self.projection.schema),
+        }
     }
 
     fn search(&self, settings: SearchSettings, inputs: Inputs<'_>) -> Option<VectorSearch> {
         let one = [Bytes::empty()];
         let [query, limit] = [&self.query, &self.limit].map(|it| it.evaluate(inputs.on(&one)).ok());
-        let query =
-            floats(&TensorColumn::of(&query.filter(|_| settings.uses_indexes)?)?.get(0).ok()??);
+        let query = query.filter(|_| settings.uses_indexes)?;
+        let query = floats(&Tensor::decode(query.as_binary_opt::<i64>()?.iter().next()??).ok()?);
         let wanted =
             usize::try_from(limit?.as_primitive_opt::<Int64Type>()?.iter().next()??).ok()?;
         Some(VectorSearch {

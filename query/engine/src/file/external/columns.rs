@@ -8,15 +8,25 @@ use datafusion::common::{Result, plan_err};
 use datafusion::datasource::listing::ListingTable;
 use datafusion::logical_expr::CreateExternalTable;
 use object_store::{ObjectMeta, ObjectStore};
+use pyralog_values::time::is_timestamp;
+use pyralog_values::{Declared, Type};
 
 use super::text_columns::infer;
-use super::{file_schema, list, placeholder};
-use crate::file::columnar::{common_schema, schema_with_classes, with_json_as_text};
+use super::{file_schema, list};
+use crate::file::columnar::{schema_of, stored_type};
 use crate::file::is_json_number;
 use crate::file::layout::Layout;
 use crate::file::location::FileLocation;
-use crate::mixed::{Classes, TextClass, is_timestamp};
-use crate::rules::{element, with_element};
+
+/// The keys of the field metadata that hold the modifier of a declared type, and the SQL text of a default.
+pub(super) const MODIFIER: &str = "pyralog.modifier";
+pub(super) const DEFAULT: &str = "pyralog.default";
+
+/// Returns the type of a column of a table.
+pub(super) fn declared(column: &Field) -> Declared {
+    let modifier = column.metadata().get(MODIFIER).and_then(|it| serde_json::from_str(it).ok());
+    Declared { sql_type: Type::of_field(column), modifier: modifier.unwrap_or_default() }
+}
 
 /// The columns of a table.
 pub(super) struct Columns {
@@ -37,7 +47,11 @@ impl Columns {
         let (options, (store, objects)) = (table.options(), all_objects(table, state).await?);
         let files: Vec<_> = objects.iter().map(|it| FileLocation::listed(&store, it)).collect();
         let partitions = options.table_partition_cols.iter();
-        let partitions = partitions.map(|(name, it)| Arc::new(Field::new(name, it.clone(), true)));
+        let partitions = partitions.map(|(name, _)| {
+            named(command.schema.fields(), name)
+                .cloned()
+                .unwrap_or_else(|| Arc::new(Type::Text.field(name)))
+        });
         let stored = file_schema(table).fields.to_vec();
         let mut all = Self { stored, partitions: partitions.collect(), warnings: Vec::new() };
         all.warnings.extend(moved_partition(command));
@@ -51,21 +65,9 @@ impl Columns {
                         table.table_paths()[0].prefix()
                     );
                 }
-            } else if file_schema(table) == placeholder() {
+            } else if !objects.is_empty() {
                 all.stored =
-                    common_schema(&*options.format, &store, &objects, state).await?.fields.to_vec();
-            }
-            if command.file_type == "PARQUET" {
-                let marked = schema_with_classes(&store, &objects, state).await;
-                for column in &mut all.stored {
-                    if let Some(own) =
-                        marked.as_ref().and_then(|it| named(&it.fields, column.name()))
-                    {
-                        Arc::make_mut(column).set_metadata(own.metadata().clone());
-                        *column = Classes::of(own).mark(column);
-                    }
-                    *column = with_json_as_text(column);
-                }
+                    schema_of(&*options.format, &store, &objects, state).await?.fields.to_vec();
             }
             // Polars also writes the partition columns into the files.
             all.stored.retain(|it| named(&all.partitions, it.name()).is_none());
@@ -77,28 +79,36 @@ impl Columns {
             let found = match (&*options.format.get_ext(), layout) {
                 ("json", Some(layout)) => infer(&files, layout, state, &mut Vec::new()).await.ok(),
                 ("parquet", _) => parquet_columns(table, state).await.ok(),
+                ("arrow", _) => {
+                    // The reader of Arrow files does not cast, and matches the columns by position.
+                    let own = options.format.infer_schema(state, &store, &objects[..1]).await;
+                    for (column, own) in
+                        all.stored.iter_mut().zip(own.iter().flat_map(|it| it.fields()))
+                    {
+                        if Type::of_field(column) == stored_type(own) {
+                            Arc::make_mut(column).set_data_type(own.data_type().clone());
+                        }
+                    }
+                    None
+                }
                 _ => None,
             };
             let found = found.unwrap_or_default();
-            all.stored = respelled(&all.stored, &found)?;
+            all.stored = respelled(&all.stored, &found, true)?;
             unmatched(&all.stored, &found, "", &mut all.warnings);
         }
         Ok(all)
     }
 
-    /// Gives classes to the partition columns that have numbers or times, so that 10 follows 9, and a day equals its midnight.
+    /// Gives types to the partition columns that have numbers or times, so that 10 follows 9, and a day equals its midnight.
     fn classify_partitions(&mut self, files: &[FileLocation]) {
-        let class = |it: String| {
-            if is_json_number(&it) || it.parse::<u64>().is_ok() {
-                return Some(TextClass::Mixed);
-            }
-            is_timestamp(it.as_bytes()).then_some(TextClass::Times)
-        };
         for column in &mut self.partitions {
-            let values = files.iter().filter_map(|it| partition_value(it, column.name()));
-            if let Some(class) = values.filter_map(class).max() {
-                let text = Field::new(column.name(), DataType::Utf8View, true);
-                *column = Arc::new(class.mark(text));
+            let values: Vec<_> =
+                files.iter().filter_map(|it| partition_value(it, column.name())).collect();
+            if values.iter().any(|it| is_json_number(it) || it.parse::<u64>().is_ok()) {
+                *column = Arc::new(Type::Mixed.field(column.name()));
+            } else if values.iter().any(|it| is_timestamp(it.as_bytes())) {
+                *column = Arc::new(Type::TimestampText.field(column.name()));
             }
         }
     }
@@ -133,7 +143,7 @@ fn with_type(field: &Field, data_type: DataType) -> FieldRef {
 }
 
 /// Gives declared fields the letter case that they have in the files, in which they would otherwise be missing.
-fn respelled(declared: &[FieldRef], found: &[FieldRef]) -> Result<Vec<FieldRef>> {
+fn respelled(declared: &[FieldRef], found: &[FieldRef], is_column: bool) -> Result<Vec<FieldRef>> {
     let respell = |field: &FieldRef| {
         let is_alike = |it: &&FieldRef| match named(found, field.name()) {
             Some(exact) => it.name() == exact.name(),
@@ -144,8 +154,14 @@ fn respelled(declared: &[FieldRef], found: &[FieldRef]) -> Result<Vec<FieldRef>>
         match found.iter().filter(is_alike).collect::<Vec<_>>()[..] {
             [] => Ok(Arc::clone(field)),
             [own] => {
-                let data_type = respelled_type(field.data_type(), own.data_type())?;
-                Ok(with_type(&Field::clone(field).with_name(own.name()), data_type))
+                let mut respelled = Field::clone(field).with_name(own.name());
+                respelled.set_data_type(respelled_type(field.data_type(), own.data_type())?);
+                if respelled.data_type() != field.data_type() {
+                    let own = renamed(&Type::of_field(field), respelled.data_type());
+                    // Nested fields have no metadata.
+                    respelled = if is_column { own.tag(respelled) } else { respelled };
+                }
+                Ok(Arc::new(respelled))
             }
             [a, b, ..] => {
                 let [a, b] = [a.name(), b.name()];
@@ -159,13 +175,41 @@ fn respelled(declared: &[FieldRef], found: &[FieldRef]) -> Result<Vec<FieldRef>>
 fn respelled_type(declared: &DataType, found: &DataType) -> Result<DataType> {
     Ok(match (declared, found) {
         (DataType::Struct(fields), DataType::Struct(own)) => {
-            DataType::Struct(respelled(fields, own)?.into())
+            DataType::Struct(respelled(fields, own, false)?.into())
         }
         (DataType::List(item), DataType::List(own)) => {
             DataType::List(with_type(item, respelled_type(item.data_type(), own.data_type())?))
         }
         _ => declared.clone(),
     })
+}
+
+/// Gives the records in a type the names of their Arrow fields.
+fn renamed(own: &Type, names: &DataType) -> Type {
+    match (own, names) {
+        (Type::Array(element), DataType::List(item)) => renamed(element, item.data_type()).array(),
+        (Type::Record(parts), DataType::Struct(fields)) => Type::Record(
+            parts
+                .iter()
+                .zip(fields)
+                .map(|(it, to)| (to.name().clone(), renamed(&it.1, to.data_type())))
+                .collect(),
+        ),
+        _ => own.clone(),
+    }
+}
+
+/// Returns the type of the innermost items of a list, or any other type itself.
+fn element(own: &DataType) -> &DataType {
+    if let DataType::List(item) = own { element(item.data_type()) } else { own }
+}
+
+fn with_element(own: &DataType, new: DataType) -> DataType {
+    if let DataType::List(item) = own {
+        DataType::List(with_type(item, with_element(item.data_type(), new)))
+    } else {
+        new
+    }
 }
 
 /// Warns of the declared columns and fields that the files lack, or also have in another letter case. `parent` is their path.
@@ -225,7 +269,7 @@ fn add_fields(all: &mut Vec<FieldRef>, fields: &[FieldRef]) {
             let mut parts = parts.to_vec();
             add_fields(&mut parts, more);
             *known =
-                with_type(known, with_element(known.data_type(), &DataType::Struct(parts.into())));
+                with_type(known, with_element(known.data_type(), DataType::Struct(parts.into())));
         }
     }
 }

@@ -32,16 +32,13 @@ pub(crate) async fn check_files(
 ) -> Result<()> {
     let mut tables = Vec::new();
     plan.apply_with_subqueries(|node| {
-        let (source, is_read) = match node {
-            LogicalPlan::TableScan(scan) => (&scan.source, true),
-            LogicalPlan::Dml(change) => (&change.target, false),
-            _ => return Ok(TreeNodeRecursion::Continue),
-        };
-        tables.extend(source_as_provider(source).ok().map(|it| (it, is_read)));
+        if let LogicalPlan::TableScan(scan) = node {
+            tables.extend(source_as_provider(&scan.source).ok());
+        }
         Ok(TreeNodeRecursion::Continue)
     })?;
     let mut state = None;
-    for (table, is_read) in &tables {
+    for table in &tables {
         let Some(files) = listing_table(&**table) else { continue };
         let external = table.downcast_ref::<ExternalTable>();
         if external.is_none() && files.options().format.get_ext() != "arrow" {
@@ -50,7 +47,7 @@ pub(crate) async fn check_files(
         let state = state.get_or_insert_with(|| context.state());
         let state = &*without_hidden_files(&*state, files.table_paths())?;
         external.into_iter().flat_map(|it| &it.warnings).cloned().for_each(&warn);
-        if external.is_some() && *is_read {
+        if external.is_some() {
             for url in files.table_paths() {
                 check_omitted(files, url, state, &warn).await?;
             }

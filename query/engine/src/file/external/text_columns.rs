@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use datafusion::arrow::array::AsArray as _;
-use datafusion::arrow::datatypes::{DataType, Field, FieldRef};
+use datafusion::arrow::datatypes::FieldRef;
 use datafusion::catalog::Session;
 use datafusion::common::runtime::SpawnedTask;
 use datafusion::common::{Result, plan_err};
@@ -15,11 +15,11 @@ use super::time_forms::TimeForms;
 use crate::error::external;
 use crate::file::layout::Layout;
 use crate::file::location::FileLocation;
-use crate::file::{FileScanTask, Files, Spelling};
+use crate::file::spelling::Spelling;
+use crate::file::{FileScanTask, Files};
 use crate::json::{Kind, Layouts};
 use crate::limits::COLUMNS_MAX;
 use crate::records::ScanTask as _;
-use crate::rules::replace_scalars;
 use crate::schema::RecordSchema;
 
 /// Returns the columns of the files, and adds the doubts about them to `warnings`.
@@ -56,8 +56,7 @@ pub(super) async fn infer(
     for (name, kind) in &mut kinds {
         warnings.extend(options.spelling(name).and_then(|it| resolve_doubt(name, kind, it)));
     }
-    let mut columns: Vec<_> =
-        kinds.iter().map(|(name, kind)| with_released_text(&kind.field(name))).collect();
+    let mut columns: Vec<_> = kinds.iter().map(|(name, kind)| kind.field(name)).collect();
     if layout.csv.is_none() {
         return Ok(columns);
     }
@@ -70,23 +69,18 @@ pub(super) async fn infer(
 /// Returns the warning for a column of CSV. One with formatted numbers becomes text, because comparisons would skip them in a mixed column.
 fn resolve_doubt(name: &str, kind: &mut Kind, spelling: Spelling) -> Option<String> {
     let warning = match kind {
-        Kind::Mixed | Kind::Ambiguous if spelling.has_unconverted => {
+        Kind::Mixed if spelling.has_unconverted => {
             *kind = Kind::Text;
-            "is text, because it has formatted numbers; query the path of the files to convert them".to_owned()
+            "is text, because it has formatted numbers; query the path of the files to convert them"
+                .to_owned()
         }
-        Kind::Float if spelling.is_doubtful => {
-            "has cells such as 1.10, which are read as numbers; if they are versions or codes, declare the column as TEXT".to_owned()
+        Kind::Float if let Some(warning) = spelling.version_warning() => {
+            *kind = Kind::Text;
+            warning
         }
         _ => spelling.warning?,
     };
     Some(format!("column `{name}` {warning}"))
-}
-
-/// Gives text the type that earlier releases inferred. It is written to the files of `COPY`, which must fit the earlier ones.
-fn with_released_text(field: &FieldRef) -> FieldRef {
-    let released =
-        replace_scalars(field.data_type(), &|it| it.is_string().then_some(DataType::Utf8));
-    Arc::new(Field::clone(field).with_data_type(released))
 }
 
 /// Infers the schema of JSON files, as if each record had its fields sorted by name.
@@ -130,8 +124,8 @@ async fn find_times(
         }
     }
     for (column, forms) in columns.into_iter().zip(all) {
-        if let Some(data_type) = forms.data_type() {
-            *column = Arc::new(Field::new(column.name(), data_type, true));
+        if let Some(sql_type) = forms.sql_type() {
+            *column = Arc::new(sql_type.field(column.name()));
         }
     }
     Ok(())

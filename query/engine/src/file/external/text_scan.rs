@@ -3,7 +3,9 @@
 use std::fmt;
 use std::sync::Arc;
 
+use datafusion::arrow::array::UInt64Array;
 use datafusion::arrow::array::{ArrayRef, RecordBatch, RecordBatchOptions};
+use datafusion::arrow::compute::take;
 use datafusion::arrow::datatypes::Schema;
 use datafusion::catalog::{Session, TableProvider as _};
 use datafusion::common::tree_node::TreeNodeRecursion;
@@ -21,18 +23,21 @@ use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
 use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties};
 use futures_util::{Stream, StreamExt as _, TryStreamExt as _, stream};
 use object_store::ObjectStore;
+use pyralog_values::{Declared, Type};
 
 use super::ExternalTable;
-use super::text_values::Converters;
+use super::columns::declared;
+use super::values::{Converter, json_kind};
 use crate::bounds::ScanBounds;
+use crate::error::external;
 use crate::error::{TypeMismatch, cause};
+use crate::failure::Failure;
 use crate::file::layout::Layout;
 use crate::file::location::FileLocation;
 use crate::file::options::{Needs, ReadOptions};
-use crate::file::{FileScanTask, Warnings, text_field};
+use crate::file::{FileScanTask, Warnings};
 use crate::json::Kind;
 use crate::limits::TEXT_ROW_BYTES;
-use crate::rules::Convert;
 use crate::scan::{Output, Scan, estimate, leaf_plan_methods, properties};
 use crate::schema::{Source, TableColumn};
 
@@ -46,7 +51,7 @@ pub(super) struct FieldReader {
 /// The origin of a column of a scan.
 enum Origin {
     /// The field with this index of the [`FieldReader`].
-    Field(usize, Arc<Convert>),
+    Field(usize, Declared),
     /// The partition value with this index.
     Partition(usize),
 }
@@ -58,6 +63,8 @@ struct TextScan {
     groups: Arc<[FileGroup]>,
     reader: Arc<FieldReader>,
     origins: Arc<[Origin]>,
+    converter: Converter,
+    is_csv: bool,
     properties: Arc<PlanProperties>,
     metrics: ExecutionPlanMetricsSet,
 }
@@ -72,12 +79,10 @@ pub(super) fn read_options(layout: &Layout, state: &dyn Session) -> ReadOptions 
 impl FieldReader {
     /// Creates a reader for fields with these names and types. A cell of CSV must be text.
     pub(super) fn new(layout: &Layout, fields: Vec<(&str, Kind)>, state: &dyn Session) -> Self {
-        let key =
-            |name: &str| if layout.csv.is_some() { text_field(name) } else { name.to_owned() };
-        let needs = Needs::Columns(Arc::new(fields.iter().map(|it| key(it.0)).collect()));
+        let needs = Needs::Columns(Arc::new(fields.iter().map(|it| it.0.to_owned()).collect()));
         let columns = fields.into_iter().map(|(name, kind)| TableColumn {
             field: kind.field(name),
-            source: Source::Field(vec![key(name)], kind),
+            source: Source::Field(vec![name.to_owned()], kind),
         });
         let columns: Vec<_> = columns.collect();
         let schema =
@@ -116,15 +121,16 @@ impl ExternalTable {
         if groups.is_empty() {
             return Ok(Arc::new(EmptyExec::new(schema)));
         }
-        let mut converters = Converters::new(layout, state.config_options());
+
         let (mut fields, mut origins) = (Vec::new(), Vec::new());
         for index in indexes {
             let Some(column) = layout.columns.get(index) else {
                 origins.push(Origin::Partition(index - layout.columns.len()));
                 continue;
             };
-            let (kind, convert) = converters.of(column.data_type())?;
-            origins.push(Origin::Field(fields.len(), convert));
+            let to = declared(column);
+            let kind = if layout.csv.is_some() { Kind::Text } else { json_kind(&to.sql_type) };
+            origins.push(Origin::Field(fields.len(), to));
             fields.push((column.name().as_str(), kind));
         }
         Ok(Arc::new(TextScan {
@@ -133,6 +139,8 @@ impl ExternalTable {
             groups: groups.into(),
             reader: Arc::new(FieldReader::new(layout, fields, state)),
             origins: origins.into(),
+            converter: self.converter(state),
+            is_csv: layout.csv.is_some(),
             metrics: ExecutionPlanMetricsSet::new(),
         }))
     }
@@ -168,12 +176,29 @@ impl TextScan {
         let (schema, rows) = (self.schema(), fields.num_rows());
         let column = |(origin, name): (&Origin, &String)| match origin {
             Origin::Partition(at) => partitions[*at].to_array_of_size(rows),
-            Origin::Field(at, convert) => convert(fields.column(*at)).or_else(|error| {
-                let failure = |row| Some((row, convert(&fields.column(*at).slice(row, 1)).err()?));
-                let (row, error) = (0..rows).find_map(failure).unwrap_or((0, error));
-                let reason = error.find_root().message();
-                exec_err!("{file}: row {}: column `{name}`: {reason}", before + row + 1)
-            }),
+            Origin::Field(at, to) => {
+                let (values, from) =
+                    (fields.column(*at), Type::of_field(fields.schema_ref().field(*at)));
+                let convert = |it: &ArrayRef| {
+                    if self.is_csv {
+                        self.converter.cells(it, to)
+                    } else {
+                        self.converter.convert(it, &from, to)
+                    }
+                };
+                convert(values).map_err(|error| {
+                    // A slice of a list still has the items of all rows.
+                    let single =
+                        |row: usize| take(values, &UInt64Array::from(vec![row as u64]), None).ok();
+                    let (row, error) = (0..rows)
+                        .find_map(|row| Some((row, convert(&single(row)?).err()?)))
+                        .unwrap_or((0, error));
+                    external(
+                        Failure::from(error)
+                            .within(&format!("{file}: row {}: column `{name}`", before + row + 1)),
+                    )
+                })
+            }
         };
         let columns = self.origins.iter().zip(schema.fields().iter().map(|it| it.name()));
         let columns = columns.map(column).collect::<Result<Vec<ArrayRef>>>()?;

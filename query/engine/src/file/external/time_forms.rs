@@ -2,9 +2,9 @@
 
 use chrono::Utc;
 use datafusion::arrow::compute::kernels::cast_utils::string_to_datetime;
-use datafusion::arrow::datatypes::{DataType, TimeUnit};
+use pyralog_values::Type;
 
-use crate::time_text::starts_with_date;
+use crate::file::cells::starts_with_date;
 
 /// The forms that some cells have.
 #[derive(Clone, Default)]
@@ -49,25 +49,25 @@ impl TimeForms {
         }
     }
 
-    pub(super) fn data_type(&self) -> Option<DataType> {
-        let unit = if self.has_nanoseconds { TimeUnit::Nanosecond } else { TimeUnit::Microsecond };
-        let zone = self.has_offsets.then(|| "+00:00".into());
-        let own = if self.has_times { DataType::Timestamp(unit, zone) } else { DataType::Date32 };
+    pub(super) fn sql_type(&self) -> Option<Type> {
+        let own = match (self.has_times, self.has_nanoseconds, self.has_offsets) {
+            (false, ..) => Type::Date,
+            (_, true, has_zone) => Type::Nanoseconds { has_zone },
+            (.., true) => Type::TimestampTz,
+            (.., false) => Type::Timestamp,
+        };
         self.fit(&own).then_some(own)
     }
 
     /// Returns whether a type holds the cells without a change.
-    pub(super) fn fit(&self, to: &DataType) -> bool {
+    pub(super) fn fit(&self, to: &Type) -> bool {
         !self.has_other_text
             && match to {
-                DataType::Timestamp(unit, zone) => {
-                    let is_lost = if *unit == TimeUnit::Nanosecond {
-                        self.has_distant_years
-                    } else {
-                        self.has_nanoseconds
-                    };
-                    !is_lost && (zone.is_some() || !self.has_offsets)
+                Type::Nanoseconds { has_zone } => {
+                    !self.has_distant_years && (*has_zone || !self.has_offsets)
                 }
+                Type::TimestampTz => !self.has_nanoseconds,
+                Type::Timestamp => !self.has_nanoseconds && !self.has_offsets,
                 _ => !self.has_times,
             }
     }

@@ -6,14 +6,15 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use datafusion::arrow::datatypes::DataType;
 use datafusion::common::tree_node::{Transformed, TreeNode as _, TreeNodeRecursion};
 use datafusion::common::{Column, Result};
 use datafusion::logical_expr::expr::ScalarFunction;
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::{Expr, ExprSchemable as _, LogicalPlan, Projection, ScalarUDF, lit};
+use pyralog_sql::functions::Call;
 
 use super::{READ, WHOLE};
-use crate::tensors::{subscript_pattern, type_of};
 
 /// The columns of a plan that hold handles, each with the function that reads its arrays.
 type Handles = HashMap<Column, Arc<ScalarUDF>>;
@@ -33,7 +34,7 @@ pub(crate) fn push_down_slices(plan: LogicalPlan) -> Result<LogicalPlan> {
     // A correlated subquery would take a handle for the tensor.
     let is_outer_tensor = |it: &Expr| {
         Ok(
-            matches!(it, Expr::OuterReferenceColumn(field, _) if type_of(field.data_type()).is_some()),
+            matches!(it, Expr::OuterReferenceColumn(field, _) if *field.data_type() == DataType::LargeBinary),
         )
     };
     plan.apply_with_subqueries(|node| {
@@ -67,10 +68,9 @@ fn with_handles(plan: LogicalPlan) -> Result<(LogicalPlan, Handles)> {
     // Other nodes compare whole rows, or combine the columns of several inputs.
     let takes_handles = match &plan {
         Aggregate(it) => !matches!(it.group_expr[..], [Expr::GroupingSet(_)]),
-        Join(join) => join
-            .on
-            .iter()
-            .all(|it| it.0.get_type(join.left.schema()).is_ok_and(|it| type_of(&it).is_none())),
+        Join(join) => join.on.iter().all(|it| {
+            it.0.get_type(join.left.schema()).is_ok_and(|it| it != DataType::LargeBinary)
+        }),
         other => matches!(
             other,
             LogicalPlan::Projection(_)
@@ -142,11 +142,11 @@ fn with_reads(expr: Expr, handles: &Handles) -> Result<Expr> {
             Expr::Column(column) if let Some(read) = handles.get(column) => {
                 read.call(vec![expr.clone(), lit(WHOLE)])
             }
-            Expr::ScalarFunction(call)
-                if let Some(pattern) = subscript_pattern(call.name())
-                    && let Some(read) = call.args.first().and_then(whole_read) =>
+            _ if let Some((call, [tensor, subscript @ ..])) = Call::of(&expr)
+                && call.declaration.signature.name == "$subscript"
+                && let Some(read) = whole_read(tensor) =>
             {
-                read.func.call([&[read.args[0].clone(), lit(pattern)], &call.args[1..]].concat())
+                read.func.call([&read.args[..1], subscript].concat())
             }
             _ => expr,
         }))

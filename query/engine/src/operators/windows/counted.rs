@@ -3,6 +3,9 @@
 //! A window function receives no context. It finds the memory of its operator in a thread-local variable, which is set only while
 //! the function runs.
 
+use datafusion::arrow::datatypes::DataType;
+use datafusion::logical_expr::function::AccumulatorArgs;
+use datafusion::logical_expr::{AggregateUDF, AggregateUDFImpl, Signature};
 use std::any::Any;
 use std::cell::RefCell;
 use std::mem;
@@ -94,12 +97,33 @@ pub(super) fn counted_call(call: &Arc<dyn WindowExpr>) -> Arc<dyn WindowExpr> {
     Arc::new(StandardWindowExpr::new(function, call.partition_by(), call.order_by(), frame))
 }
 
-/// Returns an accumulator that counts its results in a window, if they can have any size.
-pub(crate) fn counted_accumulator(
-    inner: Box<dyn Accumulator>,
-    result: &FieldRef,
-) -> Box<dyn Accumulator> {
-    if is_variable(result.data_type()) { Box::new(CountedAccumulator(inner)) } else { inner }
+/// An aggregate function that counts its results in a window.
+#[derive(Debug, PartialEq, Eq, Hash)]
+pub(crate) struct CountedAggregate(pub(crate) Arc<AggregateUDF>);
+
+impl AggregateUDFImpl for CountedAggregate {
+    fn name(&self) -> &str {
+        self.0.name()
+    }
+
+    fn signature(&self) -> &Signature {
+        self.0.signature()
+    }
+
+    fn return_type(&self, arguments: &[DataType]) -> Result<DataType> {
+        self.0.return_type(arguments)
+    }
+
+    fn accumulator(&self, call: AccumulatorArgs<'_>) -> Result<Box<dyn Accumulator>> {
+        Ok(Box::new(CountedAccumulator(self.0.accumulator(call)?)))
+    }
+
+    fn create_sliding_accumulator(
+        &self,
+        call: AccumulatorArgs<'_>,
+    ) -> Result<Box<dyn Accumulator>> {
+        Ok(Box::new(CountedAccumulator(self.0.create_sliding_accumulator(call)?)))
+    }
 }
 
 #[derive(Debug)]

@@ -1,5 +1,6 @@
 //! Builds the missing files of an index on a log.
 
+use pyralog_values::{Type, mixed};
 use std::fs::File;
 use std::io::Write as _;
 use std::pin::pin;
@@ -104,7 +105,7 @@ async fn build_span(
     }
     // The types of a log widen over time, so the index reads its field in the widest one.
     let (source, data_type) = match &definition.field[..] {
-        [] => (Source::Value, DataType::BinaryView),
+        [] => (Source::Value, Type::Bytea.arrow()),
         path => (Source::Field(path.to_vec(), Kind::Mixed), DataType::Utf8View),
     };
     let columns = [(Source::Offset, "offset", DataType::Int64), (source, "text", data_type)]
@@ -165,7 +166,9 @@ impl Builder {
             Self::Text(builder) => builder.add(text)?,
             Self::Vectors(_, vectors, elements) => {
                 // An invalid vector becomes a candidate of every search, which then reports it as a scan would.
-                let parse = |text| Tensor::parse(text, TensorType::VECTOR).map(|it| floats(&it));
+                let parse = |text| {
+                    Tensor::parse(mixed::text(text), TensorType::VECTOR).map(|it| floats(&it))
+                };
                 let vector = text.map(|text| parse(text).unwrap_or_default());
                 *elements += vector.as_ref().map_or(0, Vec::len);
                 vectors.push(vector);

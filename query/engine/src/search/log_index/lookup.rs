@@ -1,5 +1,7 @@
 //! Narrows the scan of a log with an index.
 
+use pyralog_sql::functions::Call;
+use pyralog_values::Type;
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -123,6 +125,17 @@ impl ScanRequest<'_> {
     ) -> Option<ChosenIndex> {
         let (indexes, derived) = log.indexes.as_ref().zip(log.derived.as_ref())?;
         SearchSettings::of(self.session.config()).uses_indexes.then_some(())?;
+        // The text of a mixed value has the same words.
+        let operand = match Call::of(operand) {
+            Some((call, [value]))
+                if call.result == Type::Text
+                    && matches!(call.types[0], Type::Mixed | Type::TimestampText)
+                    && ["$cast", "$assign"].contains(&&*call.declaration.signature.name) =>
+            {
+                value
+            }
+            _ => operand,
+        };
         let operand = self.session.create_physical_expr(operand.clone(), self.schema).ok()?;
         let source = picked_source(&operand, self.columns)?;
         let mut definitions = indexes.definitions.clone().await.into_iter();

@@ -1,11 +1,13 @@
 //! `CREATE INDEX`, `DROP INDEX` and `SHOW INDEXES` for logs, and the upkeep of the files.
 
+use crate::session::listing;
+use pyralog_sql::Bound;
+use pyralog_values::Datum;
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 
 use async_recursion::async_recursion as boxed;
-use datafusion::sql::parser::Statement;
-use datafusion::sql::sqlparser::ast::{CreateIndex, Expr, Ident, Statement as Sql};
+use datafusion::sql::sqlparser::ast::{CreateIndex, Expr, Ident};
 use pyralog_client::{Client, Permission, Scope};
 use pyralog_search::Method;
 
@@ -21,8 +23,8 @@ use crate::limits::{INDEX_BUILD_BYTES_MAX, INDEX_NAME_BYTES_MAX, LOG_INDEXES_MAX
 use crate::log::{Log, identity};
 use crate::schema::{RecordSchema, Source};
 use crate::search::definition::search_index;
-use crate::session::{Session, parse};
-use crate::statement::dotted;
+use crate::session::Session;
+use pyralog_sql::syntax::dotted;
 
 impl Session {
     /// Executes a `CREATE INDEX` statement on a log, and builds the index. Returns `false` if there is no such log.
@@ -125,15 +127,13 @@ impl Session {
         self.clean_indexes().await
     }
 
-    /// Replaces `SHOW INDEXES [FROM log]` with a query that returns its result. Returns `None` for any other statement.
+    /// Returns the result of `SHOW INDEXES [FROM log]`, or `None` if other words follow `SHOW`.
     pub(crate) async fn index_listing(
         &mut self,
-        statement: &Statement,
-    ) -> Result<Option<Statement>, Failure> {
-        let Statement::Statement(sql) = statement else { return Ok(None) };
-        let Sql::ShowVariable { variable } = &**sql else { return Ok(None) };
+        variable: &[Ident],
+    ) -> Result<Option<Bound>, Failure> {
         let is = |word: &Ident, text: &str| word.value.eq_ignore_ascii_case(text);
-        let only = match &variable[..] {
+        let only = match variable {
             [first] if is(first, "indexes") => None,
             [first, from, name @ ..] if is(first, "indexes") && is(from, "from") => {
                 Some(dotted(&name.to_vec().into()))
@@ -150,8 +150,7 @@ impl Session {
                 failure.hint("on the PostgreSQL port, pg_indexes lists the indexes of tables")
             );
         }
-        // `VALUES` needs a row, which the query skips.
-        let mut rows = vec!["('', '', '', 0, 0, 0)".to_owned()];
+        let mut rows = Vec::new();
         for (identity, definition) in self.visible_indexes().await? {
             if only.as_ref().is_none_or(|it| it.eq_ignore_ascii_case(&definition.log))
                 && self.rights().await?.allow(Permission::Read, Scope::Log, &definition.log)
@@ -161,12 +160,13 @@ impl Session {
                 rows.push(listed(&log, &definition));
             }
         }
-        let columns = "name, log, definition, records, indexed_records, bytes";
-        let query = format!(
-            "SELECT * FROM (VALUES {}) AS indexes ({columns}) WHERE log <> '' ORDER BY log, name",
-            rows.join(", ")
-        );
-        Ok(parse(&query)?.pop())
+        rows.sort_by(|a, b| (a[1].text(), a[0].text()).cmp(&(b[1].text(), b[0].text())));
+        listing(
+            "name log definition records indexed_records bytes",
+            &["records", "indexed_records", "bytes"],
+            &rows,
+        )
+        .map(Some)
     }
 
     /// Builds the missing files of all indexes, and removes the files of dropped indexes and of deleted records.
@@ -370,11 +370,7 @@ fn indexed_field(
         Expr::Nested(inner) => return indexed_field(log, schema, inner, method),
         _ => return Err(unsuitable()),
     };
-    let is_structured = |name: &str| {
-        matches!(method, Method::Hnsw(_))
-            || names[..names.len() - 1].iter().any(|it| it.value.eq_ignore_ascii_case(name))
-    };
-    let columns = schema.log_columns(&is_structured, "UTC").into_iter();
+    let columns = schema.log_columns().into_iter();
     let top = find(&names[0], columns.map(|it| (it.field.name().clone(), it.source)).collect());
     let source = names[1..].iter().fold(top, |parent, name| {
         let Source::Field(path, Kind::Object(fields)) = parent? else { return None };
@@ -408,8 +404,8 @@ fn find(name: &Ident, mut all: Vec<(String, Source)>) -> Option<Source> {
     Some(all.swap_remove(index).1)
 }
 
-/// Returns the row of `SHOW INDEXES` as SQL.
-fn listed(log: &Log, definition: &IndexDefinition) -> String {
+/// Returns the row of `SHOW INDEXES`.
+fn listed(log: &Log, definition: &IndexDefinition) -> Vec<Datum<'static>> {
     let (ranges, mut indexed, mut bytes) = (log.ranges(), 0, 0);
     if let Some(index) = log.derived.as_ref().map(|it| IndexFiles::open(it, definition.clone())) {
         for (range, span) in ranges.iter().flat_map(|it| index.cut(it)) {
@@ -427,9 +423,10 @@ fn listed(log: &Log, definition: &IndexDefinition) -> String {
             .join("."),
     };
     let texts = [&definition.name, &definition.log, &definition.method.clauses(&column, "vector")];
-    let texts = texts.map(|it| format!("'{}'", it.replace('\'', "''"))).join(", ");
-    format!(
-        "({texts}, {}, {indexed}, {bytes})",
-        ranges.iter().map(crate::log::PartitionRange::len).sum::<u64>()
-    )
+    let numbers = [ranges.iter().map(crate::log::PartitionRange::len).sum::<u64>(), indexed, bytes];
+    texts
+        .map(|it| it.clone().into())
+        .into_iter()
+        .chain(numbers.map(|it| it.cast_signed().into()))
+        .collect()
 }

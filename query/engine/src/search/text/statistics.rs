@@ -12,7 +12,7 @@ use datafusion::common::tree_node::{Transformed, TreeNode as _, TreeNodeRecursio
 use datafusion::common::{DataFusionError, Result};
 use datafusion::execution::SendableRecordBatchStream;
 use datafusion::logical_expr::{
-    Distinct, Expr, LogicalPlan, LogicalPlanBuilder, Signature, TableScan, Volatility,
+    Expr, LogicalPlan, LogicalPlanBuilder, Signature, TableScan, Volatility,
 };
 use datafusion::physical_plan::execute_stream_partitioned;
 use futures_util::TryStreamExt as _;
@@ -22,7 +22,7 @@ use super::{FunctionKind, TextSearch, Texts, constant_query};
 use crate::bridge::give_way;
 use crate::error::external;
 use crate::failure::Failure;
-use crate::rules::{is_work_table, rewrite_expressions};
+use crate::rewrites::{is_work_table, rewrite_expressions};
 use crate::search::request::RequestFilter;
 
 /// A filter that requests the statistics of all rows of a scan. It is true for every row, and is the scan's only filter.
@@ -141,7 +141,7 @@ fn origin(node: &LogicalPlan, index: usize, scan: &mut Option<TableScan>) -> Res
         LogicalPlan::SubqueryAlias(it) => return origin(&it.input, index, scan),
         LogicalPlan::Subquery(it) => return origin(&it.subquery, index, scan),
         LogicalPlan::Projection(it) => it.expr.get(index),
-        LogicalPlan::Distinct(Distinct::On(it)) => it.select_expr.get(index),
+
         LogicalPlan::Aggregate(it) => it.group_expr.get(index),
         // These keep the names of their inputs' columns.
         LogicalPlan::Filter(_)

@@ -6,9 +6,9 @@ use datafusion::sql::sqlparser::ast::{
     CloseCursor, ContextModifier, DiscardObject, Set, Statement as Sql, TransactionAccessMode,
     TransactionMode,
 };
+use pyralog_sql::syntax;
 use pyralog_tables::{TransactionStatus, controls_transaction};
 
-use super::statement::normalized;
 use super::{Connection, missing_portal, missing_statement};
 use crate::server::session::{DEFAULT_ISOLATION, DEFAULT_READ_ONLY, ISOLATION, Variables};
 use pyralog_engine::failure::Failure;
@@ -99,18 +99,18 @@ impl Connection {
     async fn control_session(&mut self, tag: &str, statement: &Sql) -> Result<String, Failure> {
         match statement {
             Sql::Deallocate { name, .. }
-                if name.quote_style.is_none() && normalized(name) == "all" =>
+                if name.quote_style.is_none() && syntax::name(name) == "all" =>
             {
                 self.statements.clear();
                 return Ok(format!("{tag} ALL"));
             }
             Sql::Deallocate { name, .. } => {
-                let name = normalized(name);
+                let name = syntax::name(name);
                 self.statements.remove(&name).ok_or_else(|| missing_statement(&name))?;
             }
             Sql::Close { cursor: CloseCursor::All } => self.portals.clear(),
             Sql::Close { cursor: CloseCursor::Specific { name } } => {
-                let name = normalized(name);
+                let name = syntax::name(name);
                 self.portals.remove(&name).ok_or_else(|| missing_portal(&name))?;
             }
             Sql::Discard { object_type } => {

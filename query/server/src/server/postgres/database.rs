@@ -3,46 +3,30 @@
 use std::sync::Arc;
 
 use axum::body::Bytes;
-use datafusion::arrow::datatypes::{DataType, Field};
-use datafusion::common::ScalarValue;
-use datafusion::sql::parser::Statement as EngineStatement;
 use pyralog_engine::failure::{Failure, Status};
+use pyralog_engine::session::Description;
+use pyralog_sql::Parameter;
 use pyralog_tables::{
     Arrival, Command as DatabaseCommand, CopyFrom, CopyInput, EarlySearch, PointCypher,
     PointRequest, Shape, Statement,
 };
+use pyralog_values::Type;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _};
 use tokio::time::Instant;
 
 use super::portal::Portal;
-use super::statement::{Command, Prepared, needs_inference, stated_columns, translate};
-use super::{ClientStream, Connection, Stop, body, send};
+use super::statement::{Command, Prepared};
+use super::{ClientStream, Connection, Stop, body, protocol_violation, send};
 use crate::limits::{COPY_MESSAGE_BYTES_MAX, RIGHTS_PAUSE};
-use crate::output::postgres::{
-    Forms, StatedColumn, arrow_type, count, message, oid, parameter_type,
-};
+use crate::output::postgres::{Forms, count, message};
 use crate::output::{Format, Printer};
 use crate::server::session::Variables;
 
 /// A statement that may run without a query plan of the engine.
 pub(super) enum PointStatement {
     /// It reaches its rows through an index.
-    Table(Box<Shape>, Vec<Option<StatedColumn>>),
+    Table(Box<Shape>),
     Graph(PointCypher),
-}
-
-impl PointStatement {
-    fn of(prepared: &Prepared, types: &[u32]) -> Option<Self> {
-        let mut statement = match &prepared.command {
-            Command::Database(Statement::Sql(statement)) => statement.clone(),
-            _ => prepared.parsed.clone()?,
-        };
-        let columns = stated_columns(&statement, types);
-        translate(&mut statement, types).ok()?;
-        let EngineStatement::Statement(sql) = statement else { return None };
-        let graph = PointCypher::of(&sql).map(Self::Graph);
-        graph.or_else(|| Some(Self::Table(Shape::of(*sql, types.len())?.into(), columns)))
-    }
 }
 
 /// The `CopyData` messages of a client.
@@ -91,8 +75,13 @@ impl CopyInput for ClientData<'_> {
                 (b'd', data) => return Ok(Some(self.with_buffered(data.into()))),
                 (b'c', _) => return Ok(None),
                 (b'H' | b'S', _) => {}
-                _ => {
+                (b'f', _) => {
                     return Err(Failure::new(Status::Interrupted, "the client has cancelled COPY"));
+                }
+                (kind, _) => {
+                    return Err(protocol_violation(format!(
+                        "unexpected message type {kind} during COPY"
+                    )));
                 }
             }
         }
@@ -100,16 +89,19 @@ impl CopyInput for ClientData<'_> {
 }
 
 impl Prepared {
-    /// Returns whether the engine plans the statement.
-    pub(super) fn is_planned(&self) -> bool {
-        matches!(self.command, Command::Query | Command::Database(Statement::Sql(_)))
-    }
-
-    pub(super) fn has_rows(&self) -> bool {
-        match &self.command {
-            Command::Database(statement) => statement.has_returning() || !statement.is_write(),
-            command => matches!(command, Command::Query),
-        }
+    fn point(&self) -> Option<&PointStatement> {
+        let point = self.point.get_or_init(|| {
+            let sql = self
+                .standard()
+                .filter(|_| matches!(self.command, Command::Query(_) | Command::Database(_)))?;
+            let table = || {
+                Some(PointStatement::Table(
+                    Shape::of(sql.clone(), self.declared_types.len())?.into(),
+                ))
+            };
+            PointCypher::of(sql).map(PointStatement::Graph).or_else(table)
+        });
+        point.as_ref()
     }
 
     pub(super) fn copy_from_client(&self) -> Option<&CopyFrom> {
@@ -128,19 +120,15 @@ impl Connection {
     }
 
     /// Begins an implicit transaction before a portal writes, unless `Sync` follows its `Execute` at once. Only a statement
-    /// that commits by itself can be retried after a conflict. `kind` is that of the current message.
-    pub(super) async fn prepare_write(&mut self, portal: &Portal, kind: u8) -> Result<(), Stop> {
-        if !matches!(portal.statement.command, Command::Database(_))
-            || kind == b'D' && !portal.statement.has_rows()
+    /// that commits by itself can be retried after a conflict. That many messages precede the `Sync`.
+    pub(super) async fn prepare_write(
+        &mut self,
+        portal: &Portal,
+        preceding: usize,
+    ) -> Result<(), Stop> {
+        if matches!(portal.statement.command, Command::Database(_) | Command::View(..))
+            && !matches!(self.upcoming().await?.nth(preceding), Some((b'S', _)))
         {
-            return Ok(());
-        }
-        let mut next = self.stream.fill_buf().await?;
-        if let (b'D', [b'E', a, b, c, d, ..]) = (kind, next) {
-            next =
-                next.get(1 + u32::from_be_bytes([*a, *b, *c, *d]) as usize..).unwrap_or_default();
-        }
-        if next.first() != Some(&b'S') {
             self.tables().begin_implicit().await;
         }
         Ok(())
@@ -163,65 +151,50 @@ impl Connection {
         self.tables().has_table(shape).await && !self.session.has_views().await
     }
 
-    /// Gives each untyped parameter of a point statement the type of its column. Returns `None` if that leaves any without a type.
-    pub(super) async fn point_types(
+    /// Describes a point statement whose parameters have these types. Returns `None` for any other statement.
+    pub(super) async fn describe_point(
         &mut self,
         prepared: &Prepared,
-        types: &[u32],
-    ) -> Result<Option<Vec<u32>>, Failure> {
-        let Some(PointStatement::Table(shape, _)) = PointStatement::of(prepared, types) else {
-            return Ok(None);
-        };
-        if !self.is_point(&shape).await {
+        types: &[Type],
+    ) -> Result<Option<Description>, Failure> {
+        let Some(PointStatement::Table(shape)) = prepared.point() else { return Ok(None) };
+        if !self.is_point(shape).await {
             return Ok(None);
         }
         self.check_rights(Arrival::now()).await?;
-        let time_zone = self.session.variables.read(Variables::time_zone);
-        let known = types.iter().map(|&oid| {
-            if oid == oid::UNSPECIFIED { DataType::Null } else { arrow_type(oid, &time_zone) }
-        });
-        let columns = self
+        let environment = self.session.variables.read(Variables::environment);
+        Ok(self
             .tables()
-            .point_parameters(&shape, known.collect(), &time_zone, &self.user.rights)
-            .await;
-        let resolve =
-            |(&oid, column): (&u32, Option<Field>)| match column.as_ref().map(parameter_type) {
-                column if oid == oid::UNSPECIFIED => column,
-                Some(oid::FLOAT4 | oid::FLOAT8) | None if needs_inference(oid) => None,
-                _ => Some(oid),
-            };
-        Ok(columns.and_then(|columns| types.iter().zip(columns).map(resolve).collect()))
+            .point_parameters(shape, types.to_vec(), environment, &self.user.rights)
+            .await)
     }
 
-    /// Runs a statement with parameters of these types on this task, outside the queue, and returns its encoded result.
-    /// Returns `None` if it is not a point statement.
+    /// Runs a statement on this task, outside the queue, and returns its encoded result. Returns `None` if it is not a point statement.
     pub(super) async fn run_point(
         &mut self,
-        (prepared, types): (&Prepared, &[u32]),
-        values: &[ScalarValue],
+        prepared: &Prepared,
+        values: &[Parameter],
         codes: &[u16],
     ) -> Result<Option<Bytes>, Failure> {
-        let Some(point) = prepared.point.get_or_init(|| PointStatement::of(prepared, types)) else {
-            return Ok(None);
+        let Some(point) = prepared.point() else { return Ok(None) };
+        let is_change = match point {
+            PointStatement::Table(shape) if !self.is_point(shape).await => return Ok(None),
+            PointStatement::Table(shape) => shape.is_change(),
+            PointStatement::Graph(_) => false,
         };
-        let (is_change, columns) = match point {
-            PointStatement::Table(shape, _) if !self.is_point(shape).await => return Ok(None),
-            PointStatement::Table(shape, columns) => (shape.is_change(), &columns[..]),
-            PointStatement::Graph(_) => (false, &[][..]),
-        };
-        let (arrival, forms) = (Arrival::now(), self.forms(codes.to_vec(), columns));
-        let (time_zone, search) =
-            (&forms.time_zone, self.session.variables.read(Variables::search));
+        let arrival = Arrival::now();
+        let (environment, search) =
+            self.session.variables.read(|it| (it.environment(), it.search()));
         let mut request = PointRequest {
             parameters: values,
-            time_zone,
+            environment,
             search,
             rights: &Arc::clone(&self.user.rights),
             arrival,
             early: None,
         };
         match point {
-            PointStatement::Table(shape, _) if shape.is_search() => {
+            PointStatement::Table(shape) if shape.is_search() => {
                 request.early = Box::pin(self.search_during_prefetch(shape, &request)).await;
             }
             _ if is_change => {}
@@ -231,11 +204,12 @@ impl Connection {
         let (request, tables) =
             (PointRequest { rights: &self.user.rights, ..request }, self.tables());
         let outcome = match point {
-            PointStatement::Table(shape, _) => Box::pin(tables.run_point(shape, request)).await?,
+            PointStatement::Table(shape) => Box::pin(tables.run_point(shape, request)).await?,
             PointStatement::Graph(query) => Box::pin(tables.run_point_cypher(query, request)).await,
         };
         let Some(outcome) = outcome else { return Ok(None) };
-        let (mut encoded, forms) = (Vec::new(), Forms { tag: outcome.tag(), ..forms });
+        let (mut encoded, forms) =
+            (Vec::new(), Forms { tag: outcome.tag(), codes: codes.to_vec() });
         let rows_max = self.user.shared.settings.rows;
         outcome.write(
             &mut Printer::new(&mut encoded, Format::Postgres, None, rows_max).with_forms(forms),
@@ -261,11 +235,11 @@ impl Connection {
 
     /// Runs `COPY … FROM STDIN`, and returns its command tag.
     pub(super) async fn copy_in(&mut self, copy: &CopyFrom) -> Result<String, Stop> {
-        let (tables, time_zone) =
-            (self.tables().clone(), self.session.variables.read(Variables::time_zone));
+        let (tables, environment) =
+            (self.tables().clone(), self.session.variables.read(Variables::environment));
         let user = self.user.clone().again().await?;
         let mut input = ClientData { stream: &mut self.stream, broken: None };
-        let outcome = Box::pin(tables.copy(copy, &mut input, &time_zone, &user.rights)).await;
+        let outcome = Box::pin(tables.copy(copy, &mut input, environment, &user.rights)).await;
         input.broken.map_or_else(|| Ok(outcome?.tag()), |error| Err(error.into()))
     }
 }

@@ -27,9 +27,16 @@ impl Fields {
         self.array().map(u32::from_be_bytes)
     }
 
-    /// Reads a count and that many 16-bit integers.
-    pub(super) fn shorts(&mut self) -> Result<Vec<u16>, Failure> {
-        (0..self.short()?).map(|_| self.short()).collect()
+    /// Reads a count and that many format codes.
+    pub(super) fn formats(&mut self) -> Result<Vec<u16>, Failure> {
+        let count = self.short()?;
+        let format =
+            |_| match self.short()? {
+                code @ (0 | 1) => Ok(code),
+                code => Err(Failure::usage(format!("unsupported format code: {code}"))
+                    .with_sqlstate("22023")),
+            };
+        (0..count).map(format).collect()
     }
 
     /// Reads a length and that many bytes. Returns `None` for a null value.

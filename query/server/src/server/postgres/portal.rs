@@ -1,36 +1,37 @@
-//! Describes prepared statements, and runs them in portals.
+//! Binds prepared statements to their values, and runs them in portals.
 
 use std::sync::Arc;
 
 use axum::body::Bytes;
-use datafusion::common::ScalarValue;
-use datafusion::sql::parser::Statement;
-use tokio::io::AsyncBufReadExt as _;
-
-use super::blanks::TextParameters;
-use super::fields::Fields;
-use super::hints::TypeHints;
-use super::parameters::{Decoder, as_number, vector_as_text};
-use super::statement::{Command, Prepared, column_types, stated_columns, translate};
-use super::{Connection, Stop, missing_portal, unless_disconnected};
-use crate::arguments::prepare_typed;
-use crate::limits::{INFERENCE_ROUNDS_MAX, PORTAL_BYTES_MAX, PORTALS_MAX};
-use crate::output::postgres::oid;
-use crate::output::postgres::{Forms, StatedColumn, count, message, row_description, string};
-use crate::server::query::{Output, Query, RunningQuery, check_read_only, check_view, parse_one};
-use crate::server::session::{Variables, view_command};
-use crate::server::system::System;
-use crate::server::user::User;
+use datafusion::arrow::array::{ArrayRef, RecordBatch, StringViewArray};
+use datafusion::sql::sqlparser::ast::Statement as Sql;
 use pyralog_engine::failure::{Failure, Status};
-use pyralog_engine::statement::visit;
+use pyralog_engine::session::Sink as _;
+use pyralog_sql::Parameter;
+use pyralog_tables::Statement;
+
+use super::fields::Fields;
+use super::parameters::{decode, evaluate};
+use super::statement::{Command, Prepared, RESULT_TYPE_CHANGED, column_types};
+use super::{
+    Connection, Stop, empty_message, is_invalid_statement, missing_portal, protocol_violation,
+    unless_disconnected,
+};
+use crate::limits::{PORTAL_BYTES_MAX, PORTALS_MAX};
+use crate::output::postgres::{Forms, is_binary, message, oid, row_description, string};
+use crate::output::{Format, Printer};
+use crate::server::query::{Output, Query, RunningQuery};
+use crate::server::session::{REPORTED, Variables, reported};
 
 /// A statement with its parameter values, and its result once the statement has started.
 pub(super) struct Portal {
     pub(super) statement: Arc<Prepared>,
-    parameters: Vec<ScalarValue>,
+    parameters: Vec<Parameter>,
     /// The format codes of the result columns.
     codes: Vec<u16>,
     result: Option<PortalResult>,
+    /// Whether a statement without rows has run. It cannot run again.
+    is_done: bool,
     /// The number of open transactions and savepoints that enclose the portal. A rollback to the last of these closes it.
     pub(super) depth: usize,
 }
@@ -46,12 +47,23 @@ struct PortalResult {
 }
 
 impl Portal {
-    pub(super) fn new(
-        statement: Arc<Prepared>,
-        parameters: Vec<ScalarValue>,
-        codes: Vec<u16>,
-    ) -> Self {
-        Self { statement, parameters, codes, result: None, depth: 0 }
+    /// Returns the command tag after the last execution, which has returned this many rows.
+    fn tag(&self, rows: u64) -> Result<String, Failure> {
+        let Command::Database(_) = self.statement.command else {
+            return Ok(match self.statement.standard() {
+                Some(Sql::ShowVariable { .. }) => "SHOW".to_owned(),
+                Some(Sql::Explain { .. }) | None => "EXPLAIN".to_owned(),
+                Some(_) => format!("SELECT {rows}"),
+            });
+        };
+        let mut complete = Fields(self.result.as_ref().map_or_default(|it| it.unsent.clone()));
+        let tag = complete.take(5).and_then(|_| complete.text())?;
+        let command = tag.trim_end_matches(|it: char| it.is_ascii_digit());
+        Ok(if self.statement.has_rows() && command.len() < tag.len() {
+            format!("{command}{rows}")
+        } else {
+            tag
+        })
     }
 }
 
@@ -69,171 +81,166 @@ impl PortalResult {
 }
 
 impl Connection {
-    /// Reports the errors of a statement that do not depend on the values of its parameters.
-    pub(super) async fn check_statement(&mut self, statement: &Prepared) -> Result<(), Stop> {
-        if statement.is_planned() {
-            self.parse(statement).await?;
-            self.parameter_types(statement).await?;
-        }
-        Ok(())
-    }
-
-    /// Handles `Bind`. In a failed transaction, only the portal's execution fails. pg8000 sends `Bind` before it has read the
-    /// response to `Describe`, and never sends the `Sync` that a second error would require.
+    /// Handles `Bind`.
     pub(super) async fn bind(&mut self, mut fields: Fields) -> Result<(), Stop> {
         let (name, statement) = (fields.text()?, self.prepared(&fields.text()?)?);
-        let time_zone = self.session.variables.read(Variables::time_zone);
-        let forms = Forms { codes: fields.shorts()?, time_zone, ..Forms::default() };
-        let (supplied, required) = (usize::from(fields.short()?), statement.declared_types.len());
-        if supplied != required {
+        let (formats, supplied) = (fields.formats()?, usize::from(fields.short()?));
+        let declared = &statement.declared_types;
+        if supplied != declared.len() || formats.len() > 1 && formats.len() != supplied {
+            let (required, formats) = (declared.len(), formats.len());
             let text = format!(
-                "the statement requires {required} parameters, but {supplied} were supplied"
+                "the statement requires {required} parameters, but {supplied} values and {formats} formats were supplied"
             );
-            return Err(Failure::usage(text).with_sqlstate("08P01").into());
+            return Err(protocol_violation(text).into());
         }
-        let mut parameters = Vec::new();
-        for (index, &oid) in self.parameter_types(&statement).await?.iter().enumerate() {
-            let decoder =
-                Decoder { oid, is_binary: forms.is_binary(index), time_zone: &forms.time_zone };
-            let value = fields.value()?;
-            parameters.push(decoder.decode(value.clone()).or_else(|failure| {
-                // In `now() - $1`, the planner infers a timestamp, but clients usually send an interval.
-                let is_inferred_time = oid != statement.declared_types[index]
-                    && matches!(oid, oid::TIMESTAMP | oid::TIMESTAMPTZ)
-                    && statement.is_described.get().is_none();
-                let interval = Decoder { oid: oid::INTERVAL, ..decoder }.decode(value);
-                interval.ok().filter(|_| is_inferred_time).ok_or(failure)
-            })?);
+        self.check_transaction(&statement).await?;
+        // Text without a type is resolved like a literal, so only the binary format needs the types in advance.
+        let needs_types = self.held.is_empty()
+            || (0..supplied).any(|it| declared[it] == oid::UNSPECIFIED && is_binary(&formats, it));
+        let types = self.parameter_types(&statement, needs_types).await?;
+        let environment = self.session.variables.read(Variables::environment);
+        let parameters = types.iter().enumerate().map(|(index, sql_type)| {
+            decode(
+                fields.value()?.as_deref(),
+                (sql_type, declared[index]),
+                is_binary(&formats, index),
+                &environment,
+            )
+        });
+        let parameters = parameters.collect::<Result<_, Failure>>()?;
+        let mut portal = self.open(statement, parameters, fields.formats()?).await?;
+        if let formats @ 2.. = portal.codes.len()
+            && let Some(columns) =
+                Box::pin(self.schema(&portal.statement)).await?.map(|it| it.fields().len())
+            && columns != formats
+        {
+            return Err(protocol_violation(format!(
+                "the query has {columns} columns, but {formats} formats were supplied"
+            ))
+            .into());
         }
-        for &index in statement.mixed_operands.get().into_iter().flatten() {
-            if let Some(number) = as_number(&parameters[index]) {
-                parameters[index] = number;
-            }
-        }
-        let mut portal = Portal::new(statement, parameters, fields.shorts()?);
         // postgres.js prepares an outdated statement again only if `Bind` fails, as it does in `PostgreSQL`.
-        if matches!(portal.statement.command, Command::Query)
+        let mut started = Ok(());
+        if matches!(portal.statement.command, Command::Query(_))
             && portal.statement.is_described.get().is_some()
             && self.executes_next(&name).await?
-            && self.check_transaction(&portal.statement).await.is_ok()
         {
-            self.start(&mut portal, false).await?;
+            started = self.start(&mut portal, false).await.map(drop);
         }
-        Ok(self.add_portal(name, portal)?)
+        if matches!(&started, Err(Stop::Failed(it)) if it.message() == RESULT_TYPE_CHANGED) {
+            return started;
+        }
+        self.add_portal(name, portal)?;
+        if self.held.is_empty() {
+            self.send_bytes(&empty_message(b'2')).await?;
+        } else {
+            self.held.extend(empty_message(b'2'));
+        }
+        started
     }
 
-    /// Returns whether the next message executes a portal.
-    async fn executes_next(&mut self, name: &str) -> Result<bool, Stop> {
-        Ok(matches!(self.stream.fill_buf().await?, [b'E', _, _, _, _, body @ ..]
-            if matches!(body.strip_prefix(name.as_bytes()), Some([0, ..]))))
-    }
-
-    /// Handles `Describe` for a prepared statement.
-    pub(super) async fn describe_statement(&mut self, name: &str) -> Result<(), Stop> {
-        let statement = self.prepared(name)?;
-        self.check_transaction(&statement).await?;
-        statement.is_described.get_or_init(|| ());
-        let types = self.parameter_types(&statement).await?;
-        let description = match &statement.command {
-            Command::Database(command @ pyralog_tables::Statement::Command(_)) => {
-                command.fixed_columns().map(|it| row_description(&it, &Forms::default()).into())
-            }
-            _ if statement.has_rows() => {
-                let nulls = self.nulls(&types)?;
-                let (description, _) =
-                    self.run_statement(&statement, nulls, Vec::new(), Output::Columns).await?;
-                statement.check_columns(column_types(Fields(description.clone()))?, false)?;
-                Some(description)
-            }
-            Command::Fetch(cursor, _) => Some(self.cursor_description(cursor)?),
-            _ => None,
-        };
-        self.send(|out| {
-            message(out, b't', |out| {
-                count(out, types.len());
-                out.extend(types.iter().flat_map(|oid| oid.to_be_bytes()));
-            });
-            match description {
-                Some(description) => out.extend(description),
-                None => message(out, b'n', |_| ()),
-            }
-        })
-        .await
-    }
-
-    /// Returns the `RowDescription` of a portal that writes, without starting it. Returns `None` if [`Self::describe_portal`]
-    /// may start the portal, because it does not write or because the next message executes it.
-    pub(super) async fn describe_write(
+    /// Creates a portal. That of `EXECUTE` runs the statement that it names.
+    pub(super) async fn open(
         &mut self,
-        portal: &Portal,
-        name: &str,
-    ) -> Result<Option<Bytes>, Stop> {
-        let Command::Database(statement) = &portal.statement.command else { return Ok(None) };
-        if !statement.is_write() || !statement.has_returning() || portal.result.is_some() {
-            return Ok(None);
+        mut statement: Arc<Prepared>,
+        mut parameters: Vec<Parameter>,
+        codes: Vec<u16>,
+    ) -> Result<Portal, Stop> {
+        if let Command::Execute(name, arguments) = &statement.command {
+            let target = self.prepared(name)?;
+            let types = Box::pin(self.parameter_types(&target, true)).await?;
+            parameters = evaluate(
+                arguments,
+                &types,
+                parameters,
+                self.session.variables.read(Variables::environment),
+            )?;
+            statement = target;
         }
-        if self.executes_next(name).await? {
-            return Ok(None);
-        }
-        self.check_transaction(&portal.statement).await?;
-        let (values, codes) = (portal.parameters.clone(), portal.codes.clone());
-        Ok(Some(match statement.fixed_columns() {
-            Some(columns) => row_description(&columns, &Forms { codes, ..Forms::default() }).into(),
-            None => self.run_statement(&portal.statement, values, codes, Output::Columns).await?.0,
-        }))
+        Ok(Portal { statement, parameters, codes, result: None, is_done: false, depth: 0 })
     }
 
-    /// Starts the query of a portal and returns its `RowDescription`, or `None` if the statement returns no rows.
+    /// Returns the `RowDescription` of a portal, or `None` if it returns no rows. A portal that runs next is started for it.
     pub(super) async fn describe_portal(
         &mut self,
         portal: &mut Portal,
+        runs_next: bool,
     ) -> Result<Option<Bytes>, Stop> {
+        if let Command::Fetch(cursor, _) = &portal.statement.command {
+            self.check_transaction(&portal.statement).await?;
+            return Ok(Some(self.cursor_description(cursor)?));
+        } else if !portal.statement.has_rows() {
+            return Ok(None);
+        }
         self.check_transaction(&portal.statement).await?;
-        Ok(match &portal.statement.command {
-            _ if portal.statement.has_rows() => {
-                Some(self.start(portal, true).await?.description.clone())
-            }
-            Command::Fetch(cursor, _) => Some(self.cursor_description(cursor)?),
-            _ => None,
-        })
+        if !runs_next && portal.result.is_none() {
+            let schema = Box::pin(self.schema(&portal.statement)).await?;
+            return Ok(schema
+                .map(|it| portal.statement.row_description(&it, &portal.codes))
+                .transpose()?);
+        }
+        let stop = match self.start(portal, true).await {
+            Ok(result) => return Ok(Some(result.description.clone())),
+            Err(stop) => stop,
+        };
+        // The error of an execution follows the description.
+        if let Some(schema) = portal.statement.schema.get()
+            && matches!(&stop, Stop::Failed(failure) if !is_invalid_statement(failure))
+        {
+            self.send_bytes(&row_description(schema, &portal.codes)).await?;
+        }
+        Err(stop)
     }
 
     /// Executes a portal, and suspends it after `rows_max` rows.
     pub(super) async fn execute(&mut self, portal: &mut Portal, rows_max: u64) -> Result<(), Stop> {
         let statement = Arc::clone(&portal.statement);
         self.check_transaction(&statement).await?;
+        let runs_once = !statement.has_rows()
+            && !matches!(statement.command, Command::Empty | Command::Fetch(..));
+        if std::mem::replace(&mut portal.is_done, runs_once) {
+            return Err(Failure::usage("the portal cannot be run again")
+                .with_sqlstate("55000")
+                .into());
+        }
         let tag = match &statement.command {
-            Command::Empty => return self.send(|out| message(out, b'I', |_| ())).await,
+            Command::Empty => return Ok(self.send_bytes(&empty_message(b'I')).await?),
             Command::Control(tag, sql) => Box::pin(self.control(tag, sql)).await?,
-            Command::View(tag) => {
+            Command::View(tag, _) => {
                 self.send_rows(portal, rows_max).await.map(|_| (*tag).to_owned())?
             }
             Command::Database(_) if let Some(copy) = statement.copy_from_client() => {
                 Box::pin(self.copy_in(copy)).await?
             }
-            Command::Database(_) => {
-                if self.send_rows(portal, rows_max).await? == rows_max {
-                    return self.send(|out| message(out, b's', |_| ())).await;
+            Command::Query(_) | Command::Database(_) => {
+                match self.send_rows(portal, rows_max).await? {
+                    rows if rows == rows_max => {
+                        return Ok(self.send_bytes(&empty_message(b's')).await?);
+                    }
+                    rows => portal.tag(rows)?,
                 }
-                let mut complete =
-                    Fields(portal.result.as_ref().map_or_default(|it| it.unsent.clone()));
-                complete.take(5).and_then(|_| complete.text())?
             }
-            Command::Query => match self.send_rows(portal, rows_max).await? {
-                rows if rows == rows_max => {
-                    return self.send(|out| message(out, b's', |_| ())).await;
-                }
-                rows => format!("SELECT {rows}"),
-            },
-            Command::Declare(name) => {
+            Command::Prepare(name, target) => {
+                Box::pin(self.add_statement(name.clone(), Arc::clone(target)))
+                    .await
+                    .map(|()| "PREPARE".to_owned())?
+            }
+            Command::Execute(..) => {
+                return Err(Failure::usage("EXECUTE cannot run another EXECUTE").into());
+            }
+            Command::Declare(name, query) => {
                 if self.saved_variables.is_empty() {
                     let failure =
                         Failure::usage("DECLARE CURSOR can only be used in a transaction");
                     return Err(failure.with_sqlstate("25P01").into());
                 }
-                let types = self.parameter_types(&statement).await?;
-                let query = Arc::new(Prepared::new(statement.sql.clone(), types)?);
-                let mut cursor = Portal::new(query, portal.parameters.clone(), Vec::new());
+                let query = Prepared::of(
+                    statement.sql.clone(),
+                    Command::Query(query.clone()),
+                    statement.declared_types.clone(),
+                )?;
+                let mut cursor =
+                    self.open(Arc::new(query), portal.parameters.clone(), Vec::new()).await?;
                 self.start(&mut cursor, true).await?;
                 self.add_portal(name.clone(), cursor)?;
                 "DECLARE CURSOR".to_owned()
@@ -268,186 +275,88 @@ impl Connection {
         Ok(())
     }
 
-    fn cursor_description(&self, name: &str) -> Result<Bytes, Failure> {
+    pub(super) fn cursor_description(&self, name: &str) -> Result<Bytes, Failure> {
         let result = self.portals.get(name).and_then(|cursor| cursor.result.as_ref());
         Ok(result.ok_or_else(|| missing_portal(name))?.description.clone())
     }
 
-    /// Returns the types of a statement's parameters. The types that the client has not specified are inferred once.
-    async fn parameter_types(&mut self, prepared: &Prepared) -> Result<Vec<u32>, Stop> {
-        let mut types = match prepared.types.get() {
-            Some(types) => types.clone(),
-            None if prepared.declared_types.contains(&oid::UNSPECIFIED) => {
-                Box::pin(self.infer_types(prepared)).await?
-            }
-            None => prepared.declared_types.clone(),
-        };
-        prepared.types.get_or_init(|| types.clone());
-        if prepared.is_described.get().is_some() {
-            for unknown in types.iter_mut().filter(|oid| **oid == oid::UNSPECIFIED) {
-                *unknown = oid::TEXT;
-            }
-        }
-        Ok(types)
-    }
-
-    async fn infer_types(&mut self, prepared: &Prepared) -> Result<Vec<u32>, Stop> {
-        if let Some(types) = self.point_types(prepared, &prepared.declared_types).await? {
-            return Ok(types);
-        }
-        let (user, system, written) = self.parse(prepared).await?;
-        let (mut types, mut mixed_operands) = (prepared.declared_types.clone(), Vec::new());
-        let mut adds_comparisons = true;
-        for _ in 0..INFERENCE_ROUNDS_MAX {
-            let mut statement = written.clone();
-            let mut hints = TypeHints::find(&mut statement, types, adds_comparisons);
-            types = hints.types.clone();
-            if !types.contains(&oid::UNSPECIFIED) {
-                break;
-            }
-            let query =
-                self.query(prepared, (system.clone(), statement), &types, self.nulls(&types)?)?;
-            let mut inferred =
-                match self.first_part(&user, query, Output::ParameterTypes(types.len())).await {
-                    Ok((part, _)) => Fields(part),
-                    Err(Stop::Failed(failure)) if may_need_values(&failure) => {
-                        if std::mem::take(&mut adds_comparisons) {
-                            continue;
-                        }
-                        Fields(Bytes::new())
-                    }
-                    Err(stop) => return Err(stop),
-                };
-            let oids = std::iter::repeat_with(|| inferred.long().unwrap_or(oid::UNSPECIFIED));
-            mixed_operands.extend(hints.complete(oids));
-            if std::mem::replace(&mut types, hints.types) == types || !hints.has_dependents {
-                break;
-            }
-        }
-        prepared.mixed_operands.get_or_init(|| mixed_operands);
-        Ok(types)
-    }
-
-    /// Returns a null of each type.
-    fn nulls(&self, types: &[u32]) -> Result<Vec<ScalarValue>, Failure> {
-        let time_zone = &self.session.variables.read(Variables::time_zone);
-        types.iter().map(|&oid| Decoder { oid, is_binary: false, time_zone }.decode(None)).collect()
-    }
-
-    /// Checks the user's current rights and parses a statement. Also returns the system catalog if the statement reads it.
-    async fn parse(
-        &self,
-        prepared: &Prepared,
-    ) -> Result<(User, Option<Arc<System>>, Statement), Failure> {
-        let user = self.user.again().await?;
-        if let Command::Database(pyralog_tables::Statement::Sql(statement)) = &prepared.command {
-            return Ok((user, None, statement.clone()));
-        }
-        let system = user.system()?;
-        if let Some(statement) = system.statement(&prepared.sql, &self.session) {
-            return Ok((user, Some(system), statement));
-        }
-        // The grammar of databases has more statements, so its error is the more precise one.
-        let statement = parse_one(&prepared.sql)
-            .map_err(|it| pyralog_tables::parse(&prepared.sql).err().unwrap_or(it))?;
-        if view_command(&statement).is_none() {
-            check_read_only(&statement)?;
-        }
-        check_view(&statement)?;
-        Ok((user, None, statement))
-    }
-
-    fn query(
-        &self,
-        prepared: &Prepared,
-        (system, mut statement): (Option<Arc<System>>, Statement),
-        types: &[u32],
-        values: Vec<ScalarValue>,
-    ) -> Result<Query, Failure> {
-        let declared_types = &prepared.declared_types;
-        let values: Vec<_> = values.into_iter().map(vector_as_text).collect();
-        visit(&mut statement, &mut TextParameters { declared_types, values: &values });
-        translate(&mut statement, types)?;
-        let parameters = prepare_typed(&mut statement, values);
-        let (sql, session, cancel_key) =
-            (prepared.sql.clone(), self.session.clone(), Some(self.key));
-        Ok(Query {
-            sql,
-            statement: Some(statement),
-            command: None,
-            parameters,
-            system,
-            session,
-            cancel_key,
-        })
-    }
-
-    /// Starts a query and waits for the first part of its output.
-    ///
-    /// The future is boxed. It holds the statement, and would add several KiB to that of each point statement.
-    fn first_part<'a>(
-        &'a mut self,
-        user: &'a User,
-        query: Query,
-        output: Output,
-    ) -> impl Future<Output = Result<(Bytes, RunningQuery), Stop>> + 'a {
-        let first = Box::pin(async move {
-            let mut running = query.start(user, output).await?;
-            Ok::<_, Failure>((running.next().await.transpose()?.unwrap_or_default(), running))
-        });
-        async { Ok(unless_disconnected(&mut self.stream, first).await??) }
-    }
-
-    /// Runs a statement with these parameters up to the first part of its output.
-    async fn run_statement(
+    /// Starts a statement in the queue with the user's current rights, and waits for the first part of its output.
+    pub(super) async fn first_part(
         &mut self,
         prepared: &Prepared,
-        values: Vec<ScalarValue>,
-        codes: Vec<u16>,
-        output: fn(Forms) -> Output,
+        parameters: Vec<Parameter>,
+        output: Output,
+    ) -> Result<(Bytes, RunningQuery), Stop> {
+        let command = if let Command::Database(Statement::Command(it)) = &prepared.command {
+            Some(it.clone())
+        } else {
+            None
+        };
+        let (sql, statement) = (prepared.sql.clone(), prepared.statement().cloned());
+        let query = Query {
+            sql,
+            statement,
+            command,
+            parameters,
+            session: self.session.clone(),
+            cancel_key: Some(self.key),
+        };
+        let user = self.user.again().await?;
+        let first = async move {
+            let mut running = query.start(&user, output).await?;
+            Ok::<_, Failure>((running.next().await.transpose()?.unwrap_or_default(), running))
+        };
+        Ok(unless_disconnected(&mut self.stream, first).await??)
+    }
+
+    /// Returns the result of `SHOW`, if the statement names a variable of the session.
+    pub(super) fn shown(&self, prepared: &Prepared) -> Option<RecordBatch> {
+        let Sql::ShowVariable { variable } = prepared.standard()? else { return None };
+        let name =
+            variable.iter().map(|word| word.value.to_lowercase()).collect::<Vec<_>>().join(".");
+        let name = match name.as_str() {
+            "time.zone" => "timezone",
+            "transaction.isolation.level" => "transaction_isolation",
+            name => name,
+        };
+        let value = self.session.variables.read(|it| it.get(name).map(str::to_owned))?;
+        let column: ArrayRef = Arc::new(StringViewArray::from_iter_values([value]));
+        RecordBatch::try_from_iter([(
+            reported(name).map_or(name, |index| REPORTED[index].0),
+            column,
+        )])
+        .ok()
+    }
+
+    /// Runs the statement of a portal up to the first part of its output.
+    async fn run_statement(
+        &mut self,
+        portal: &Portal,
     ) -> Result<(Bytes, Option<RunningQuery>), Stop> {
-        if let Command::Database(pyralog_tables::Statement::Command(command)) = &prepared.command {
-            let (sql, session, command) =
-                (prepared.sql.clone(), self.session.clone(), Some(command.clone()));
-            let query = Query {
-                sql,
-                statement: None,
-                command,
-                parameters: values.into_iter().map(vector_as_text).collect(),
-                system: None,
-                session,
-                cancel_key: Some(self.key),
-            };
-            let (part, query) = self
-                .first_part(&self.user.again().await?, query, output(self.forms(codes, &[])))
-                .await?;
-            return Ok((part, Some(query)));
+        let forms = Forms { codes: portal.codes.clone(), tag: String::new() };
+        if let Some(rows) = self.shown(&portal.statement) {
+            let mut encoded = Vec::new();
+            let mut printer =
+                Printer::new(&mut encoded, Format::Postgres, None, None).with_forms(forms);
+            printer
+                .begin(rows.schema_ref())
+                .and_then(|()| printer.write(&rows))
+                .and_then(|()| printer.end())?;
+            return Ok((encoded.into(), None));
         }
-        let types = self.parameter_types(prepared).await?;
-        let texts = TextParameters { declared_types: &prepared.declared_types, values: &values };
-        if matches!(output(Forms::default()), Output::Rows(_))
-            && !texts.have_blanks()
-            && let Some(result) = self.run_point((prepared, &types), &values, &codes).await?
+        if let Some(result) =
+            self.run_point(&portal.statement, &portal.parameters, &portal.codes).await?
         {
             return Ok((result, None));
         }
-        let (user, system, statement) = Box::pin(self.parse(prepared)).await?;
-        let output = output(self.forms(codes, &stated_columns(&statement, &types)));
-        let query = self.query(prepared, (system, statement), &types, values)?;
-        let (part, query) = self.first_part(&user, query, output).await?;
+        // The future holds the statement, and would add several KiB to that of each point statement.
+        let (part, query) = Box::pin(self.first_part(
+            &portal.statement,
+            portal.parameters.clone(),
+            Output::Rows(forms),
+        ))
+        .await?;
         Ok((part, Some(query)))
-    }
-
-    /// Returns the encoding of a result with these format codes and stated columns.
-    pub(super) fn forms(&self, codes: Vec<u16>, stated: &[Option<StatedColumn>]) -> Forms {
-        self.session.variables.read(|variables| Forms {
-            codes,
-            time_zone: variables.time_zone(),
-            leading: stated.iter().map_while(Clone::clone).collect(),
-            trailing: stated.iter().rev().map_while(Clone::clone).collect(),
-            are_lists_arrays: variables.get(crate::server::session::LISTS) == Some("array"),
-            tag: String::new(),
-        })
     }
 
     /// Returns the result of a portal, and starts its query if necessary.
@@ -457,9 +366,7 @@ impl Connection {
         is_described: bool,
     ) -> Result<&'p mut PortalResult, Stop> {
         if portal.result.is_none() {
-            let (values, codes) = (portal.parameters.clone(), portal.codes.clone());
-            let (mut unsent, query) =
-                self.run_statement(&portal.statement, values, codes, Output::Rows).await?;
+            let (mut unsent, query) = self.run_statement(portal).await?;
             let description = unsent.split_to(message_length(&unsent));
             portal
                 .statement
@@ -486,13 +393,6 @@ impl Connection {
                 part.ok_or_else(|| Failure::new(Status::Failure, "the result is incomplete"))??;
         }
     }
-}
-
-/// Returns whether a statement that has this failure without its values may be valid with them. No value corrects an unknown or
-/// ambiguous name. Any other error occurs again when the statement runs.
-fn may_need_values(failure: &Failure) -> bool {
-    matches!(failure.status(), Status::Usage | Status::Failure)
-        && !matches!(failure.sqlstate(), Some("42P01" | "42702" | "42703"))
 }
 
 /// Returns the length and the number of the `DataRow` messages at the start of `messages`, up to `rows_max` of them.

@@ -1,42 +1,45 @@
-//! Prepared statements: their classification, the types of their parameters, and their translation for the engine.
+//! Prepared statements, and their classification.
 
-use std::ops::ControlFlow;
-use std::sync::OnceLock;
+use std::collections::BTreeSet;
+use std::sync::{Arc, OnceLock};
 
+use axum::body::Bytes;
+use datafusion::arrow::datatypes::SchemaRef;
 use datafusion::sql::parser::Statement;
-use datafusion::sql::sqlparser::ast::{
-    ArrayElemTypeDef, BinaryOperator, CastKind, DataType, Expr, FetchDirection, Function,
-    FunctionArg, FunctionArgExpr, FunctionArguments, Ident, ObjectName, SelectItem, SetExpr,
-    Statement as Sql, TableFactor, Value, VisitorMut,
-};
+use datafusion::sql::sqlparser::ast::{Expr, FetchDirection, Statement as Sql};
 use datafusion::sql::sqlparser::dialect::PostgreSqlDialect;
 use datafusion::sql::sqlparser::tokenizer::{Location, Token, Tokenizer};
-use pyralog_engine::walk::visit_relations;
+use pyralog_engine::bridge::SharedCell;
+use pyralog_engine::failure::Failure;
+use pyralog_sql::declared_type;
+use pyralog_sql::syntax::name;
+use pyralog_tables::{Statement as TableStatement, controls_transaction};
+use pyralog_values::Type;
 
 use super::database::PointStatement;
 use super::fields::Fields;
-use super::json_parameters::cast_json_parameters;
-use crate::arguments::{index, placeholder_index};
-use crate::output::postgres::StatedColumn;
-use crate::output::postgres::oid::{self, array_of, type_named};
+use crate::arguments::{index, placeholders};
+use crate::limits::PARAMETERS_MAX;
+use crate::output::postgres::{oid, row_description};
+use crate::server::query::{check_read_only, check_view};
 use crate::server::session::{parse_command, view_command};
-use pyralog_engine::bridge::SharedCell;
-use pyralog_engine::failure::Failure;
-use pyralog_engine::statement::{call, visit};
-use pyralog_tables::{Statement as TableStatement, controls_transaction, uuid};
 
 /// The kinds of statements that a connection executes differently.
 pub(super) enum Command {
     Empty,
-    Query,
-    /// Changes a database; contains the parsed statement.
-    Database(pyralog_tables::Statement),
+    Query(Statement),
+    /// Changes a database.
+    Database(TableStatement),
     /// Creates or drops a view; contains the command tag.
-    View(&'static str),
-    /// Opens the cursor with this name on the statement's query.
-    Declare(String),
+    View(&'static str, Statement),
+    /// Opens the cursor with this name on a query.
+    Declare(String, Statement),
     /// Reads up to this many rows from the cursor with this name.
     Fetch(String, u64),
+    /// Keeps a statement under this name.
+    Prepare(String, Arc<Prepared>),
+    /// Runs the prepared statement with this name.
+    Execute(String, Vec<Expr>),
     /// Controls the session or the transaction; contains the command tag.
     Control(&'static str, Box<Sql>),
 }
@@ -45,16 +48,14 @@ pub(super) enum Command {
 pub(super) struct Prepared {
     pub(super) sql: String,
     pub(super) command: Command,
-    /// The syntax tree of a [`Command::Query`] that the engine's grammar accepts.
-    pub(super) parsed: Option<Statement>,
     /// The form in which the statement may run without a query plan.
     pub(super) point: OnceLock<Option<PointStatement>>,
     /// The parameter types that the client has specified, with [`oid::UNSPECIFIED`] for the others.
     pub(super) declared_types: Vec<u32>,
     /// The parameter types after inference.
-    pub(super) types: OnceLock<Vec<u32>>,
-    /// The untyped parameters that are compared with mixed values. Their type is text, but a number is compared as a number.
-    pub(super) mixed_operands: OnceLock<Vec<usize>>,
+    pub(super) types: OnceLock<Arc<[Type]>>,
+    /// The result columns, as of the first description.
+    pub(super) schema: OnceLock<SchemaRef>,
     /// Set once the client has described the statement itself, instead of only its portals.
     pub(super) is_described: OnceLock<()>,
     /// The column types that the client has last received.
@@ -62,48 +63,115 @@ pub(super) struct Prepared {
 }
 
 impl Prepared {
-    /// Classifies a statement. Errors in a query are reported when the query is planned.
-    pub(super) fn new(mut sql: String, mut declared_types: Vec<u32>) -> Result<Self, Failure> {
-        let tokens =
-            sql.contains('$').then(|| Tokenizer::new(&PostgreSqlDialect {}, &sql).tokenize().ok());
-        let count = tokens.iter().flatten().flatten().filter_map(|token| match token {
-            Token::Placeholder(name) => Some(index(name)?.saturating_add(1)),
-            _ => None,
-        });
-        let count = count.max().unwrap_or(0).max(declared_types.len());
-        if count > usize::from(u16::MAX) {
+    /// Parses and classifies a statement.
+    pub(super) fn new(sql: String, declared_types: Vec<u32>) -> Result<Self, Failure> {
+        let command = classify(&sql)?;
+        Self::of(sql, command, declared_types)
+    }
+
+    pub(super) fn of(
+        sql: String,
+        command: Command,
+        declared_types: Vec<u32>,
+    ) -> Result<Self, Failure> {
+        let mut prepared = Self {
+            sql,
+            command,
+            point: OnceLock::new(),
+            declared_types,
+            types: OnceLock::new(),
+            schema: OnceLock::new(),
+            is_described: OnceLock::new(),
+            columns: SharedCell::default(),
+        };
+        let used = prepared.used_parameters();
+        let types = &mut prepared.declared_types;
+        let count = used.last().map_or(0, |it| it + 1).max(types.len());
+        if count > PARAMETERS_MAX {
             return Err(
                 Failure::usage("a statement can have 65,535 parameters").with_sqlstate("54000")
             );
         }
-        declared_types.resize(count, oid::UNSPECIFIED);
-        for unknown in declared_types.iter_mut().filter(|oid| **oid == oid::UNKNOWN) {
-            *unknown = oid::UNSPECIFIED;
+        types.resize(count, oid::UNSPECIFIED);
+        for (index, declared) in types.iter_mut().enumerate() {
+            if Some(*declared) == Type::Unknown.oid() {
+                *declared = oid::UNSPECIFIED;
+            }
+            if *declared == oid::UNSPECIFIED && !used.contains(&index) {
+                let text = format!("could not determine data type of parameter ${}", index + 1);
+                return Err(Failure::usage(text).with_sqlstate("42P18"));
+            }
         }
-        let (command, parsed) = classify(&mut sql)?;
-        if matches!(command, Command::Database(_) | Command::View(_))
-            && sql.to_ascii_lowercase().contains("information_schema")
-        {
-            let tokens = Tokenizer::new(&PostgreSqlDialect {}, &sql).tokenize();
-            crate::server::system::forbid_information(&tokens.unwrap_or_default())?;
+        Ok(prepared)
+    }
+
+    /// Returns the zero-based indexes of the parameters that the statement has.
+    fn used_parameters(&self) -> BTreeSet<usize> {
+        match self.statement() {
+            _ if !self.sql.contains('$') || matches!(self.command, Command::Prepare(..)) => {
+                BTreeSet::new()
+            }
+            Some(statement) => placeholders(statement).iter().filter_map(|it| index(it)).collect(),
+            None => {
+                let tokens =
+                    Tokenizer::new(&PostgreSqlDialect {}, &self.sql).tokenize().unwrap_or_default();
+                tokens
+                    .iter()
+                    .filter_map(
+                        |it| if let Token::Placeholder(name) = it { index(name) } else { None },
+                    )
+                    .collect()
+            }
         }
-        let (types, is_described) = (OnceLock::new(), OnceLock::new());
-        Ok(Self {
-            sql,
-            command,
-            parsed,
-            point: OnceLock::new(),
-            declared_types,
-            types,
-            mixed_operands: OnceLock::new(),
-            is_described,
-            columns: SharedCell::default(),
-        })
+    }
+
+    /// Returns the statement that the engine runs, if it has the engine's grammar.
+    pub(super) fn statement(&self) -> Option<&Statement> {
+        match &self.command {
+            Command::Query(it)
+            | Command::View(_, it)
+            | Command::Declare(_, it)
+            | Command::Database(TableStatement::Sql(it)) => Some(it),
+            _ => None,
+        }
+    }
+
+    /// Returns the syntax tree of a standard SQL statement.
+    pub(super) fn standard(&self) -> Option<&Sql> {
+        if let Statement::Statement(sql) = self.statement()? { Some(sql) } else { None }
+    }
+
+    /// Returns whether the engine can describe the statement. Other statements are checked when they run.
+    pub(super) fn is_planned(&self) -> bool {
+        matches!(self.command, Command::Query(_))
+            || matches!(
+                self.standard(),
+                Some(
+                    Sql::Query(_) | Sql::Insert(_) | Sql::Update(_) | Sql::Delete(_) | Sql::Call(_)
+                )
+            )
+    }
+
+    pub(super) fn has_rows(&self) -> bool {
+        match &self.command {
+            Command::Database(statement) => statement.has_returning() || !statement.is_write(),
+            command => matches!(command, Command::Query(_)),
+        }
     }
 
     /// Returns whether the statement may run in a failed transaction.
     pub(super) fn ends_failure(&self) -> bool {
         matches!(self.command, Command::Empty | Command::Control("COMMIT" | "ROLLBACK", _))
+    }
+
+    /// Returns the `RowDescription` message, and keeps its types for [`Self::check_columns`].
+    pub(super) fn row_description(
+        &self,
+        schema: &SchemaRef,
+        codes: &[u16],
+    ) -> Result<Bytes, Failure> {
+        let description = Bytes::from(row_description(schema, codes));
+        self.check_columns(column_types(Fields(description.clone()))?, true).map(|()| description)
     }
 
     /// Checks that a result has the column types with which the client will decode it.
@@ -131,11 +199,6 @@ impl Prepared {
 /// The message by which drivers recognize an outdated prepared statement.
 pub(super) const RESULT_TYPE_CHANGED: &str = "cached plan must not change result type";
 
-/// Returns whether the treatment of a parameter of this type depends on the expression that contains it.
-pub(super) fn needs_inference(oid: u32) -> bool {
-    matches!(oid, oid::UNSPECIFIED | oid::NUMERIC) || Some(oid) == array_of(oid::NUMERIC)
-}
-
 /// Returns the column types of a `RowDescription` message.
 pub(super) fn column_types(mut description: Fields) -> Result<Vec<u32>, Failure> {
     description.take(5)?;
@@ -146,11 +209,6 @@ pub(super) fn column_types(mut description: Fields) -> Result<Vec<u32>, Failure>
         description.take(8).map(|_| oid)
     });
     columns.collect()
-}
-
-/// Returns the name that an identifier stands for.
-pub(super) fn normalized(name: &Ident) -> String {
-    if name.quote_style.is_some() { name.value.clone() } else { name.value.to_lowercase() }
 }
 
 /// Splits a text at the semicolons between its statements. A text without a statement, or with a lexical error, stays whole.
@@ -185,235 +243,41 @@ pub(super) fn split(sql: &str) -> Vec<&str> {
     statements
 }
 
-/// Casts the literals and parameters that an expression compares with a UUID, because they need not be in the canonical form.
-pub(super) fn cast_uuid_operands(expr: &mut Expr) {
-    use BinaryOperator::{Eq, Gt, GtEq, Lt, LtEq, NotEq};
-    let uuids = DataType::Array(ArrayElemTypeDef::SquareBracket(Box::new(DataType::Uuid), None));
-    let (operands, data_type): (Vec<&mut Expr>, _) = match expr {
-        Expr::BinaryOp { left, op: Eq | NotEq | Lt | LtEq | Gt | GtEq, right } => {
-            (vec![left, right], DataType::Uuid)
-        }
-        Expr::InList { expr, list, .. } => {
-            (list.iter_mut().chain([&mut **expr]).collect(), DataType::Uuid)
-        }
-        Expr::AnyOp { left, right, .. } | Expr::AllOp { left, right, .. } => {
-            (vec![left, right], uuids)
-        }
-        _ => return,
+fn classify(sql: &str) -> Result<Command, Failure> {
+    let parsed = pyralog_tables::parse(sql).map(|mut all| all.pop());
+    let is_control = |it: &Sql| {
+        controls_transaction(it)
+            || matches!(it, Sql::Declare { .. } | Sql::Prepare { .. } | Sql::Execute { .. })
     };
-    if operands.iter().any(|operand| stated_type(operand, &[]) == Some(oid::UUID)) {
-        for operand in operands.into_iter().filter(|operand| matches!(operand, Expr::Value(_))) {
-            let (expr, data_type) = (Box::new(operand.clone()), data_type.clone());
-            *operand =
-                Expr::Cast { kind: CastKind::Cast, expr, data_type, array: false, format: None };
+    let statement = match parsed {
+        Ok(None) => return Ok(Command::Empty),
+        Ok(Some(TableStatement::Sql(it))) if let Some(tag) = view_command(&it) => {
+            return check_view(&it).map(|()| Command::View(tag, it));
         }
-    }
-}
-
-/// Returns the type of a cast, or of a parameter with one of these `types`.
-pub(super) fn stated_type(expr: &Expr, types: &[u32]) -> Option<u32> {
-    match expr {
-        Expr::Nested(inner) => stated_type(inner, types),
-        Expr::Cast { data_type, .. } => type_named(&data_type.to_string()),
-        _ => types.get(placeholder_index(expr)?).copied(),
-    }
-}
-
-/// Returns the description that each item of the select list states, or `None` for a `*`.
-pub(super) fn stated_columns(statement: &Statement, types: &[u32]) -> Vec<Option<StatedColumn>> {
-    fn items(body: &SetExpr) -> &[SelectItem] {
-        match body {
-            SetExpr::Select(select) => &select.projection,
-            SetExpr::Query(query) => items(&query.body),
-            _ => &[],
+        Ok(Some(TableStatement::Sql(Statement::Statement(it)))) if is_control(&it) => {
+            return classify_control(*it, sql)?
+                .ok_or_else(|| Failure::usage("the statement has no name"));
         }
-    }
-    let Statement::Statement(sql) = statement else { return Vec::new() };
-    let Sql::Query(query) = &**sql else { return Vec::new() };
-    let column = |expr: &Expr, name: Option<&Ident>| StatedColumn {
-        oid: stated_type(expr, types).unwrap_or(oid::UNSPECIFIED),
-        name: name.map(|name| name.value.clone()),
+        Ok(Some(it)) if it.is_write() => return Ok(Command::Database(it)),
+        Ok(Some(TableStatement::Sql(it))) if check_read_only(&it).is_ok() => {
+            return Ok(Command::Query(it));
+        }
+        Ok(Some(TableStatement::Sql(it))) => Ok(it),
+        Ok(Some(it)) => return Ok(Command::Database(it)),
+        Err(failure) => Err(failure),
     };
-    let stated = items(&query.body).iter().map(|item| match item {
-        SelectItem::UnnamedExpr(expr) => Some(column(expr, cast_column(expr))),
-        SelectItem::ExprWithAlias { expr, .. } => Some(column(expr, None)),
-        _ => None,
-    });
-    stated.collect()
-}
-
-/// Returns the column that an expression casts, whose name `PostgreSQL` gives to the result.
-fn cast_column(expr: &Expr) -> Option<&Ident> {
-    let Expr::Cast { expr: operand, .. } = expr else { return None };
-    match &**operand {
-        Expr::Identifier(name) => Some(name),
-        Expr::CompoundIdentifier(names) => names.last(),
-        other => cast_column(other),
+    if let Some(failure) = pyralog_tables::unsupported_statement(sql) {
+        return Err(failure);
+    }
+    // The engine's dialect lacks some of the statements that control a session.
+    match parse_command(sql).map(|it| classify_control(it, sql)).transpose()?.flatten() {
+        Some(command) => Ok(command),
+        None => statement.and_then(|it| check_read_only(&it).map(|()| Command::Query(it))),
     }
 }
 
-/// Rewrites the `PostgreSQL` syntax that the engine lacks, for parameters of these types.
-///
-/// # Errors
-/// Fails if a column would get another meaning without its schema.
-pub(super) fn translate(statement: &mut Statement, types: &[u32]) -> Result<(), Failure> {
-    pyralog_tables::check_qualifiers(statement)?;
-    let mut qualified = Vec::new();
-    if let Statement::Statement(sql) = &*statement {
-        let _flow: ControlFlow<()> = visit_relations(sql, |name| {
-            qualified.extend(name.0.get(1).and_then(|it| it.as_ident()).cloned());
-            ControlFlow::Continue(())
-        });
-    }
-    // Without its schema, a table could be taken for a `WITH` query.
-    pyralog_engine::free_names(statement, &qualified);
-    visit(statement, &mut Translator(types));
-    cast_json_parameters(statement, types);
-    Ok(())
-}
-
-pub(in crate::server) fn cast(value: &mut Expr, data_type: DataType) {
-    let (kind, expr) = (CastKind::Cast, Box::new(value.clone()));
-    *value = Expr::Cast { kind, expr, data_type, array: false, format: None };
-}
-
-struct Translator<'a>(&'a [u32]);
-
-impl Translator<'_> {
-    /// Casts a JSON parameter. It is bound as text, which Cypher or a procedure would take for a string.
-    fn cast_json(&self, argument: &mut FunctionArg) {
-        if let FunctionArg::Named { arg, .. } | FunctionArg::Unnamed(arg) = argument
-            && let FunctionArgExpr::Expr(value) = arg
-            && let Some(&(oid::JSON | oid::JSONB)) =
-                placeholder_index(value).and_then(|it| self.0.get(it))
-        {
-            cast(value, DataType::JSONB);
-        }
-    }
-}
-
-impl VisitorMut for Translator<'_> {
-    type Break = ();
-
-    // Clients find all tables in the schema `public`, which the engine does not have.
-    fn pre_visit_relation(&mut self, relation: &mut ObjectName) -> ControlFlow<()> {
-        let first = relation.0.first().and_then(|part| part.as_ident());
-        if relation.0.len() == 2 && first.is_some_and(|first| first.value == "public") {
-            relation.0.remove(0);
-        }
-        ControlFlow::Continue(())
-    }
-
-    fn pre_visit_statement(&mut self, sql: &mut Sql) -> ControlFlow<()> {
-        if let Sql::Call(Function { args: FunctionArguments::List(list), .. }) = sql {
-            list.args.iter_mut().for_each(|it| self.cast_json(it));
-        }
-        ControlFlow::Continue(())
-    }
-
-    fn pre_visit_table_factor(&mut self, table: &mut TableFactor) -> ControlFlow<()> {
-        if let TableFactor::Table { args: Some(arguments), .. } = table {
-            let named =
-                arguments.args.iter_mut().filter(|it| matches!(it, FunctionArg::Named { .. }));
-            named.for_each(|it| self.cast_json(it));
-        }
-        ControlFlow::Continue(())
-    }
-
-    fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
-        cast_uuid_operands(expr);
-        match expr {
-            Expr::CompoundIdentifier(names) if names.len() >= 3 && names[0].value == "public" => {
-                names.remove(0);
-            }
-            Expr::Like { pattern, escape_char, .. } | Expr::ILike { pattern, escape_char, .. } => {
-                // The engine supports only the backslash as the escape character, so the pattern is converted.
-                let text = escape_char.as_ref().and_then(|it| it.value.clone().into_string());
-                if let Some(escape) = text.and_then(|text| text.parse::<char>().ok()) {
-                    let regex = format!(r"(?s)\x{{{:x}}}(.)|(\\)", u32::from(escape));
-                    let strings = [regex, r"\\\1\2".to_owned(), "g".to_owned()];
-                    let strings = strings.map(|text| Expr::value(Value::SingleQuotedString(text)));
-                    **pattern =
-                        call("regexp_replace", [&[(**pattern).clone()], &strings[..]].concat());
-                    *escape_char = None;
-                }
-            }
-            Expr::Cast { expr: operand, data_type, .. } => {
-                let name = data_type.to_string();
-                let target = type_named(&name)
-                    .filter(|it| !name.contains('(') && ![oid::BPCHAR, oid::TEXT].contains(it));
-                let source = placeholder_index(operand).and_then(|index| self.0.get(index));
-                if target.is_some_and(|it| !matches!(it, oid::JSON | oid::JSONB))
-                    && target == source.copied()
-                {
-                    // The engine's `numeric` and `timestamp` hold fewer values than a parameter can have.
-                    *expr = (**operand).clone();
-                } else if target == Some(oid::UUID) {
-                    *expr = call(uuid::CAST, vec![(**operand).clone()]);
-                } else if target == Some(oid::BYTEA)
-                    && let Expr::Value(literal) = &mut **operand
-                    && let Value::SingleQuotedString(text) = &literal.value
-                    && let Some(hex) = text.strip_prefix("\\x")
-                {
-                    literal.value = Value::HexStringLiteral(hex.to_owned());
-                }
-            }
-            _ => {}
-        }
-        ControlFlow::Continue(())
-    }
-
-    // The value of a vector parameter can be its text.
-    fn post_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
-        if let Some(&oid @ (oid::VECTOR | oid::HALFVEC)) =
-            placeholder_index(expr).and_then(|it| self.0.get(it))
-        {
-            let (operand, data_type) = (
-                Box::new(expr.clone()),
-                DataType::Custom(Ident::new(oid::name(oid)).into(), Vec::new()),
-            );
-            *expr = Expr::Cast {
-                kind: CastKind::Cast,
-                expr: operand,
-                data_type,
-                array: false,
-                format: None,
-            };
-        }
-        ControlFlow::Continue(())
-    }
-}
-
-/// Returns the kind of a statement, and the syntax tree of a query. For `DECLARE`, replaces `sql` with the query of the cursor.
-fn classify(sql: &mut String) -> Result<(Command, Option<Statement>), Failure> {
-    let mut statements = match pyralog_tables::parse(sql) {
-        Ok(statements) if statements.is_empty() => return Ok((Command::Empty, None)),
-        statements => statements.unwrap_or_default(),
-    };
-    let command = match statements.pop().filter(|_| statements.is_empty()) {
-        Some(TableStatement::Sql(it)) if let Some(tag) = view_command(&it) => Command::View(tag),
-        Some(it) if it.is_write() || matches!(it, TableStatement::Command(_)) => {
-            Command::Database(it)
-        }
-        Some(TableStatement::Sql(Statement::Statement(it))) if matches!(*it, Sql::Query(_)) => {
-            return Ok((Command::Query, Some(Statement::Statement(it))));
-        }
-        Some(TableStatement::Sql(Statement::Statement(it))) if controls_transaction(&it) => {
-            classify_control(*it, sql)?
-        }
-        // The parser of commands lacks the syntax of tensors.
-        Some(TableStatement::Sql(Statement::Statement(it)))
-            if matches!(*it, Sql::Declare { .. }) && parse_command(sql).is_none() =>
-        {
-            classify_control(*it, sql)?
-        }
-        _ if let Some(failure) = pyralog_tables::unsupported_statement(sql) => return Err(failure),
-        _ => parse_command(sql).map_or(Ok(Command::Query), |it| classify_control(it, sql))?,
-    };
-    Ok((command, None))
-}
-
-fn classify_control(statement: Sql, sql: &mut String) -> Result<Command, Failure> {
+/// Returns `None` for a statement that the connection does not execute itself.
+fn classify_control(statement: Sql, sql: &str) -> Result<Option<Command>, Failure> {
     let unsupported = || {
         Failure::usage("a cursor can only fetch its next rows, as text, within its transaction")
             .with_sqlstate("0A000")
@@ -422,14 +286,33 @@ fn classify_control(statement: Sql, sql: &mut String) -> Result<Command, Failure
         Sql::Declare { stmts } => {
             let [cursor] = &stmts[..] else { return Err(unsupported()) };
             let is_plain = ![cursor.hold, cursor.binary, cursor.scroll].contains(&Some(true));
-            let (Some(query), [name], true) = (&cursor.for_query, &cursor.names[..], is_plain)
+            let (Some(query), [cursor_name], true) =
+                (&cursor.for_query, &cursor.names[..], is_plain)
             else {
                 return Err(unsupported());
             };
-            *sql = query.to_string();
-            return Ok(Command::Declare(normalized(name)));
+            let query = Statement::Statement(Box::new(Sql::Query(query.clone())));
+            return check_read_only(&query)
+                .map(|()| Some(Command::Declare(name(cursor_name), query)));
         }
-        Sql::Fetch { name, direction, .. } => {
+        Sql::Prepare { name: target, data_types, statement } => {
+            let types = data_types.iter().map(|it| Ok(oid::of(&declared_type(it)?.sql_type)));
+            let command = match TableStatement::Sql(Statement::Statement(statement.clone())) {
+                TableStatement::Sql(it) if check_read_only(&it).is_ok() => Command::Query(it),
+                other => Command::Database(other),
+            };
+            let prepared =
+                Prepared::of(sql.to_owned(), command, types.collect::<Result<_, Failure>>()?)?;
+            if !prepared.is_planned() {
+                return Err(Failure::usage("PREPARE needs a query, INSERT, UPDATE or DELETE"));
+            }
+            return Ok(Some(Command::Prepare(name(target), Arc::new(prepared))));
+        }
+        Sql::Execute { name: target, parameters, .. } => {
+            let target = target.as_ref().and_then(|it| it.0.last()?.as_ident());
+            return Ok(target.map(|it| Command::Execute(name(it), parameters.clone())));
+        }
+        Sql::Fetch { name: cursor, direction, .. } => {
             let rows = match direction {
                 FetchDirection::Next | FetchDirection::Forward { limit: None } => Some(1),
                 FetchDirection::All | FetchDirection::ForwardAll => Some(u64::MAX),
@@ -439,7 +322,7 @@ fn classify_control(statement: Sql, sql: &mut String) -> Result<Command, Failure
             };
             // Zero would have to return the current row again.
             let rows = rows.filter(|it| *it > 0).ok_or_else(unsupported)?;
-            return Ok(Command::Fetch(normalized(name), rows));
+            return Ok(Some(Command::Fetch(name(cursor), rows)));
         }
         Sql::StartTransaction { .. } => "BEGIN",
         Sql::Commit { .. } => "COMMIT",
@@ -452,7 +335,7 @@ fn classify_control(statement: Sql, sql: &mut String) -> Result<Command, Failure
         Sql::UNLISTEN { .. } => "UNLISTEN",
         Sql::Discard { .. } => "DISCARD",
         Sql::Deallocate { .. } => "DEALLOCATE",
-        _ => return Ok(Command::Query),
+        _ => return Ok(None),
     };
-    Ok(Command::Control(tag, Box::new(statement)))
+    Ok(Some(Command::Control(tag, Box::new(statement))))
 }

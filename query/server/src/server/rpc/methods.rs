@@ -13,8 +13,13 @@ use crate::limits::{SEND_BYTES_MAX, SQL_BYTES_MAX};
 use crate::server::overview;
 
 /// Returns the name of the actor that runs a method's stream, or `None` if the method has a single response.
-pub(super) fn stream_actor(method: &str) -> Option<&'static str> {
-    match method {
+pub(super) fn stream_actor(Request { method, params, .. }: &Request) -> Option<&'static str> {
+    match &**method {
+        "query" | "query.execute"
+            if parameters(params).is_ok_and(|it: queries::QueryParams| it.is_arrow()) =>
+        {
+            Some("stream")
+        }
         "query.stream" | "query.arrow" => Some("stream"),
         "subscribe.events" | "subscribe.metrics" | "log.subscribe" => Some("subscription"),
         _ => None,
@@ -51,7 +56,9 @@ pub(super) async fn stream(
     let connection = &connection.again().await?;
     let user = &connection.user;
     match &*method {
-        "query.stream" => queries::stream_rows(connection, sender, parameters(&params)?).await,
+        "query" | "query.execute" | "query.stream" => {
+            queries::stream_rows(connection, sender, parameters(&params)?).await
+        }
         "query.arrow" => queries::stream_arrow(connection, sender, parameters(&params)?).await,
         "log.subscribe" => {
             let params = parameters(&params)?;

@@ -2,8 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use datafusion::common::ScalarValue;
-use datafusion::sql::parser::Statement;
 use pyralog_engine::failure::{Failure, Status};
 use pyralog_engine::prql;
 use pyralog_graphql::{OperationKind, Request};
@@ -19,7 +17,7 @@ use super::statement::{Language, Source};
 use super::stream::StreamSender;
 use super::transactions::{BorrowedTransaction, session_in};
 use super::{Connection, Outcome, parameters};
-use crate::arguments::{prepare_json, prepare_typed};
+
 use crate::limits::{ANSWER_BYTES_MAX, ARROW_MESSAGE_BYTES, SILENCE_MAX};
 use crate::output::Format;
 use crate::server::graphql::{self, Call};
@@ -27,7 +25,7 @@ use crate::server::query::{Output, Query, RunningQuery, check_read_only};
 use crate::server::session::ConnectionSession;
 use crate::server::user::User;
 
-/// The parameters of `query.execute` and `query.stream`.
+/// The parameters of `query`, `query.execute` and `query.stream`.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct QueryParams {
@@ -35,6 +33,23 @@ pub(super) struct QueryParams {
     #[serde(default)]
     args: Vec<Box<RawValue>>,
     credit: Option<usize>,
+
+    format: Option<ResultFormat>,
+}
+
+/// The format of a result.
+#[derive(Clone, Copy, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum ResultFormat {
+    Json,
+    Arrow,
+}
+
+impl QueryParams {
+    /// Returns whether the result is a stream of binary messages.
+    pub(super) fn is_arrow(&self) -> bool {
+        self.format == Some(ResultFormat::Arrow)
+    }
 }
 
 /// The parameters of `prql.execute`.
@@ -79,7 +94,7 @@ fn not_read_only() -> Fault {
 /// `prql.execute`: compiles a pipeline, and returns its result as one document.
 pub(super) async fn execute_prql(of: &Connection, params: PrqlParams) -> Outcome {
     let sql = prql::compile(&params.query)?;
-    execute(of, QueryParams { sql, args: params.args, credit: None }).await
+    execute(of, QueryParams { sql, args: params.args, credit: None, format: None }).await
 }
 
 /// `query.execute`: runs a query and returns its result as one document.
@@ -104,16 +119,23 @@ pub(super) async fn execute(of: &Connection, params: QueryParams) -> Outcome {
     Ok(document)
 }
 
-/// `query.stream`: runs a query and sends its rows as objects in `stream.data` notifications.
+/// `query.stream`: runs a query and sends its rows as objects in `stream.data` notifications, or as an Arrow stream.
 pub(super) async fn stream_rows(
     of: &Connection,
     stream: &StreamSender,
-    QueryParams { sql, args, credit }: QueryParams,
+    params: QueryParams,
 ) -> Result<(), Fault> {
+    let (is_arrow, QueryParams { sql, args, credit, .. }) = (params.is_arrow(), params);
     let query = Query::with_json(sql, &args, Some(&of.session)).await?;
     let (session, may_write) = (query.session.clone(), may_write(&query));
-    let mut running = query.start(&of.user, Output::Result(Format::Json)).await?;
+    let format = if is_arrow { Format::Arrow } else { Format::Json };
+    let mut running = query.start(&of.user, Output::Result(format)).await?;
     stream.begin(credit, json!({ "streamId": stream.number })).await;
+    if is_arrow {
+        let fault =
+            send_arrow(running, stream).await.err().map(|it| Fault::of_statement(it, may_write));
+        return stream.end_with(fault, session.take_warnings()).await;
+    }
     let (mut rest, mut fault) = (Vec::new(), None);
     while let Some(part) = running.next().await {
         match part {
@@ -166,7 +188,7 @@ pub(super) async fn stream_arrow(
     }
     // A failed statement ends its transaction, so the client must repeat all of it.
     let retry = if transaction.is_some() { FaultKind::Conflict } else { FaultKind::Unavailable };
-    let running = query.start(&of.user, Output::Result(Format::PortableArrow)).await;
+    let running = query.start(&of.user, Output::Result(Format::Arrow)).await;
     let running =
         running.map_err(|it| Fault::from(it).replace_kind(FaultKind::Unavailable, retry))?;
     stream.begin(credit, json!({ "streamId": stream.number })).await;
@@ -189,7 +211,7 @@ pub(super) async fn stream_arrow(
 async fn prepare(source: Source, session: &ConnectionSession) -> Result<Query, Fault> {
     let (sql, values) = source.into_sql()?;
     let has_values = !values.is_empty();
-    let query = Query::parse(sql, has_values, Some(session), |it| bind(it, values)).await?;
+    let query = Query::parse(sql, values, Some(session)).await?;
     match query.statement.clone().map(TableStatement::Sql) {
         Some(statement) if statement.is_transaction_control() => Err(Fault::invalid(
             "use transaction.begin, transaction.commit and transaction.rollback instead of this statement",
@@ -197,12 +219,6 @@ async fn prepare(source: Source, session: &ConnectionSession) -> Result<Query, F
         None if has_values => Err(Fault::invalid("this statement cannot have parameters")),
         _ => Ok(query),
     }
-}
-
-fn bind(statement: &mut Statement, values: Vec<ScalarValue>) -> Result<Vec<ScalarValue>, Failure> {
-    // This checks that the placeholders match the values.
-    prepare_json(&mut statement.clone(), &vec![RawValue::NULL.to_owned(); values.len()])?;
-    Ok(prepare_typed(statement, values))
 }
 
 async fn send_arrow(mut running: RunningQuery, stream: &StreamSender) -> Result<(), Failure> {

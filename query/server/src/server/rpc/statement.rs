@@ -2,17 +2,16 @@
 
 use std::collections::BTreeMap;
 
-use datafusion::common::ScalarValue;
 use pyralog_engine::failure::Failure;
 use pyralog_engine::prql;
+use pyralog_sql::Parameter;
+use pyralog_values::{Environment, Type, text};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
 use super::encoding::Base64;
 use super::fault::{Fault, FaultKind};
-
-/// The digits of a `Decimal128`.
-const DECIMAL_DIGITS_MAX: u8 = 38;
+use crate::arguments;
 
 /// The language of a query.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Deserialize)]
@@ -50,7 +49,7 @@ enum TypedValue {
 
 impl Source {
     /// Returns the SQL text and the values of its placeholders.
-    pub(super) fn into_sql(self) -> Result<(String, Vec<ScalarValue>), Fault> {
+    pub(super) fn into_sql(self) -> Result<(String, Vec<Parameter>), Fault> {
         let Self { language, text, graph, args, params } = self;
         let has_args = matches!(language, Language::Sql | Language::Prql);
         if !has_args && !args.is_empty() || language != Language::Cypher && !params.is_empty() {
@@ -82,14 +81,12 @@ impl Source {
 /// Returns the clause that passes named parameters to a Cypher query, and adds their values.
 fn using_clause(
     params: &BTreeMap<String, Box<RawValue>>,
-    values: &mut Vec<ScalarValue>,
+    values: &mut Vec<Parameter>,
 ) -> Result<String, Fault> {
     let mut items = Vec::new();
     for (name, value) in params {
         values.push(scalar(value)?);
-        let is_json = matches!(serde_json::from_str(value.get()), Ok(TypedValue::Json(_)));
-        let cast = if is_json { "::jsonb" } else { "" };
-        items.push(format!("{} => ${}{cast}", quoted(name, '"'), values.len()));
+        items.push(format!("{} => ${}", quoted(name, '"'), values.len()));
     }
     Ok(if items.is_empty() { String::new() } else { format!(" USING {}", items.join(", ")) })
 }
@@ -99,15 +96,15 @@ fn quoted(text: &str, quote: char) -> String {
     format!("{quote}{}{quote}", text.replace(quote, &format!("{quote}{quote}")))
 }
 
-fn scalar(value: &RawValue) -> Result<ScalarValue, Fault> {
+fn scalar(value: &RawValue) -> Result<Parameter, Fault> {
     let text = value.get();
     let scalar = match text.as_bytes() {
-        b"null" => Some(ScalarValue::Null),
-        b"true" | b"false" => Some((text == "true").into()),
-        [b'"', ..] => serde_json::from_str::<String>(text).ok().map(Into::into),
         [b'{' | b'[', ..] => serde_json::from_str(text).ok().and_then(typed),
-        _ if text.contains(['.', 'e', 'E']) => text.parse::<f64>().ok().map(Into::into),
-        _ => integer(text),
+        // The SDKs send a float as a JSON number, and a decimal as an object.
+        [b'-' | b'0'..=b'9', ..] if text.contains(['.', 'e', 'E']) => {
+            typed(TypedValue::Float(text.to_owned()))
+        }
+        _ => arguments::of_json(value).ok(),
     };
     scalar.ok_or_else(|| {
         let hint = "pass a JSON scalar, or an object with one of int, float, decimal, bytes, timestamp and json";
@@ -116,32 +113,22 @@ fn scalar(value: &RawValue) -> Result<ScalarValue, Fault> {
     })
 }
 
-fn typed(value: TypedValue) -> Option<ScalarValue> {
-    Some(match value {
-        TypedValue::Int(digits) => integer(&digits)?,
-        TypedValue::Float(text) => text.parse::<f64>().ok()?.into(),
-        TypedValue::Decimal(text) => decimal(&text)?,
-        TypedValue::Bytes(bytes) => ScalarValue::Binary(Some(bytes.0)),
-        TypedValue::Timestamp(digits) => {
-            ScalarValue::TimestampMicrosecond(Some(digits.parse().ok()?), Some("+00:00".into()))
+fn typed(value: TypedValue) -> Option<Parameter> {
+    let parsed = |text: &str, sql_type| {
+        Parameter::new(&text::parse(&sql_type, text, &Environment::default())?, sql_type)
+    };
+    let parameter = match value {
+        TypedValue::Int(digits) if digits.contains(|it: char| it == '.' || it.is_alphabetic()) => {
+            return None;
         }
-        TypedValue::Json(json) => json.get().into(),
-    })
-}
-
-/// Parses an integer into the first of `bigint`, its unsigned form and `numeric` that can hold it.
-fn integer(digits: &str) -> Option<ScalarValue> {
-    let wide = || decimal(digits).filter(|_| !digits.contains('.'));
-    let unsigned = || digits.parse::<u64>().ok().map(Into::into);
-    digits.parse::<i64>().ok().map(Into::into).or_else(unsigned).or_else(wide)
-}
-
-/// Parses a number without an exponent, and keeps its scale.
-fn decimal(text: &str) -> Option<ScalarValue> {
-    let (whole, fraction) = text.split_once('.').unwrap_or((text, ""));
-    let unscaled: i128 = format!("{whole}{fraction}").parse().ok()?;
-    let digits = unscaled.unsigned_abs().to_string().len().max(fraction.len());
-    let precision = u8::try_from(digits).ok().filter(|it| *it <= DECIMAL_DIGITS_MAX)?;
-    let scale = i8::try_from(fraction.len()).ok().filter(|_| !fraction.starts_with(['+', '-']))?;
-    Some(ScalarValue::Decimal128(Some(unscaled), precision, scale))
+        TypedValue::Int(digits) => arguments::number(&digits),
+        TypedValue::Float(text) => parsed(&text, Type::Double),
+        TypedValue::Decimal(text) => text.parse().and_then(arguments::numeric),
+        TypedValue::Bytes(bytes) => Parameter::new(&bytes.0.into(), Type::Bytea),
+        TypedValue::Timestamp(digits) => {
+            Parameter::new(&digits.parse::<i64>().ok()?.into(), Type::TimestampTz)
+        }
+        TypedValue::Json(json) => parsed(json.get(), Type::Jsonb),
+    };
+    parameter.ok()
 }

@@ -2,138 +2,132 @@
 
 use std::sync::Arc;
 
-use datafusion::arrow::array::{ArrayRef, AsArray as _, BooleanArray};
-use datafusion::arrow::datatypes::DataType;
-use datafusion::common::{Result, exec_err};
-use datafusion::logical_expr::{ScalarUDF, Signature, Volatility};
-use pyralog_client::{Permission, Rights, Scope};
-use pyralog_engine::scalar_function;
+use pyralog_client::{Permission, Scope};
+use pyralog_sql::functions::Functions;
 use pyralog_tables::LOG_PREFIX;
-use pyralog_tables::catalog::{Catalog, Privilege, grantees};
-use serde_json::{Value, json};
+use pyralog_tables::catalog::{Privilege, grantees};
+use pyralog_values::{Datum, Error, Result};
 
-use super::definitions::Texts;
-use super::identifiers::split_name;
+use super::names::split;
+use super::relations::{Row, row};
+use super::snapshot::{Kind, ROLE, Snapshot};
 
-/// The privileges of one account in one database.
-pub(super) struct Privileges {
-    rights: Rights,
-    /// The log of the database.
-    log: String,
-    /// The tables that the account may see.
-    catalog: Catalog,
-}
+/// Returns whether the user has a privilege on an object, which is a name or an OID.
+type Test = fn(&Snapshot, &Datum<'_>, &str) -> bool;
 
-impl Privileges {
-    pub(super) fn new(rights: &Rights, database: &str, catalog: &Catalog) -> Self {
-        let log = format!("{LOG_PREFIX}{database}");
-        Self { rights: rights.clone(), log, catalog: catalog.clone() }
-    }
+/// The functions, each with the parameters between the object and the privileges.
+const FUNCTIONS: [(&str, &str, Test); 9] = [
+    ("has_table_privilege", "", on_table),
+    // Columns have no privileges of their own.
+    ("has_any_column_privilege", "", on_table),
+    ("has_column_privilege", "text, ", on_table),
+    ("has_column_privilege", "int2, ", on_table),
+    ("has_schema_privilege", "", |it, _, wanted| {
+        wanted == "USAGE" || wanted == "CREATE" && manages(it, &it.database)
+    }),
+    ("has_database_privilege", "", on_database),
+    ("has_function_privilege", "", |_, _, wanted| wanted == "EXECUTE"),
+    ("has_type_privilege", "", |_, _, wanted| wanted == "USAGE"),
+    ("pg_has_role", "", |it, role, _| {
+        is_user(it, role)
+            || matches!(role, Datum::Text(name) if grantees(&it.rights).any(|own| own == name))
+    }),
+];
 
-    /// Lists all grants for an account that manages the database, and otherwise those to the account and its roles.
-    pub(super) fn rows(&self) -> Vec<Value> {
-        let Self { rights, log, catalog } = self;
-        let is_shown = |grantee: &String| {
-            rights.allow(Permission::Manage, Scope::Log, log)
-                || grantees(rights).any(|it| it == grantee)
-        };
-        let mut rows = Vec::new();
-        for (name, table) in &catalog.tables {
-            for (grantee, held) in table.grants.iter().filter(|it| is_shown(it.0)) {
-                rows.extend(held.iter().map(|it| {
-                    json!({ "grantee": grantee, "table_name": name, "privilege_type": it.name(), "is_grantable": "NO" })
-                }));
+/// Declares `name([account,] object, privileges)` for each kind of object.
+pub(super) fn declare(all: &mut Functions, snapshot: &Arc<Snapshot>) {
+    for (name, between, test) in FUNCTIONS {
+        for account in ["", "name, ", "oid, "] {
+            for object in ["text", "oid"] {
+                let snapshot = Arc::clone(snapshot);
+                all.row(&format!("{name}({account}{object}, {between}text) bool"), move |it| {
+                    let object = if account.is_empty() {
+                        &it[0]
+                    } else {
+                        check_account(&snapshot, &it[0]).map(|()| &it[1])?
+                    };
+                    let mut wanted = it.text(it.len() - 1).split(',');
+                    Ok(wanted.any(|it| test(&snapshot, object, &it.trim().to_uppercase())).into())
+                })
+                .stable();
             }
         }
-        rows
-    }
-
-    /// Returns `has_table_privilege([account,] table, privileges)`. `names` has the names of the tables by OID.
-    pub(super) fn table_function(self, names: Texts) -> ScalarUDF {
-        let rights = self.rights.clone();
-        let test = move |relation: &str, wanted: &str| self.test(relation, wanted, &names);
-        // Columns have no privileges of their own.
-        function("has_table_privilege", rights, test).with_aliases(["has_any_column_privilege"])
-    }
-
-    /// Returns `has_schema_privilege([account,] schema, privileges)`. Every account can use a schema.
-    pub(super) fn schema_function(&self) -> ScalarUDF {
-        let may_create = self.rights.allow(Permission::Manage, Scope::Log, &self.log);
-        function("has_schema_privilege", self.rights.clone(), move |_, wanted| {
-            names_privilege(wanted, "USAGE") || may_create && names_privilege(wanted, "CREATE")
-        })
-    }
-
-    /// Returns `has_database_privilege([account,] database, privileges)`. `names` has the names of the databases by OID.
-    ///
-    /// Every account can connect, and none can create temporary tables.
-    pub(super) fn database_function(&self, names: Texts) -> ScalarUDF {
-        let rights = self.rights.clone();
-        function("has_database_privilege", rights.clone(), move |database, wanted| {
-            let name = database.parse().ok().and_then(|oid| names.get(&(oid, 0)));
-            let log = format!("{LOG_PREFIX}{}", name.map_or(database, String::as_str));
-            let may_create = rights.allow(Permission::Manage, Scope::Log, &log);
-            names_privilege(wanted, "CONNECT") || may_create && names_privilege(wanted, "CREATE")
-        })
-    }
-
-    fn test(&self, relation: &str, wanted: &str, names: &Texts) -> bool {
-        let oid = relation.parse::<i64>().ok();
-        let relation = oid.and_then(|it| names.get(&(it, 0))).map_or(relation, String::as_str);
-        let (schema, name) = split_name(relation);
-        let is_wanted = |it: &&Privilege| names_privilege(wanted, it.name());
-        Privilege::ALL.iter().filter(is_wanted).any(|privilege| {
-            match self.catalog.tables.get(&name) {
-                _ if matches!(schema, "pg_catalog" | "information_schema") => {
-                    *privilege == Privilege::Select
-                }
-                Some(table) => table.allows(&self.rights, &self.log, *privilege),
-                // The other OIDs are those of the system catalog, and of the logs that it lists for this account.
-                None => {
-                    *privilege == Privilege::Select
-                        && (oid.is_some() || self.rights.allow(Permission::Read, Scope::Log, &name))
-                }
-            }
-        })
     }
 }
 
-/// Returns the function `name([account,] object, privileges)`, which calls `test` with its last two arguments.
-fn function(
-    name: &str,
-    rights: Rights,
-    test: impl Fn(&str, &str) -> bool + Send + Sync + 'static,
-) -> ScalarUDF {
-    let forms = [2, 3].map(|count| {
-        Signature::uniform(count, vec![DataType::Utf8], Volatility::Stable).type_signature
-    });
-    let result = move |arguments: Vec<&str>| {
-        let own = grantees(&rights).next().unwrap_or_default();
-        match arguments[..] {
-            [object, wanted] => Ok(test(object, wanted)),
-            // Without a login, all clients have the same rights.
-            [account, object, wanted]
-                if own.is_empty() || [own, &rights.account].contains(&account) =>
-            {
-                Ok(test(object, wanted))
-            }
-            _ => exec_err!(
-                "only the privileges of the current account can be tested: information_schema.table_privileges lists the grants"
-            ),
-        }
+/// Lists all grants for an account that manages the database, and otherwise those to the account and its roles.
+pub(super) fn grants(snapshot: &Snapshot) -> Vec<Row> {
+    let is_shown = |grantee: &str| {
+        manages(snapshot, &snapshot.database) || grantees(&snapshot.rights).any(|it| it == grantee)
     };
-    let signature = Signature::one_of(forms.into(), Volatility::Stable);
-    scalar_function(name, signature, Some(DataType::Boolean), move |arguments: &[ArrayRef]| {
-        let rows = (0..arguments[0].len()).map(|row| {
-            let texts = arguments
-                .iter()
-                .map(|it| it.is_valid(row).then(|| it.as_string::<i32>().value(row)));
-            texts.collect::<Option<_>>().map(&result).transpose()
-        });
-        Ok(Arc::new(rows.collect::<Result<BooleanArray>>()?))
-    })
+    let mut rows = Vec::new();
+    for class in &snapshot.classes {
+        let Kind::Table(table) = &class.kind else { continue };
+        for (grantee, held) in table.grants.iter().filter(|it| is_shown(it.0)) {
+            rows.extend(held.iter().map(|it| row! {
+                grantee: grantee, table_name: table.name, privilege_type: it.name(), is_grantable: "NO",
+            }));
+        }
+    }
+    rows
 }
 
-fn names_privilege(list: &str, name: &str) -> bool {
-    list.split(',').any(|word| word.trim().eq_ignore_ascii_case(name))
+fn manages(snapshot: &Snapshot, database: &str) -> bool {
+    snapshot.rights.allow(Permission::Manage, Scope::Log, &format!("{LOG_PREFIX}{database}"))
+}
+
+fn is_user(snapshot: &Snapshot, account: &Datum<'_>) -> bool {
+    match account {
+        Datum::Text(name) => {
+            *name == snapshot.user || grantees(&snapshot.rights).next() == Some(name)
+        }
+        oid => oid.int() == i64::from(ROLE),
+    }
+}
+
+fn check_account(snapshot: &Snapshot, account: &Datum<'_>) -> Result<()> {
+    // Without a login, all clients have the same rights.
+    if snapshot.rights.account.is_empty() || is_user(snapshot, account) {
+        return Ok(());
+    }
+    let error = Error::new("0A000", "only the privileges of the current account can be tested");
+    Err(error.hint("information_schema.table_privileges lists the grants"))
+}
+
+/// Every account can connect, and none can create temporary tables.
+fn on_database(snapshot: &Snapshot, database: &Datum<'_>, wanted: &str) -> bool {
+    let name = match database {
+        Datum::Text(name) => Some(&**name),
+        oid => oid
+            .int()
+            .try_into()
+            .ok()
+            .and_then(|it: u32| snapshot.databases.get(&it))
+            .map(String::as_str),
+    };
+    wanted == "CONNECT" || wanted == "CREATE" && name.is_some_and(|it| manages(snapshot, it))
+}
+
+fn on_table(snapshot: &Snapshot, table: &Datum<'_>, wanted: &str) -> bool {
+    let Some(privilege) = Privilege::ALL.into_iter().find(|it| it.name() == wanted) else {
+        return false;
+    };
+    let may_read = |log: &str| {
+        privilege == Privilege::Select && snapshot.rights.allow(Permission::Read, Scope::Log, log)
+    };
+    let class = match table {
+        Datum::Text(name) => match snapshot.relation(name) {
+            Ok(class) => Some(class),
+            // A table that the user may not see looks like a missing one.
+            Err(_) => return may_read(&split(name).1),
+        },
+        oid => snapshot.class(oid.int()),
+    };
+    class.is_some_and(|class| match &class.kind {
+        Kind::Table(table) => {
+            table.allows(&snapshot.rights, &format!("{LOG_PREFIX}{}", snapshot.database), privilege)
+        }
+        Kind::Log { .. } if matches!(table, Datum::Text(_)) => may_read(&class.name),
+        _ => privilege == Privilege::Select,
+    })
 }
