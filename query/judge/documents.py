@@ -72,7 +72,8 @@ def questions(random: Random, records: list[dict[str, Json]]) -> Iterator[tuple[
         if not any(isinstance(it, str) for it in values) and any(isinstance(it, dict | list) for it in values):
             calls += [("json_extract(e, '$')", values), (f"e -> '{name}'", [member(it, name) for it in values])]
         for call, expected in calls:
-            yield f"SELECT {call} AS j FROM ({random.choice(ROUTES).format(column)}) ORDER BY id", expected
+            rows = random.choice(ROUTES).format(column)
+            yield f"SELECT ({call})::text AS j FROM ({rows}) ORDER BY id", expected
 
 
 def main(program: str, count: int = 12, seed: int = 1) -> int:

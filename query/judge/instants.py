@@ -10,8 +10,8 @@ QUERIES = [
     "SELECT n, count(*) AS c FROM (SELECT seen, count(*) AS n FROM {a} GROUP BY 1) "
     "WHERE seen > '2026-03-02T01:00:00+02:00' GROUP BY 1",
     "SELECT n, i FROM (SELECT {t} AS t, count(*) AS n, min(id) AS i FROM {a} GROUP BY 1 ORDER BY 1 NULLS LAST LIMIT 7)",
-    "SELECT is_new, count(DISTINCT {t}) AS n, length(array_agg(DISTINCT seen)) AS l FROM {a} GROUP BY 1",
-    "SELECT length(array_distinct(array_agg(seen))) AS n FROM {a}",
+    "SELECT is_new, count(DISTINCT {t}) AS n, array_length(array_agg(DISTINCT seen), 1) AS l FROM {a} GROUP BY 1",
+    "SELECT array_length(array_distinct(array_agg(seen)), 1) AS n FROM {a}",
     "SELECT count(*) AS n FROM (SELECT DISTINCT is_new, {t} FROM {a})",
     "SELECT id FROM (SELECT DISTINCT ON (seen) seen, id FROM {a} ORDER BY seen, id)",
     "SELECT count(*) AS n FROM (SELECT DISTINCT ON (seen) id FROM {a})",

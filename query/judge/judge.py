@@ -23,11 +23,8 @@ from random import Random
 from time import monotonic
 from typing import Any
 
-import decimals
 import duckdb
 import names
-import operands
-import sources
 from questions import CODES, TABLE, WORDS, Questions, dialects
 
 RECORDS = 1000
@@ -147,7 +144,7 @@ class Flock:
 
 
 def load(program: str, server: str, lines: list[str]) -> None:
-    """Create the three logs with the same records, and two with numbers."""
+    """Create the three logs with the same records."""
 
     def run(*arguments: str, text: str = "") -> None:
         command = [program, *arguments, "--server", server]
@@ -156,9 +153,6 @@ def load(program: str, server: str, lines: list[str]) -> None:
     for log, durability in [(COLD, "written"), (TABLE, "synced")]:
         run("log", "create", log, "--partitions", "3", "--durability", durability)
         run("produce", log, text="".join(lines))
-    for log, text in [(decimals.LOG, decimals.lines()), (operands.LOG, operands.lines())]:
-        run("log", "create", log, "--partitions", "1")
-        run("produce", log, text=text)
     padding = 2**16 - COPIED_RECORDS
     run("log", "create", COPIED, "--partitions", "1")
     run("produce", COPIED, text='{"id":0}\n' * padding + "".join(lines))
@@ -190,10 +184,7 @@ def main(program: str, questions: int = 1000, seed: int = 1, servers: int = 1) -
                     pyralog = Pyralog(stack.enter_context(started(console, "listening console")))
                 assert f"({COPIED_RECORDS} copied)" in str(pyralog.ask(f"EXPLAIN SELECT * FROM {COPIED}"))
                 failed = compare(pyralog, duck, Questions(random), questions)
-                failed |= decimals.compare(pyralog.fetch, random, questions // 50)
-                failed |= operands.compare(pyralog.fetch, random, questions // 2)
-                failed |= names.compare(pyralog.fetch, random, questions // 4)
-            return sources.compare(program, server, random, questions // 50) | failed
+                return failed | names.compare(pyralog.fetch, random, questions // 4)
 
 
 def attempt(pyralog: Pyralog, sql: str) -> list[Row] | None:

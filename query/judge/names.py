@@ -4,11 +4,11 @@ Every name has random letter case. A query that DuckDB rejects is skipped.
 """
 
 import re
+from collections.abc import Callable
 from dataclasses import dataclass
 from random import Random
 
 import duckdb
-from operands import Fetch
 
 WITH = """WITH p(id, Qty) AS (VALUES (1, 5), (2, 3), (3, 3), (4, 1)), q(ID, v) AS (VALUES (2, 4), (3, 1), (5, 2)),
 r(qty, V, Id) AS (VALUES (1, 2, 6), (3, 5, 2), (2, 2, 1))"""
@@ -94,7 +94,7 @@ class Queries:
         return self.random.choice(forms), names
 
 
-def compare(fetch: Fetch, random: Random, count: int) -> int:
+def compare(fetch: Callable[[str], list[list[object]]], random: Random, count: int) -> int:
     """Run the queries with `fetch` and in DuckDB. Return 1 if any results differ, or if too many are errors."""
     queries, duck = Queries(random), duckdb.connect()
     compared = rejected = different = 0

@@ -43,9 +43,9 @@ def queries() -> Iterator[str]:
 
 
 def are_equal(ours: object, theirs: object) -> bool:
-    """Compare two values. Pyralog's averages of these decimals have six digits after the point."""
+    """Compare two values. DuckDB computes the averages and quotients of decimals as doubles."""
     if isinstance(theirs, float | Decimal) and isinstance(ours, int | float):
-        return math.isclose(ours, theirs, rel_tol=1e-9, abs_tol=1e-6)
+        return math.isclose(ours, theirs, rel_tol=1e-9)
     return str(ours) == str(theirs)
 
 
