@@ -208,6 +208,7 @@ impl Session {
             if self.refresh(name).await? {
                 return Ok(());
             }
+            self.require(pyralog_client::Permission::Read, name).await?;
             return Err(self.no_log(name).await);
         };
         let Some(copies) = log.copies.clone() else {

@@ -132,7 +132,7 @@ impl Session {
         if let Some(moment) = moment {
             definition = definition.at(moment);
         }
-        let tables = self.view_tables(&definition).await?;
+        let tables = self.existing_tables(&definition).await?;
         Ok(Some((self.view(definition, Goal::Query).await?, tables)))
     }
 
@@ -146,6 +146,23 @@ impl Session {
             );
         }
         Ok(tables)
+    }
+
+    /// Works like [`Self::view_tables`], but fails if a log is missing.
+    async fn existing_tables(&mut self, definition: &Definition) -> Result<Tables, Failure> {
+        let tables = self.view_tables(definition).await?;
+        match definition
+            .tables()
+            .into_iter()
+            .find(|it| !tables.contains_key(&TableReference::bare(&**it)))
+        {
+            Some(name) => {
+                let log = moment::split(&name).0;
+                self.require(pyralog_client::Permission::Read, log).await?;
+                Err(self.no_log(log).await)
+            }
+            None => Ok(tables),
+        }
     }
 
     /// Returns the relation of a view whose logs have their schemas. If the request may write, computes the missing states first.
@@ -225,7 +242,7 @@ impl Session {
 
     /// Checks that a declared table can be queried.
     pub(crate) async fn check_table(&mut self, definition: Definition) -> Result<(), Failure> {
-        let tables = self.view_tables(&definition).await?;
+        let tables = self.existing_tables(&definition).await?;
         let view = self.view(definition, Goal::Query).await?;
         self.plan_view(view, tables).await
     }
@@ -329,8 +346,9 @@ impl Session {
                 .hint("use CREATE OR REPLACE MATERIALIZED VIEW to replace it"));
         }
         let quoted = quoted(&name);
+        let query = self.views.inlined(query);
         let query = if columns.is_empty() {
-            query.to_string()
+            query
         } else {
             format!("SELECT * FROM ({query}) AS \"view\" ({columns})")
         };
@@ -355,7 +373,7 @@ impl Session {
             )
             .hint("read the log directly, or use CREATE VIEW"));
         }
-        let tables = self.view_tables(&definition).await?;
+        let tables = self.existing_tables(&definition).await?;
         for found in tables.values() {
             if let ResolvedTable::Log(Log { name, has_stable_offsets: false, .. }, _) = found {
                 let text = format!(

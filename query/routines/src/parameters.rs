@@ -7,7 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 
 use datafusion::sql::parser::Statement;
-use datafusion::sql::sqlparser::ast::{BinaryOperator, Expr, Value as Literal, VisitorMut};
+use datafusion::sql::sqlparser::ast::{
+    BinaryOperator, Expr, ObjectName, Value as Literal, VisitorMut,
+};
 use pyralog_batuta::{Meter, Value, Vector};
 use pyralog_engine::failure::{Failure, Status};
 use pyralog_engine::session::Session;
@@ -123,6 +125,12 @@ fn index(expr: &Expr) -> Option<usize> {
 
 impl VisitorMut for Places {
     type Break = ();
+
+    fn pre_visit_relation(&mut self, name: &mut ObjectName) -> ControlFlow<()> {
+        // The properties in the result of Cypher are JSON.
+        self.has_json |= dotted(name).eq_ignore_ascii_case("cypher");
+        ControlFlow::Continue(())
+    }
 
     fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
         use BinaryOperator::{Eq, Gt, GtEq, Lt, LtEq, NotEq};

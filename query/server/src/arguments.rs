@@ -9,7 +9,7 @@ use pyralog_sql::Parameter;
 use pyralog_sql::ast::{Expr, Value};
 use pyralog_sql::syntax::Statement;
 use pyralog_sql::walk::visit_expressions;
-use pyralog_values::{Numeric, Result, Type};
+use pyralog_values::{Environment, Numeric, Result, Type};
 use serde_json::value::RawValue;
 
 /// Returns a string or a null, whose type follows from its context.
@@ -49,6 +49,11 @@ pub(crate) fn of_json(value: &RawValue) -> Result<Parameter, Failure> {
             .map(untyped)
             .map_err(|error| Failure::usage(format!("an argument is invalid: {error}"))),
         [b't' | b'f', ..] => Ok(boolean(text == "true")),
+        // Programs write their largest and smallest floats with an exponent, and no decimal of Arrow holds those.
+        _ if text.contains(['e', 'E']) => {
+            let value = pyralog_values::text::parse(&Type::Double, text, &Environment::default())?;
+            Ok(Parameter::new(&value, Type::Double)?)
+        }
         _ => Ok(number(text)?),
     }
 }

@@ -100,7 +100,7 @@ def check_values_keep_their_type_in_text_and_binary(server: Server) -> None:
 
 def check_array_and_uuid_results(server: Server) -> None:
     texts = [PATH, "", "NULL", None, "{a b}"]
-    with server.connect() as connection, server.connect(options="-c pyralog.lists=array") as arrays:
+    with server.connect() as connection:
         for binary in (False, True):
             assert one(connection, "SELECT %s::text[]", texts, binary=binary) == texts
             assert one(connection, "SELECT %s::int[]", [], binary=binary) == []
@@ -108,9 +108,9 @@ def check_array_and_uuid_results(server: Server) -> None:
             row = connection.execute("SELECT *, trace::uuid AS id FROM access WHERE ok", binary=binary).fetchall()[0]
             assert row[-1] == UUID(int=5), row
             sql = "SELECT array_agg(status ORDER BY status)"
-            for cursor in (arrays.execute(f"{sql} FROM access"), connection.execute(f"{sql}::bigint[] FROM access")):
-                assert cursor.description and cursor.description[0].type_display == "int8[]"
-                assert cursor.fetchall() == [([200, 302, 500],)]
+            cursor = connection.execute(f"{sql} FROM access", binary=binary)
+            assert cursor.description and cursor.description[0].type_display == "int8[]"
+            assert cursor.fetchall() == [([200, 302, 500],)]
         expect(
             connection,
             ("SELECT %s::text::uuid", "{" + "AB" * 16 + "}", UUID("ab" * 16)),
@@ -158,6 +158,7 @@ def check_parameters(server: Server) -> None:
             (count + "status = %s", "9" * 20, "22003"),
             ("SELECT status FROM access ORDER BY 1 LIMIT %s OFFSET %s", 1, "2", 500),
             ("SELECT %s + %s", 1, 1, 2),
+            ("SELECT min(status) ^ %s FROM access", 2, 40000),
             ("SELECT %s, %s", 1, 1, 1),
             ("SELECT coalesce(%s, 5)", None, 5),
             ("SELECT sum(n) FROM generate_series(1, %s) AS t(n)", 4, 10),
@@ -370,15 +371,6 @@ def check_parameters_take_the_types_of_other_operands(server: Server) -> None:
         await connection.close()
 
     asyncio.run(run())
-
-
-def check_a_caret_is_a_power_or_gives_a_warning(server: Server) -> None:
-    with server.connect() as connection:
-        codes: list[str | None] = []
-        connection.add_notice_handler(lambda notice: codes.append(notice.sqlstate))
-        result = one(connection, "SELECT min(status) ^ 2 FROM access")
-        assert one(connection, "SELECT 1") == 1
-        assert (result, codes) == ((40000, []) if server.is_postgres else (202, ["01000"])), (result, codes)
 
 
 def check_pg8000_continues_after_an_error(server: Server) -> None:

@@ -123,6 +123,8 @@ pub struct Binder<'a> {
     view_depth: usize,
     /// The field of each column so far.
     fields: HashMap<Column, FieldRef>,
+    /// The columns of tables with [masked values](crate::Table::has_masked_values). They are imported as a whole.
+    masked: HashSet<Column>,
     /// The names that the statement uses on their own, and that may therefore stand for a whole row.
     bare_names: HashSet<String>,
     /// Each reference to an enclosing query so far, with the position of that query in `levels`.
@@ -146,6 +148,7 @@ impl<'a> Binder<'a> {
             views: HashMap::new(),
             view_depth: 0,
             fields: HashMap::new(),
+            masked: HashSet::new(),
             bare_names: HashSet::new(),
             outer_references: Vec::new(),
             last_id: 0,
@@ -211,7 +214,8 @@ impl<'a> Binder<'a> {
                 ),
             )
         };
-        let range = Range::new(alias, columns.iter().map(column).collect());
+        let range =
+            Range { is_table: true, ..Range::new(alias, columns.iter().map(column).collect()) };
         self.level().scopes.push(Scope::of(range));
     }
 
@@ -288,8 +292,8 @@ impl<'a> Binder<'a> {
 
     /// Returns a copy of an operand that a plan needs more than once.
     fn repeated(&mut self, value: &Typed) -> Result<Typed> {
-        let count = |_: &Expr| {
-            self.repeated_nodes += 1;
+        let count = |node: &Expr| {
+            self.repeated_nodes += 1 + literal_weight(node);
             Ok(TreeNodeRecursion::Continue)
         };
         value.expr.apply(count).map_err(from_datafusion)?;
@@ -303,6 +307,11 @@ impl<'a> Binder<'a> {
         }
         Ok(())
     }
+}
+
+/// Returns the number of nodes that take as much memory as the value of a literal.
+fn literal_weight(node: &Expr) -> usize {
+    node.as_literal().map_or(0, |it| it.size() / size_of::<Expr>())
 }
 
 /// Runs one step of a recursion over the syntax tree.

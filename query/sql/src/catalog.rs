@@ -17,7 +17,7 @@ pub trait Catalog {
     /// Fails if the relation exists, but cannot be read.
     fn relation(&self, name: &ObjectName) -> Result<Option<Relation>>;
 
-    /// Returns further declarations with a name. One hides a built-in function with the same parameters.
+    /// Returns further declarations with a name. One hides a later or built-in one with the same parameters.
     fn functions(&self, _name: &str) -> Vec<Arc<Declaration>> {
         Vec::new()
     }
@@ -60,6 +60,8 @@ pub struct Table {
     pub has_foreign_names: bool,
     /// Whether another program has written the floats, which may then have a negative zero or any NaN.
     pub has_foreign_floats: bool,
+    /// Whether a null record may have values in its nullable fields, as in an Arrow file.
+    pub has_masked_values: bool,
     /// The columns that no `*` includes and no `NATURAL JOIN` compares. They can be selected by name.
     pub hidden: Vec<String>,
     /// The column that a plain `*` omits if the query reads no other table, because the other columns hold its data.
@@ -80,6 +82,7 @@ impl Table {
             name: name.into(),
             has_foreign_names: false,
             has_foreign_floats: false,
+            has_masked_values: false,
             hidden: Vec::new(),
             redundant: None,
             built_in: Vec::new(),

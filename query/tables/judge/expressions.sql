@@ -350,7 +350,6 @@ INSERT INTO stepped (n) VALUES (1), (2) RETURNING *;
 DROP TABLE former, counted, stepped;
 SELECT * FROM current_schema();
 -- The scale of each numeric
-SET pyralog.lists = 'array';
 CREATE TABLE price (id int PRIMARY KEY, p numeric, n numeric(8,2), g int);
 CREATE INDEX ON price (p);
 INSERT INTO price VALUES (1, 19.90, 1.5, 1), (2, '0.500', 0.5, 1), (3, 7, 7, 2), (4, -0.10, NULL, 2), (5, NULL, 19.9, 3),

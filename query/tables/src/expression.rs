@@ -156,8 +156,9 @@ impl<'a> Scope<'a> {
             Expr::Nested(inner) => self.slot(inner),
             Expr::Identifier(column) => table.find_slot(&dialect::name(column)),
             Expr::CompoundIdentifier(names)
-                if let [qualifier, column] = &names[..]
-                    && dialect::name(qualifier) == *alias =>
+                if let [qualifier, column] | [_, qualifier, column] = &names[..]
+                    && dialect::name(qualifier) == *alias
+                    && (names.len() == 2 || dialect::name(&names[0]) == "public") =>
             {
                 table.find_slot(&dialect::name(column))
             }

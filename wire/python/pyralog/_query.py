@@ -66,7 +66,10 @@ class QueryClient:
             raise ImportError("queries need pyarrow: install pyralog with the extra `query`") from error
         for parameter in parameters:
             _check(parameter)
-        request = json.dumps({"sql": sql, "args": parameters, "format": "arrow", "database": self._database})
+        # The server reads a fraction without an exponent as a decimal.
+        arguments = ",".join(f"{it:.16e}" if isinstance(it, float) else json.dumps(it) for it in parameters)
+        request = json.dumps({"sql": sql, "format": "arrow", "database": self._database})
+        request = f'{request[:-1]}, "args": [{arguments}]}}'
         if self._tls is None:
             connection = HTTPConnection(self._host, timeout=self._timeout)
         else:

@@ -65,9 +65,13 @@ def test_a_result_reaches_pyarrow_pandas_and_polars(
     assert queries.query(sql, 99, "").column_names == ["path", "ms"]
 
 
-def test_a_warning_of_the_server_is_a_python_warning(queries: pyralog.QueryClient) -> None:
-    with pytest.warns(UserWarning, match="exclusive or"):
-        assert queries.query("SELECT 2 ^ 3 AS a").to_pylist() == [{"a": 1}]
+def test_a_warning_of_the_server_is_a_python_warning(
+    queries: pyralog.QueryClient, client: pyralog.Client, log: str
+) -> None:
+    with client.producer(log) as producer:
+        producer.send_many(['{"a":1,"b'])
+    with pytest.warns(UserWarning, match="malformed JSON"):
+        assert queries.query(f"SELECT a FROM {log}").to_pylist() == [{"a": 1}]
 
 
 def test_parameters_keep_their_values(queries: pyralog.QueryClient) -> None:

@@ -18,7 +18,6 @@ use crate::file::check_files;
 use crate::file::zarr::push_down_slices;
 use crate::found::{ResolvedTable, Tables};
 use crate::usage::Extent;
-use crate::views::beneath;
 
 /// A query, and all that its meaning depends on besides the session.
 pub(crate) struct Request<'a> {
@@ -86,7 +85,7 @@ impl<'a> Names<'a> {
 
 impl Catalog for Names<'_> {
     fn relation(&self, name: &ObjectName) -> pyralog_values::Result<Option<Relation>> {
-        let (session, table) = (self.session, beneath(name));
+        let (session, table) = (self.session, self.session.host.table_name(name));
         let key = reference(&table);
         let own = || {
             let replaced = self.replaced.filter(|it| it.0 == key).map(|it| it.1.clone());

@@ -19,6 +19,8 @@ use crate::failure::{Failure, refused};
 pub struct Host {
     relations: SharedCell<BTreeMap<TableReference, Relation>>,
     functions: SharedCell<Vec<Arc<Functions>>>,
+    /// Whether `public.b` means `b`. Otherwise it can be the name of a log.
+    has_public_schema: SharedCell<bool>,
 }
 
 /// Returns the functions that every session has besides the built-in ones, such as `match`.
@@ -74,6 +76,23 @@ impl Host {
     /// Returns the names of the relations that have no schema.
     pub(super) fn bare_names(&self) -> Vec<TableReference> {
         self.relations.read(|all| all.keys().filter(|it| it.schema().is_none()).cloned().collect())
+    }
+
+    /// Puts all logs and tables in the schema `public`.
+    pub fn use_public_schema(&self) {
+        self.has_public_schema.change(|it| *it = true);
+    }
+
+    /// Returns the name of the table that a name stands for if no view of the session has it.
+    pub(super) fn table_name(&self, name: &ObjectName) -> ObjectName {
+        let mut table = crate::views::beneath(name);
+        if table.0.len() == 2
+            && self.has_public_schema.read(|it| *it)
+            && reference(&table).schema() == Some("public")
+        {
+            table.0.remove(0);
+        }
+        table
     }
 
     /// Adds functions.

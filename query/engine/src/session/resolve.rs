@@ -59,7 +59,7 @@ impl Session {
             if !seen.insert(name.to_string()) {
                 continue;
             }
-            let (table, own) = (beneath(&name), self.views.relation(&name));
+            let (table, own) = (self.host.table_name(&name), self.views.relation(&name));
             reach.tables.extend(own.is_none().then(|| table.clone()));
             if let Some(Relation::View { query, .. }) =
                 own.or_else(|| self.host.relation(&reference(&table)))

@@ -6,7 +6,6 @@
 
 use super::{Names, Session};
 use crate::rewrites::simplified;
-use crate::views::beneath;
 use async_recursion::async_recursion as boxed;
 use datafusion::arrow::datatypes::Schema;
 use datafusion::common::{DFSchema, DataFusionError, Result, TableReference};
@@ -15,7 +14,7 @@ use datafusion::logical_expr::utils::split_conjunction;
 use datafusion::sql::parser::Statement;
 use futures_util::{StreamExt as _, stream};
 use pyralog_client::Permission;
-use pyralog_sql::ast::{BinaryOperator, Expr as SqlExpr, ObjectName};
+use pyralog_sql::ast::{BinaryOperator, Expr as SqlExpr};
 use pyralog_sql::syntax::{dotted, referenced_tables};
 use pyralog_sql::{Binder, Options};
 use pyralog_values::Type;
@@ -55,14 +54,13 @@ impl Session {
         }));
         for statement in statements.iter().chain([statement]) {
             let usage = Usage::of(statement);
-            let with_extent = |name: ObjectName| {
-                (
-                    TableReference::bare(dotted(&beneath(&name))),
-                    extent.cloned().unwrap_or_else(|| usage.extent(&dotted(&name))),
-                )
-            };
-            let named: BTreeMap<_, _> =
-                referenced_tables(statement).into_iter().map(with_extent).collect();
+            let mut named = BTreeMap::new();
+            for name in referenced_tables(statement) {
+                let own = extent.cloned().unwrap_or_else(|| usage.extent(&dotted(&name)));
+                // A log can have two names.
+                let entry = named.entry(TableReference::bare(dotted(&self.host.table_name(&name))));
+                entry.and_modify(|it| *it = Extent::All).or_insert(own);
+            }
             let reads =
                 named.iter().map(async |(reference, extent)| match tables.get(reference)? {
                     ResolvedTable::Log(log, _) if !matches!(extent, Extent::Nothing) => {

@@ -56,11 +56,11 @@ FROM generate_series(1, 400) AS numbers (n);
 
 INSERT INTO products
 SELECT 'p' || n,
-    '{"name": "' || colour || ' ' || split_part('lamp desk kettle pan tent stove', ' ', 1 + kind)
+    CAST('{"name": "' || colour || ' ' || split_part('lamp desk kettle pan tent stove', ' ', 1 + kind)
     || '", "category": "' || split_part('office kitchen outdoor', ' ', 1 + kind / 2)
     || '", "price": ' || (5 + n * 7919 % 195) || '.50, "tags": ["' || colour
     || CASE WHEN n % 7 = 0 THEN '", "sale' ELSE '' END
-    || '"], "size": {"width": ' || (10 + n * 31 % 90) || ', "height": ' || (10 + n * 53 % 70) || '}}'
+    || '"], "size": {"width": ' || (10 + n * 31 % 90) || ', "height": ' || (10 + n * 53 % 70) || '}}' AS JSON)
 FROM (
     SELECT n, n * 6007 % 10007 % 6 AS kind,
         split_part('red green blue black white', ' ', 1 + n * 4001 % 10007 % 5) AS colour
@@ -68,19 +68,20 @@ FROM (
 ) AS choices;
 
 INSERT INTO stock (key, value)
-SELECT 'p' || n, '{"available": ' || (n * 3001 % 10007 % 40) || '}' FROM generate_series(1, 100) AS numbers (n);
+SELECT 'p' || n, CAST('{"available": ' || (n * 3001 % 10007 % 40) || '}' AS JSON)
+FROM generate_series(1, 100) AS numbers (n);
 
 INSERT INTO orders
 SELECT n, buyer, buyer + 200 * (n % 2),
     CASE WHEN n > 900 THEN 'open' WHEN n * 5003 % 10007 % 20 = 0 THEN 'returned' ELSE 'shipped' END,
     CAST(CAST(20454 + n / 6 AS INT) AS DATE)
-FROM (SELECT n, 1 + n * n * 7919 % 10007 % 200 AS buyer FROM generate_series(1, 1000) AS numbers (n)) AS buyers;
+FROM (SELECT n, 1 + n * n % 10007 * 7919 % 10007 % 200 AS buyer FROM generate_series(1, 1000) AS numbers (n)) AS buyers;
 
 INSERT INTO order_items
 SELECT n, line, products.id, 1 + (n + line) * 4001 % 10007 % 3, CAST(json_path_first(doc, '$.price') AS NUMERIC(10, 2))
 FROM generate_series(1, 1000) AS numbers (n)
 JOIN generate_series(1, 4) AS lines (line) ON line <= 1 + n * 3001 % 10007 % 4
-JOIN products ON products.id = 'p' || (1 + (n * n + line) * 6007 % 10007 % 100);
+JOIN products ON products.id = 'p' || (1 + (n * n + line) % 10007 * 6007 % 10007 % 100);
 
 -- Each user follows up to six others. The square favours low ids, so that a few users have many followers.
 CREATE TABLE follows (

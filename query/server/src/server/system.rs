@@ -37,6 +37,16 @@ use super::session::{ConnectionSession, REPORTED};
 use super::user::User;
 use crate::limits::{COLUMNS_KEPT, REQUESTS_MAX};
 
+/// The text by which the query is recognized with which asyncpg looks up array types, and its replacement. The engine cannot
+/// run its correlated recursive subquery, which concerns only domains.
+pub(super) const ASYNCPG_TYPES: (&str, &str) = (
+    "WITH RECURSIVE typeinfo_tree(",
+    "SELECT oid, 'pg_catalog' AS ns, typname AS name, typtype AS kind, NULL::oid AS basetype, typelem AS elemtype,
+        typdelim AS elemdelim, NULL::oid AS range_subtype, NULL::oid[] AS attrtypoids, NULL::text[] AS attrnames, 0 AS depth,
+        NULL AS basetype_name, NULL AS elemtype_name, NULL AS range_subtype_name
+    FROM pg_catalog.pg_type WHERE oid = ANY($1::oid[])",
+);
+
 /// The names and types of the columns of a relation.
 type Columns = Vec<(String, Type)>;
 
@@ -85,6 +95,7 @@ pub(super) async fn attach(
     }
     let mut attached =
         Attached { host: session.host(), relations: Vec::new(), functions: Vec::new() };
+    attached.host.use_public_schema();
     if usage.has_session_functions {
         attached.add_functions(functions::of_session(identity.name(), identity.session));
     }

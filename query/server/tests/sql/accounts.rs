@@ -531,7 +531,7 @@ fn session_views_grant_no_access() {
     assert!(ann.ask("SELECT * FROM mine").unwrap().contains("tea"));
     world.grant(&["read:query"]);
     assert_refused(ann.ask("SELECT * FROM mine"), "42501", "lacks read:log:orders");
-    assert_refused(root.ask("DROP VIEW shared"), "42P01", "has no view");
+    assert_refused(root.ask("DROP VIEW shared"), "42P01", "there is no view");
     root.ask("DROP VIEW IF EXISTS shared; SELECT * FROM shared").unwrap();
 }
 

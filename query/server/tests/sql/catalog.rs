@@ -29,6 +29,8 @@ fn catalog_queries_have_the_results_of_postgresql() {
                 "integer",
             ),
             ("SELECT 'public.a'::regclass", "a"),
+("SELECT public.access.n FROM public.access", "1"),
+("SELECT format('DROP %s', 'a'::regclass)", "DROP a"),
             ("SELECT (pg_total_relation_size('a'::regclass) = 0) IS TRUE", "f"),
             // Grafana lists the schemas of the search path in this form.
             (
@@ -138,20 +140,18 @@ fn the_columns_of_an_index_are_numbered_from_zero() {
 }
 
 #[test]
-fn a_change_fails_instead_of_misreading_a_name() {
+fn a_change_can_read_the_catalog_and_qualify_a_column() {
     connected(&[], async |client| {
         client.batch_execute(TABLES).await.unwrap();
         for sql in [
             "DELETE FROM names WHERE name NOT IN (SELECT table_name FROM information_schema.columns)",
+            "UPDATE public.a SET x = public.a.id WHERE public.a.id = 2 RETURNING public.a.x",
             "DELETE FROM public.a WHERE EXISTS (SELECT 1 FROM (SELECT 1 AS id) a WHERE a.id = public.a.id)",
         ] {
-            assert_eq!(
-                client.batch_execute(sql).await.unwrap_err().code().unwrap().code(),
-                "0A000"
-            );
+            assert_eq!(client.execute(sql, &[]).await.unwrap(), 1, "{sql}");
         }
         let sql = "SELECT count(*) FROM (SELECT public.a.id FROM public.a) a, names";
-        assert_eq!(first_row(client, sql).await, ["4"]);
+        assert_eq!(first_row(client, sql).await, ["1"]);
     });
 }
 

@@ -125,3 +125,41 @@ fn a_login_does_not_delay_the_times_of_commits() {
     let time = root("SELECT now(); UPDATE pay SET word = 'lead'");
     assert_eq!(root(&format!("SELECT word FROM pay AS OF '{}'", time.trim())), "gold ");
 }
+
+#[test]
+fn a_stored_view_is_shared_and_needs_its_tables() {
+    let world = world();
+    let (root, ann) = (
+        |sql| world.sql(Protocol::Postgres, ROOT, sql),
+        |sql| world.sql(Protocol::Postgres, ANN, sql),
+    );
+    root("CREATE VIEW words (w) AS SELECT upper(word) FROM notes; GRANT SELECT ON pay TO ann")
+        .unwrap();
+    root("CREATE VIEW every AS SELECT * FROM words UNION ALL SELECT word FROM pay").unwrap();
+    let (read, list) = (
+        "SELECT * FROM every ORDER BY w",
+        "SELECT table_name FROM information_schema.views ORDER BY 1",
+    );
+    assert_eq!(root(read).unwrap(), "TEA gold ");
+    // A new process has only what the log stores.
+    let rows = world.sql(Protocol::CommandLine, ROOT, &format!("USE pyralog; {read}")).unwrap();
+    assert!(rows.ends_with("{\"w\":\"TEA\"}\n{\"w\":\"gold\"}\n"), "{rows}");
+
+    assert_refused(ann(read), "42501", "ann lacks the privilege SELECT on `notes`");
+    assert_eq!(ann(list).unwrap(), "");
+    root("GRANT SELECT ON notes TO ann").unwrap();
+    assert_eq!(ann(read).unwrap() + &ann(list).unwrap(), "TEA gold every words ");
+    for sql in ["DROP VIEW every", "CREATE OR REPLACE VIEW words AS SELECT 'x' AS w"] {
+        assert_refused(ann(sql), "42501", "ann lacks");
+    }
+
+    for sql in ["DROP VIEW words", "DROP TABLE pay", "ALTER TABLE notes DROP COLUMN word"] {
+        assert_refused(root(sql), "2BP01", "depends on");
+    }
+    assert_refused(root("DELETE FROM words"), "42809", "is a view");
+    root("BEGIN; DROP VIEW words CASCADE; ROLLBACK").unwrap();
+    root("ALTER TABLE notes ADD COLUMN more INT; UPDATE notes SET word = 'ale'").unwrap();
+    assert_eq!(ann(read).unwrap(), "ALE gold ");
+    root("DROP VIEW words CASCADE").unwrap();
+    assert_refused(root(read), "42P01", "every");
+}

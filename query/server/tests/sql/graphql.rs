@@ -114,7 +114,7 @@ fn values_of_every_type_are_stored_compared_and_paged() {
         ("TIME", json!(["01:02:03.000004", "23:00:00"])),
         ("TIMESTAMP", json!(["2026-01-01T00:00:00", "2026-01-01T00:00:00.000001"])),
         ("TIMESTAMPTZ", json!(["2026-01-01T00:00:00Z", "2026-01-01T00:00:00.000001Z"])),
-        ("INTERVAL", json!(["2 days 3 hours 1.500000000 secs", "14 mons"])),
+        ("INTERVAL", json!(["2 days 03:00:01.5", "1 year 2 mons"])),
         (
             "UUID",
             json!(["00000000-0000-0000-0000-00000000000a", "f0000000-0000-0000-0000-000000000000"]),

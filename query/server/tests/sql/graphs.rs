@@ -264,7 +264,7 @@ fn every_protocol_passes_parameters() {
         let row = client.query_one(infinite, &[&f64::INFINITY]).await;
         assert_eq!(row.unwrap().get::<_, &str>(0), "Infinity");
         let named = "CYPHER g 'MATCH (n:N) SET n.k = $k' USING k => :k";
-        assert_eq!(run(client, named).await, Err("42601".to_owned()));
+        assert_eq!(run(client, named).await, Err("42P02".to_owned()));
         assert_eq!(client.execute("CYPHER g 'MATCH (n:N) DELETE n'", &[]).await.unwrap(), 1);
     });
     let program = shop.serve();
@@ -333,7 +333,7 @@ fn patterns_in_sql_are_joins_of_the_tables() {
     for (sql, expected) in [
         (
             "SELECT u.name, COUNT(follower) FROM users u JOIN GRAPH (u)-[:FOLLOWS]->(follower) WHERE u.age > 25 GROUP BY u.name ORDER BY 1",
-            "name,COUNT(follower)\nAda,2\nBob,1\n",
+            "name,count\nAda,2\nBob,1\n",
         ),
         (
             "SELECT u.name, COUNT(f) AS n FROM users u LEFT JOIN GRAPH social (U)<-[e:FOLLOWS WHERE e.since > 2020]-(f) GROUP BY 1 ORDER BY 1",

@@ -289,7 +289,7 @@ fn an_argument_behaves_like_the_literal_with_its_value() {
             "'x'",
         ),
         ("SELECT $1, a > $1, count(*) FROM access GROUP BY a > $1 ORDER BY 2", json!(1), "1"),
-        ("SELECT b, -a FROM access ORDER BY $1 LIMIT $1", json!(2), "2"),
+        ("SELECT b, -a FROM access ORDER BY 2 LIMIT $1", json!(2), "2"),
         ("SELECT c[$1] FROM access", json!("d"), "'d'"),
         ("SELECT _time - INTERVAL $1 FROM access", json!("1 day"), "'1 day'"),
         ("SELECT CAST($1 AS TIMESTAMP) FROM generate_series(1, $1)", json!(2), "2"),

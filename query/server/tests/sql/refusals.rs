@@ -75,7 +75,6 @@ fn a_setting_takes_effect_or_is_refused() {
             ("SET transaction_read_only = on", "42704"),
             ("SET transaction_isolation = 'serializable'", "42704"),
             ("SET statement_timeuot = 1", "42704"),
-            ("SET pyralog.lists = 'arrays'", "22023"),
             ("SELECT set_config('default_transaction_read_only', 'on', false)", "on"),
             ("INSERT INTO t VALUES (1)", "25006"),
         ] {

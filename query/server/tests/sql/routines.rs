@@ -164,22 +164,17 @@ fn every_kind_of_document_keeps_its_kind_in_an_expression() {
         assert_eq!(shop.batuta(program), expected, "{program}");
     }
     shop.run(r#"CREATE GRAPH g; CYPHER g 'CREATE (:U {j: 12}), (:U {j: "12"})'"#).unwrap();
-    for program in [
-        r#"(execute (from :kinds (where (= :j "12"))))"#,
-        r#"(delete! :kinds (in :j ["12"]))"#,
-        r#"(update! :kinds {:s "x"} (between :j "1" "13"))"#,
-        r#"(execute (from :d (where (= (-> :j "x") "1"))))"#,
-        r#"(execute (from :d (where (in "1" (from :kinds (select :j))))))"#,
-        r#"(execute (from :kinds (select {:v (ifnull :j "12")})))"#,
-        r#"(execute (from :kinds (select {:v (nullif :j "12")})))"#,
-        r#"(execute (from :d (where (in (-> :j "x") ["1"]))))"#,
-        r#"(execute (from :kinds (select {:v (coalesce :j "12")})))"#,
-        r#"(execute (from :kinds (select {:v (if (= :s "a") :j "null")})))"#,
-        r#"(execute (from (cypher :g "MATCH (u:U) RETURN u.j AS j") (where (= :j "12"))))"#,
+    for condition in [
+        r#"(= :j "12")"#,
+        r#"(in :j ["12"])"#,
+        r#"(between :j "1" "13")"#,
+        r#"(= (coalesce :j "1") "12")"#,
     ] {
-        let error = shop.batuta(program);
-        assert!(error.contains("is compared with JSON"), "{program}: {error}");
+        let program = format!("(execute (from :kinds (where {condition}) (select :s)))");
+        assert_eq!(shop.batuta(&program), r#"[{:s "12"}]"#, "{condition}");
     }
+    let nodes = r#"(execute (from (cypher :g "MATCH (u:U) RETURN u.j AS j") (where (= :j "12"))))"#;
+    assert_eq!(shop.batuta(nodes), r#"[{:j "12"}]"#);
 }
 
 #[test]
@@ -216,16 +211,16 @@ fn a_member_of_a_document_keeps_its_kind_in_every_position() {
     }
     for value in [":s", r#"(->> :j "z")"#, r#"(if true :s "1")"#] {
         let error = assign(value);
-        assert!(error.contains("text cannot be assigned to the jsonb column"), "{value}: {error}");
+        assert!(
+            error.contains("text cannot be assigned to a column of type jsonb"),
+            "{value}: {error}"
+        );
     }
     for value in
         ["(coalesce :r :s)", "(if (= :id 2) :j :s)", "(coalesce :r :id)", r#"(nvl :r (str "1"))"#]
     {
         let error = assign(value);
-        assert!(
-            error.contains("cannot combine json or jsonb with another type"),
-            "{value}: {error}"
-        );
+        assert!(error.contains("cannot be matched"), "{value}: {error}");
     }
     let members = r#"(execute (from :t (aggregate {:v (jsonb_agg (if (= :id 1) {:a 1} "1"))})))"#;
     assert_eq!(shop.batuta(members), "[{:v [{:a 1}]}]");
@@ -296,7 +291,7 @@ fn a_copied_value_keeps_its_text() {
     ] {
         shop.check(&format!("SELECT count(*) FROM a WHERE {condition}"), "\n2\n");
     }
-    shop.check_error("SELECT b -> n FROM a", "must be text or an integer");
+    shop.check_error("SELECT b -> n FROM a", "no operator jsonb -> numeric");
     shop.check_error("SELECT divided(0.00)", "division by zero");
     assert!(shop.run("CALL store(7.00)").unwrap().contains(":7}"));
     assert!(shop.run("CALL element(2.00)").unwrap().contains(":7}"));

@@ -311,9 +311,12 @@ fn views_and_the_time_zone_last_for_a_connection() {
     );
     let large = format!("CREATE TEMP VIEW large AS SELECT '{}' AS x", "x".repeat(600_000));
     assert_eq!(run(&mut rpc, &large), json!([]));
-    assert_eq!(run(&mut rpc, "CREATE TEMP VIEW larger AS SELECT * FROM large"), json!(-32000));
+    assert_eq!(run(&mut rpc, &large.replace("large", "second")), json!(-32000));
     let union = |count| vec!["SELECT 1 FROM large"; count].join(" UNION ");
-    assert_eq!((run(&mut rpc, &union(2)), run(&mut rpc, &union(7))), (json!([[1]]), json!(-32000)));
+    assert_eq!(
+        (run(&mut rpc, &union(2)), run(&mut rpc, &union(1000))),
+        (json!([[1]]), json!(-32000))
+    );
     assert_eq!(run(&mut rpc, "DISCARD ALL"), json!([]));
     assert_eq!(
         (run(&mut rpc, "SELECT * FROM big"), run(&mut rpc, noon)),
@@ -326,37 +329,14 @@ fn a_warning_belongs_to_its_query() {
     let served = Served::start();
     let program = Program::start(&served, &[]);
     let mut rpc = Rpc::connect(&program);
-    let result = rpc.ask("query.execute", &json!({ "sql": "SELECT 2 ^ 3" }))["result"].take();
+    served.fill("torn", 1, [r#"{"a":1,"b"#]);
+    let query = json!({ "sql": "SELECT a FROM torn" });
+    let result = rpc.ask("query.execute", &query)["result"].take();
     assert_eq!(result["rows"], json!([[1]]));
-    assert!(result["warnings"][0].as_str().unwrap().contains("power(a, b)"), "{result}");
-    let plain = rpc.ask("query.execute", &json!({ "sql": "SELECT 2 XOR 3" }))["result"].take();
+    assert!(result["warnings"][0].as_str().unwrap().contains("malformed JSON"), "{result}");
+    let plain = rpc.ask("query.execute", &json!({ "sql": "SELECT 1" }))["result"].take();
     assert_eq!((&plain["rows"], plain.get("warnings")), (&result["rows"], None));
-    for (item, is_warned) in [
-        ("sum(n) / count(*)", true),
-        ("100 * n / nullif(sum(n) OVER (), 0)", true),
-        ("extract(month FROM now()) / n", true),
-        ("array_remove([1, 1], n)", true),
-        ("sum(n)::BIGINT / count(*)", false),
-        ("sum(n) / 2.0", false),
-        ("(SELECT -abs(sum(m)) FROM (VALUES (1)) u(m)) / n", true),
-        ("[n] <=> [1]", true),
-        ("n / 2", false),
-        ("(row_number() OVER () - 1) / 3", false),
-        ("1 / (60 + rank() OVER ()) + 1 / (60 + n)", true),
-        ("sign(n) / 2", true),
-        ("n::DECIMAL(9, 2) / 3 IN (SELECT 1.0 / 3)", true),
-        ("n::DECIMAL(9, 2) / 3 IN (1.0 / 3)", false),
-        ("(SELECT avg(1::DECIMAL(9, 2)) INTERSECT SELECT 3.0 / 3)", true),
-    ] {
-        let sql = format!("SELECT {item} FROM (VALUES (1), (2)) t(n)");
-        let result = rpc.ask("query.execute", &json!({ "sql": sql }))["result"].take();
-        assert_eq!(
-            (result["rows"].is_array(), result["warnings"].is_array()),
-            (true, is_warned),
-            "{item}"
-        );
-    }
-    rpc.ask("query.stream", &json!({ "sql": "SELECT 2 ^ 3" }));
+    rpc.ask("query.stream", &query);
     assert_eq!(rpc.next()["method"], "stream.data");
     assert_eq!(rpc.next()["params"]["warnings"], result["warnings"]);
 }

@@ -80,12 +80,15 @@ impl Binder<'_> {
     }
 
     fn declarations(&self, function: &str) -> Vec<Arc<Declaration>> {
-        let mut all = self.catalog.functions(function);
-        let is_visible = |it: &&Arc<Declaration>| {
-            !all.iter().any(|own| own.signature.parameters == it.signature.parameters)
+        let mut all = Vec::<Arc<Declaration>>::new();
+        let hides = |all: &[Arc<Declaration>], it: &Declaration| {
+            all.iter().any(|earlier| earlier.signature.parameters == it.signature.parameters)
         };
+        for declaration in self.catalog.functions(function) {
+            all.extend((!hides(&all, &declaration)).then_some(declaration));
+        }
         let visible: Vec<_> =
-            built_in().named(function).iter().filter(is_visible).cloned().collect();
+            built_in().named(function).iter().filter(|it| !hides(&all, it)).cloned().collect();
         all.extend(visible);
         all
     }
@@ -154,6 +157,7 @@ impl Binder<'_> {
         }
         if let [FunctionArg::Unnamed(FunctionArgExpr::Wildcard)] = &list.args[..]
             && is_plain
+            && !declarations.is_empty()
         {
             return Err(Error::new(
                 "42809",
@@ -219,16 +223,7 @@ impl Binder<'_> {
                 FunctionArgExpr::Expr(ast::Expr::Prefixed { prefix, value })
                     if name(prefix) == "variadic" =>
                 {
-                    let array = self.expression(value)?;
-                    let elements = array
-                        .sql_type
-                        .element()
-                        .map(|it| known_elements(&array, it))
-                        .transpose()?
-                        .flatten();
-                    values.extend(elements.ok_or_else(|| {
-                        Error::unsupported("VARIADIC with a null or a computed array")
-                    })?);
+                    spread(&self.expression(value)?, &mut values)?;
                 }
                 FunctionArgExpr::Expr(expr) => values.push(self.expression(expr)?),
                 FunctionArgExpr::QualifiedWildcard(range) => {
@@ -320,7 +315,7 @@ impl Binder<'_> {
                 Err(default) => Typed::text(default, Type::Unknown),
             };
             converted.push(match source.target {
-                None => self.known(value)?,
+                None => self.written(value)?,
                 Some(to) if source.is_exact => self.unify(value, &to)?,
                 Some(to) => self.coerce(value, &to.into(), Context::Assignment)?,
             });
@@ -483,6 +478,20 @@ impl Binder<'_> {
             self.level().windows.add(WindowFunction { fun: function, params }.into(), column);
         self.conform(column.into(), field.data_type(), result)
     }
+}
+
+/// Appends the elements of a `VARIADIC` array, in all its dimensions.
+fn spread(array: &Typed, values: &mut Vec<Typed>) -> Result<()> {
+    let elements = array.sql_type.element().map(|it| known_elements(array, it)).transpose()?;
+    let unknown = || Error::unsupported("VARIADIC with a null or a computed array");
+    for element in elements.flatten().ok_or_else(unknown)? {
+        if element.sql_type.element().is_some() {
+            spread(&element, values)?;
+        } else {
+            values.push(element);
+        }
+    }
+    Ok(())
 }
 
 /// Returns the direction of a sort key. Nulls are greater than all values.

@@ -109,7 +109,11 @@ impl Binder<'_> {
 
     fn conversion(&self, name: &str, value: Typed, to: &Declared) -> Expr {
         // The second declaration is the one that depends on the time zone.
-        let is_zoned = [&value.sql_type, &to.sql_type].into_iter().any(depends_on_zone);
+        let is_zoned = [&value.sql_type, &to.sql_type].into_iter().any(depends_on_zone)
+            || has_part(&value.sql_type, |it| matches!(it, Type::Mixed | Type::TimestampText))
+                && has_part(&to.sql_type, |it| {
+                    matches!(it, Type::Date | Type::Time | Type::Timestamp)
+                });
         let declaration = &built_in().named(name)[usize::from(is_zoned)];
         let mut call = Call::new(
             declaration.clone(),
@@ -147,6 +151,11 @@ impl Binder<'_> {
         } else {
             Ok(value)
         }
+    }
+
+    /// Works like [`Self::known`] for a value that is only written, so that an OID that has a name becomes that.
+    pub(super) fn written(&mut self, value: Typed) -> Result<Typed> {
+        if matches!(value.sql_type, Type::Oid(_)) { self.shown(value) } else { self.known(value) }
     }
 
     /// Converts a column of a result to a type that a client can show.

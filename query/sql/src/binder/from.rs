@@ -123,8 +123,8 @@ impl Binder<'_> {
         let Rows { mut plan, mut items } = rows;
         if let Some(alias) = alias {
             self.rename(&mut items, alias)?;
+            range.is_table &= range.name == name(&alias.name);
             range.name = name(&alias.name);
-            range.is_table = false;
         }
         if self.bare_names.contains(&range.name.to_lowercase())
             && !items.iter().any(|it| it.name == range.name)
@@ -212,7 +212,14 @@ impl Binder<'_> {
             // Logs, text files and tables hold canonical floats. Other programs may have written any bits.
             let is_ours = *field.data_type() == sql_type.arrow()
                 && (!table.has_foreign_floats || !has_floats(&sql_type));
-            let value = if is_ours {
+            let value = if table.has_masked_values && sql_type.arrow().is_nested() {
+                self.masked.insert(column.clone());
+                self.call_as(
+                    "$import",
+                    vec![Typed::new(column.into(), sql_type.clone())],
+                    sql_type,
+                )?
+            } else if is_ours {
                 Typed::new(column.into(), sql_type)
             } else {
                 self.conform(column.into(), field.data_type(), sql_type)?
@@ -255,7 +262,12 @@ impl Binder<'_> {
                 self.nested(Clause::Plain("the arguments of a function in FROM"), |binder| {
                     let (arguments, names) = binder.arguments_of(arguments)?;
                     let result = binder.within(Clause::Output, |binder| {
-                        binder.invoke(&function(written), arguments, &names, None)
+                        let value = binder.invoke(&function(written), arguments, &names, None)?;
+                        if function(written) == "range" {
+                            binder.call("unnest", vec![value])
+                        } else {
+                            Ok(value)
+                        }
                     });
                     if !binder.level().aggregates.all.is_empty() {
                         return Err(Clause::Plain("FROM").forbids("42803", "aggregate functions"));

@@ -134,7 +134,8 @@ impl Binder<'_> {
         if is_scalar {
             return Ok(items.swap_remove(0).value);
         }
-        let row = self.record(items.into_iter().map(|it| (it.name, it.value)).collect())?;
+        let is_row = !items.iter().any(|it| it.is_foreign);
+        let row = self.record(items.into_iter().map(|it| (it.name, it.value)).collect(), is_row)?;
         let Some(presence) = presence else { return Ok(row) };
         let presence = self.of_level(level, Item::new("", Typed::boolean(presence)))?.value;
         let absent = Typed::null(row.sql_type.clone());
@@ -220,12 +221,15 @@ impl Binder<'_> {
             (Some((call, values)), _) if call.declaration.signature.name == "$record" => {
                 Typed::new(values[position].clone(), sql_type)
             }
-            // A scan reads only the fields that are selected directly from its columns.
-            (Some((_, [stored])), Some(DataType::Struct(all))) => self.conform(
-                get_field(stored.clone(), name.as_str()),
-                all[position].data_type(),
-                sql_type,
-            )?,
+            // A scan reads only the fields that are selected directly from its columns. A required field has a value even in a null
+            // record.
+            (Some((_, [stored])), Some(DataType::Struct(all))) if all[position].is_nullable() => {
+                self.conform(
+                    get_field(stored.clone(), name.as_str()),
+                    all[position].data_type(),
+                    sql_type,
+                )?
+            }
             _ if fields[..position].iter().any(|it| it.0 == name) => {
                 return Err(Error::unsupported(format!("selecting the repeated field `{name}`")));
             }
@@ -251,13 +255,11 @@ impl Binder<'_> {
         let (Expr::Column(column) | Expr::OuterReferenceColumn(_, column)) = root else {
             return None;
         };
-        let field =
-            path.into_iter().try_rfold(self.fields.get(column)?, |parent, name| {
-                match parent.data_type() {
-                    DataType::Struct(all) => Some(all.find(name)?.1),
-                    _ => None,
-                }
-            });
+        let root = self.fields.get(column).filter(|_| !self.masked.contains(column))?;
+        let field = path.into_iter().try_rfold(root, |parent, name| match parent.data_type() {
+            DataType::Struct(all) => Some(all.find(name)?.1),
+            _ => None,
+        });
         Some(field?.data_type().clone())
     }
 
@@ -272,6 +274,13 @@ impl Binder<'_> {
                 chain = rest;
             }
             self.path(&parts)?
+        } else if let ast::Expr::Nested(inner) = root
+            && let ast::Expr::Cast { expr, data_type: ast::DataType::Array(_), .. } = &**inner
+            && let Some(Ok(vector)) = dotted_names(expr).map(|it| self.path(it))
+            && matches!(vector.value.sql_type, Type::CatalogVector(_))
+        {
+            // Such an array still starts at 0.
+            vector
         } else {
             self.item(root)?
         };

@@ -113,7 +113,7 @@ impl Binder<'_> {
         outputs: &Items,
         clause: &str,
     ) -> Result<Typed> {
-        let value = match key {
+        let value = match unparenthesized(key) {
             ast::Expr::Value(literal)
                 if !matches!(
                     literal.value,
@@ -177,7 +177,9 @@ impl Binder<'_> {
         let (mut offset, mut limit) =
             (self.row_count(offset, "OFFSET", "2201X")?, self.row_count(limit, "LIMIT", "2201W")?);
         let mut keys = Vec::new();
-        if query.order_by.is_some() || has_ties {
+        // A subquery becomes a join, which would lose the order of the rows if it followed the limit.
+        let is_joined = limit.is_some() && rows.items.iter().any(|it| needs_query(&it.value.expr));
+        if query.order_by.is_some() || has_ties || is_joined {
             // A volatile value must be computed once for the result and the order.
             let mut outputs = Vec::new();
             let written: Vec<_> = rows.items.iter().map(|it| it.value.clone()).collect();
@@ -289,41 +291,55 @@ impl Binder<'_> {
         }
         let columns: Vec<_> = items.iter().filter_map(|it| it.value.expr.try_as_col()).collect();
         // The node evaluates its cells while it is planned, without subqueries or an outer row.
-        let is_simple = |cell: &Expr| {
-            use datafusion::common::tree_node::TreeNode as _;
-            let needs_query = |it: &Expr| {
-                Ok(matches!(
-                    it,
-                    Expr::OuterReferenceColumn(..)
-                        | Expr::ScalarSubquery(_)
-                        | Expr::Exists(_)
-                        | Expr::InSubquery(_)
-                        | Expr::SetComparison(_)
-                ))
-            };
-            matches!(cell.exists(needs_query), Ok(false))
-        };
-        let plan = if cells.len() > 1 && cells.iter().flatten().all(is_simple) {
+        let plan = if cells.len() > 1 && !cells.iter().flatten().any(needs_query) {
             let fields = columns.iter().map(|it| (None, Arc::clone(&self.fields[*it])));
             let schema =
                 DFSchema::new_with_metadata(fields.collect(), std::collections::HashMap::new())
                     .map_err(from_datafusion)?;
             LogicalPlan::Values(plan::Values { schema: Arc::new(schema), values: cells })
         } else {
-            let row = |cells: Vec<Expr>| {
-                nodes::project(
-                    nodes::one_row(),
-                    cells
-                        .into_iter()
-                        .zip(&columns)
-                        .map(|(cell, it)| cell.alias(&it.name))
-                        .collect(),
-                )
+            // The inputs of a union run at the same time, but the rows keep their order.
+            let position =
+                (cells.len() > 1).then(|| self.new_column("position", Type::BigInt.arrow()));
+            let row = |(cells, number): (Vec<Expr>, i64)| {
+                let values = cells.into_iter().zip(&columns).map(|(cell, it)| cell.alias(&it.name));
+                let number = position.iter().map(|it| plan::lit(number).alias(&it.name));
+                nodes::project(nodes::one_row(), values.chain(number).collect())
             };
-            nodes::union(cells.into_iter().map(row).collect::<Result<_>>()?)?
+            let rows = nodes::union(cells.into_iter().zip(0..).map(row).collect::<Result<_>>()?)?;
+            match position {
+                Some(it) => {
+                    let expr = vec![Expr::Column(it).sort(true, false)];
+                    LogicalPlan::Sort(plan::Sort { expr, input: Arc::new(rows), fetch: None })
+                }
+                None => rows,
+            }
         };
         Ok(Rows { plan, items })
     }
+}
+
+/// Returns whether an expression has a subquery, or refers to an enclosing query.
+fn needs_query(expr: &Expr) -> bool {
+    use datafusion::common::tree_node::TreeNode as _;
+    let is_found = |it: &Expr| {
+        Ok(matches!(
+            it,
+            Expr::OuterReferenceColumn(..)
+                | Expr::ScalarSubquery(_)
+                | Expr::Exists(_)
+                | Expr::InSubquery(_)
+                | Expr::SetComparison(_)
+        ))
+    };
+    expr.exists(is_found).unwrap_or(true)
+}
+
+pub(super) fn unparenthesized(mut expr: &ast::Expr) -> &ast::Expr {
+    while let ast::Expr::Nested(inner) = expr {
+        expr = inner;
+    }
+    expr
 }
 
 /// Fails for the first clause that is present. The parser accepts those of many dialects.

@@ -50,16 +50,15 @@ impl Binder<'_> {
         }
     }
 
-    pub(super) fn record(&mut self, fields: Vec<(String, Typed)>) -> Result<Typed> {
+    pub(super) fn record(&mut self, fields: Vec<(String, Typed)>, is_row: bool) -> Result<Typed> {
         if fields.is_empty() {
             return Err(Error::unsupported("a row without fields"));
         }
         let (names, values): (Vec<_>, Vec<_>) = fields.into_iter().unzip();
-        let values = values.into_iter().map(|it| self.known(it)).collect::<Result<Vec<_>>>()?;
-        let sql_type = Type::Record(
-            names.into_iter().zip(values.iter().map(|it| it.sql_type.clone())).collect(),
-        );
-        self.call_as("$record", values, sql_type)
+        let values = values.into_iter().map(|it| self.written(it)).collect::<Result<Vec<_>>>()?;
+        let members: pyralog_values::Members =
+            names.into_iter().zip(values.iter().map(|it| it.sql_type.clone())).collect();
+        self.call_as("$record", values, Type::Record(members.row_if(is_row)))
     }
 
     /// Returns the fields of `(a, b)` or `ROW(a, t.*)`, or `None` for another expression.
@@ -124,7 +123,7 @@ impl Binder<'_> {
                     .collect()
             }
         };
-        self.record(fields)
+        self.record(fields, !matches!(expr, Sql::Dictionary(_) | Sql::Struct { .. }))
     }
 
     /// Binds a call that has no declaration. Returns the arguments if `function` is not such a call.
@@ -136,6 +135,11 @@ impl Binder<'_> {
         let result = match (function, values.len()) {
             ("coalesce", 1..) | ("nvl" | "ifnull", 2) => {
                 let values = self.common(values, "coalesce")?;
+                // A `CASE` would call a function such as `random()` once to test the value, and again to return it.
+                if values.iter().rev().skip(1).any(|it| it.expr.is_volatile()) {
+                    let sql_type = values[0].sql_type.clone();
+                    return self.call_as("$coalesce", values, sql_type).map(Ok);
+                }
                 let tests = values[..values.len() - 1]
                     .iter()
                     .map(|it| self.repeated(it).map(|it| it.expr.is_not_null()));
@@ -150,6 +154,15 @@ impl Binder<'_> {
                 if value.sql_type == Type::Unknown {
                     value = self.unify(value, &Self::common_type([&other], "nullif")?.general())?;
                 }
+                // The result has the type that the value needs for the comparison.
+                if value.sql_type.digits().is_some() || value.sql_type == Type::Numeric {
+                    let wider = match other.sql_type {
+                        Type::Real | Type::Double => Type::Double,
+                        Type::Decimal(..) | Type::Numeric => Type::Numeric,
+                        _ => value.sql_type.clone(),
+                    };
+                    value = self.coerce(value, &wider.into(), Context::Implicit)?;
+                }
                 let compared = self.repeated(&value)?;
                 branches_of(
                     vec![self.compare(compared, Operator::Eq, other)?],
@@ -162,14 +175,25 @@ impl Binder<'_> {
                 key::key_type(&sql_type, Purpose::Order)?;
                 self.call_as(&format!("${function}"), values, sql_type)?
             }
+            // An overload would also attract the calls whose array has no type yet.
+            ("array_position", 2)
+                if let Type::CatalogVector(element) = values[0].sql_type.clone() =>
+            {
+                values[0] = self.cast(values[0].take(), &Type::Array(element))?;
+                let position = self.call(function, values)?;
+                self.call("-", vec![position, super::literal::number("1")?])?
+            }
             ("make_array" | "make_list", _) => self.array_of(values)?,
             ("named_struct", count) if count % 2 == 0 => {
                 let field =
                     |pair: &[Typed]| Some((pair[0].literal_text()?.to_owned(), pair[1].clone()));
                 let fields = values.chunks(2).map(field).collect::<Option<_>>();
-                self.record(fields.ok_or_else(|| {
-                    Error::new("42804", "the names of named_struct must be constant strings")
-                })?)?
+                self.record(
+                    fields.ok_or_else(|| {
+                        Error::new("42804", "the names of named_struct must be constant strings")
+                    })?,
+                    false,
+                )?
             }
             ("pg_typeof", 1) => Typed::text(values[0].sql_type.to_string(), Type::Text),
             ("grouping", 1..=31) => {

@@ -112,7 +112,7 @@ impl Binder<'_> {
             let general = value.sql_type.general();
             item.value = self.unify(value, &general)?;
         }
-        let start = self.materialize(start)?;
+        let start = self.materialize_term(start)?;
         let label = self.unique_name(&self.definitions[position].name.clone());
         let fields =
             start.plan.schema().columns().into_iter().map(|it| Arc::clone(&self.fields[&it]));
@@ -148,7 +148,7 @@ impl Binder<'_> {
                 Context::Implicit
             };
             item.value = self.convert(item.value.take(), &wanted.clone().into(), context).map_err(|error| match error.code {
-                "42804" => Error::new("42804", format!("the column `{}` of a recursive query has the type {wanted} in the first term, but {own} in the second", first.name))
+                "42804" => Error::new("42804", format!("the column `{}` of a recursive query has the type {wanted:#} in the first term, but {own:#} in the second", first.name))
                     .hint("cast the value of the first term"),
                 _ => error,
             })?;
@@ -156,13 +156,25 @@ impl Binder<'_> {
         let query = RecursiveQuery::try_new(
             label,
             Arc::new(start.plan),
-            Arc::new(self.materialize(step)?.plan),
+            Arc::new(self.materialize_term(step)?.plan),
             !is_all,
         );
         Ok(Rows {
             plan: LogicalPlan::RecursiveQuery(query.map_err(from_datafusion)?),
             items: start.items,
         })
+    }
+
+    /// Materializes a term of a recursive query. `DataFusion` needs the same field metadata in both terms, and only a column that
+    /// comes directly from a table has any.
+    fn materialize_term(&mut self, mut rows: Rows) -> Result<Rows> {
+        for item in &mut rows.items {
+            let own = item.value.sql_type.clone();
+            if !own.field("").metadata().is_empty() {
+                item.value = self.call_as("$import", vec![item.value.take()], own)?;
+            }
+        }
+        self.materialize(rows)
     }
 
     /// Binds a part of the statement in which the recursive queries around it cannot be read.
@@ -247,9 +259,15 @@ impl Binder<'_> {
 
     /// The optimizer processes a query once for each reference, so references to references can take exponential time.
     fn count_repeated_plan(&mut self, plan: &LogicalPlan) -> Result<()> {
-        let count = |_: &LogicalPlan| {
+        use datafusion::common::tree_node::{TreeNode as _, TreeNodeRecursion};
+        let count = |node: &LogicalPlan| {
             self.repeated_nodes += 1;
-            Ok(datafusion::common::tree_node::TreeNodeRecursion::Continue)
+            node.apply_expressions(|expr| {
+                expr.apply(|it| {
+                    self.repeated_nodes += super::literal_weight(it);
+                    Ok(TreeNodeRecursion::Continue)
+                })
+            })
         };
         plan.apply_with_subqueries(count).map_err(from_datafusion)?;
         self.check_repeated()

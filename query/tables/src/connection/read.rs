@@ -1,5 +1,6 @@
 //! Runs and describes the statements that change nothing, and reads earlier states.
 
+use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use async_recursion::async_recursion as boxed;
@@ -10,7 +11,10 @@ use pyralog_client::Rights;
 use pyralog_engine::failure::Failure;
 use pyralog_engine::moment::Moment;
 use pyralog_engine::session::{Description, Session, Sink, created_table};
+use pyralog_sql::ast::{Expr, visit_expressions};
 use pyralog_sql::functions::built_in;
+use pyralog_sql::limits::PARAMETERS_MAX;
+use pyralog_values::Type;
 
 use super::attach::{Attached, calls, lists_tables, query_statement};
 use super::locks::{is_locking, without_locks};
@@ -154,7 +158,10 @@ impl Connection {
                 if Clauses::of(sql).is_some()
                     || matches!(sql, Sql::Query(_)) && whole.is_write() =>
             {
-                return Box::pin(self.describe_parts(session, sql)).await;
+                return Ok(with_cast_types(
+                    Box::pin(self.describe_parts(session, sql)).await?,
+                    statement,
+                ));
             }
             Some(sql)
                 if whole.is_write()
@@ -165,12 +172,37 @@ impl Connection {
             }
             _ => {
                 let attached = self.attach_for_read(session, statement).await?;
-                return session.describe(&attached.statement).await;
+                return Ok(with_cast_types(
+                    session.describe(&attached.statement).await?,
+                    statement,
+                ));
             }
         };
         let Some(query) = query else { return Ok(Description::new(schema)) };
         Ok(Description { schema, ..self.describe(session, &query_statement(&query)).await? })
     }
+}
+
+/// Gives the parameters of Cypher the types to which they are cast. The binder does not see the arguments of such a call.
+fn with_cast_types(mut description: Description, statement: &EngineStatement) -> Description {
+    let EngineStatement::Statement(sql) = statement else { return description };
+    let types = &mut description.parameters;
+    if calls_models(statement) {
+        let _flow: ControlFlow<()> = visit_expressions(&**sql, |expr| {
+            if let Expr::Cast { expr, data_type, .. } = expr
+                && let Some(position) =
+                    crate::dialect::parameter(expr).filter(|it| *it < PARAMETERS_MAX)
+                && let Ok(declared) = pyralog_sql::declared_type(data_type)
+            {
+                types.resize(types.len().max(position + 1), Type::Unknown);
+                if types[position] == Type::Unknown {
+                    types[position] = declared.sql_type.general();
+                }
+            }
+            ControlFlow::Continue(())
+        });
+    }
+    description
 }
 
 impl View {

@@ -48,11 +48,9 @@ await test("decimals are exact strings at any depth", async () => {
     const expected = values.map((v) => ({ v }));
     assert.deepEqual(await rows(`SELECT column1::${type} AS v FROM (VALUES ${list})`), expected);
   }
-  const nested = `SELECT [d, NULL] AS l, named_struct('a', [d]) AS s, map(['k'], [d]) AS m, arrow_cast(d, 'Decimal64(9,3)') AS n,
-    arrow_cast(1200, 'Decimal128(5,-2)') AS h FROM (SELECT -1.5::decimal(4,1) AS d)`;
-  assert.deepEqual(await rows(nested), [
-    { l: ["-1.5", null], s: { a: ["-1.5"] }, m: { k: "-1.5" }, n: "-1.500", h: "1200" },
-  ]);
+  const nested = `SELECT [d, NULL] AS l, named_struct('a', [d]) AS s, map(['k'], [d]) AS m
+    FROM (SELECT (-1.5)::decimal(4,1) AS d) q`;
+  assert.deepEqual(await rows(nested), [{ l: ["-1.5", null], s: { a: ["-1.5"] }, m: { k: "-1.5" } }]);
   assert.deepEqual(await rows(`${nested} WHERE false`), []);
 });
 

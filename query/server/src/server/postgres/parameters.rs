@@ -68,7 +68,8 @@ pub(super) fn evaluate(
     let row = RecordBatch::try_new_with_options(Arc::clone(schema.inner()), Vec::new(), &one_row)?;
     let values = arguments.iter().zip(types).map(|(argument, sql_type)| {
         let mut value = binder.expression(argument)?;
-        if *sql_type != Type::Unknown {
+        // An argument beside a field of a log acts like a literal.
+        if !matches!(sql_type, Type::Unknown | Type::Mixed | Type::TimestampText) {
             value = binder.convert(value, &sql_type.clone().into(), Context::Assignment)?;
         }
         let values = row_expression(value.expr, &schema)?.1.evaluate(&row)?.into_array(1)?;

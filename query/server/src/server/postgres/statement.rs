@@ -244,7 +244,10 @@ pub(super) fn split(sql: &str) -> Vec<&str> {
 }
 
 fn classify(sql: &str) -> Result<Command, Failure> {
-    let parsed = pyralog_tables::parse(sql).map(|mut all| all.pop());
+    let (start, replacement) = crate::server::system::ASYNCPG_TYPES;
+    let is_lookup = sql.trim_start().starts_with(start) && sql.contains("typebases");
+    let parsed =
+        pyralog_tables::parse(if is_lookup { replacement } else { sql }).map(|mut all| all.pop());
     let is_control = |it: &Sql| {
         controls_transaction(it)
             || matches!(it, Sql::Declare { .. } | Sql::Prepare { .. } | Sql::Execute { .. })
