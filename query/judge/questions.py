@@ -18,9 +18,9 @@ CODE_NUMBER = "TRY_CAST(code AS DECIMAL(38, 4))"
 
 
 def by_code(value: str, order: str) -> str:
-    """Return the sort expressions that order a mixed value: the empty string, then numbers, and then other text."""
+    """Return the sort expressions that order a mixed value: numbers first, and then text."""
     number = CODE_NUMBER.replace("code", value)
-    groups = f"{value} IS NULL, {value} <> '' {order}, {number} IS NULL {order}"
+    groups = f"{value} IS NULL, {number} IS NULL {order}"
     return either("", f"{groups}, {number} {order}, ") + f"{value} {order}"
 
 
@@ -251,8 +251,8 @@ class Questions:
     def messy(self) -> str:
         """Sort, aggregate, unnest or join the messy fields."""
         order = self.random.choice(["", "DESC "]) + "NULLS LAST"
-        texts = f"max(code) FILTER (WHERE {CODE_NUMBER} IS NULL AND code <> '')"
-        largest = either("max(code)", f"coalesce({texts}, arg_max(code, {CODE_NUMBER}), max(code))")
+        texts = f"max(code) FILTER (WHERE {CODE_NUMBER} IS NULL)"
+        largest = either("max(code)", f"coalesce({texts}, arg_max(code, {CODE_NUMBER}))")
         source, kind = f"{TABLE}{self.where()}", self.random.choice(["JOIN", "LEFT JOIN"])
         nearest = self.random.choice(["<", "<=", ">", ">="])
         return self.random.choice(

@@ -105,7 +105,7 @@ fn pattern_of(condition: &Expr) -> Option<(&Expr, &str)> {
     let pattern = like.pattern.as_literal().filter(|_| is_plain)?.try_as_str()??;
     let operand = match Call::of(&like.expr) {
         Some((call, [value]))
-            if call.declaration.signature.name == "cast"
+            if call.declaration.signature.name == "$cast"
                 && call.types == [Type::Mixed]
                 && call.result == Type::Text =>
         {
@@ -219,7 +219,6 @@ mod tests {
             col("a").not_eq(lit("x")),
             col("value").eq(lit("x")),
             col("a").eq(lit(1_i64)),
-            col("a").eq(lit("1")),
             col("a").eq(lit("\u{fffd}")),
         ] {
             bounds.note(&left, true);

@@ -43,7 +43,7 @@ use crate::schema::{RecordSchema, Source, TableColumn};
 use crate::table::RecordSource;
 pub use cells::{is_json_number, starts_like_code};
 pub(crate) use computed::{computed, map_texts};
-pub(crate) use external::check_files;
+pub(crate) use external::{check_files, is_arrow};
 use location::{FileLocation, is_pattern};
 pub use options::Warnings;
 use options::{Needs, ReadOptions};
@@ -190,6 +190,10 @@ impl Files {
         while self.options.layout.is_none() && self.options.revise_formats(&schema) {
             let tasks = files.tasks(&bounds, streams).await?;
             schema = infer(tasks, records_max, Progress::default()).await?;
+        }
+        // A table decides this after it has combined the schemas of its files.
+        if self.options.layout.is_none() {
+            schema.fields.keep_places(|name| self.options.version_warning(name).is_some());
         }
         // A header without rows yields no record.
         if schema == RecordSchema::default() {

@@ -63,7 +63,11 @@ impl ResolvedTable {
             Self::Files(files, schema) => {
                 of(Arc::new(RecordTable::new(Arc::new(files.clone()), schema.file_columns())))
             }
-            Self::Binary(rows) => Table { has_foreign_floats: true, ..of(Arc::clone(rows)) },
+            Self::Binary(rows) => Table {
+                has_foreign_floats: true,
+                has_masked_values: crate::file::is_arrow(&**rows),
+                ..of(Arc::clone(rows))
+            },
             Self::View(_) => return None,
         })
     }

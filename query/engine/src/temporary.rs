@@ -69,6 +69,7 @@ impl Temporary {
         Table {
             has_foreign_names,
             has_foreign_floats: matches!(self, Self::External(_)),
+            has_masked_values: matches!(self, Self::External(it) if crate::file::is_arrow(&**it)),
             ..Table::new(name.table(), provider_as_source(self.provider()))
         }
     }

@@ -71,10 +71,16 @@ pub(crate) struct CopyParser {
 }
 
 impl CopyParser {
-    pub(crate) fn new(format: CopyFormat, width: usize) -> Self {
-        let columns = (0..width).map(|_| BinaryViewBuilder::new()).collect();
+    pub(crate) fn new(format: CopyFormat, names: &[String]) -> Self {
+        let columns = names.iter().map(|_| BinaryViewBuilder::new()).collect();
         let delimiter = format.states_delimiter.then_some(format.delimiter);
-        let rules = |quoting| CsvRules { delimiter, quoting, null: format.null.clone(), width };
+        let rules = |quoting| CsvRules {
+            delimiter,
+            quoting,
+            null: format.null.clone(),
+            columns: names.to_vec(),
+            has_header: format.has_header,
+        };
         let splitter =
             format.quoting.filter(|_| format.is_file).map(|it| CellSplitter::new(rules(it)));
         Self {
@@ -288,7 +294,7 @@ impl CopyFormat {
 
 fn malformed(record: u64, problem: &str) -> pyralog_engine::failure::Failure {
     fail("22P04", format!("record {record} has {problem}"))
-        .hint("check FORMAT, DELIMITER and the column list")
+        .hint("check FORMAT, DELIMITER, HEADER and the column list; a title needs a header that names the columns")
 }
 
 /// Decodes what follows a backslash, and returns its length.
@@ -330,7 +336,7 @@ mod tests {
                 is_file: false,
                 states_delimiter: true,
             },
-            2,
+            &["a".into(), "b".into()],
         );
         input.chunks(piece).try_for_each(|piece| parser.push(Some(piece)).map(drop))?;
         let columns = parser.push(None)?.unwrap_or_default();
@@ -365,7 +371,7 @@ mod tests {
             is_file: true,
             states_delimiter: false,
         };
-        let mut parser = CopyParser::new(format, 2);
+        let mut parser = CopyParser::new(format, &["a".into(), "b".into()]);
         parser.push(Some("\u{feff}sep=;\ra;b\r1,5;\"\";\r2;\r\r\r".as_bytes())).unwrap();
         let columns = parser.push(None).unwrap().unwrap();
         let cells: Vec<_> = columns.iter().flat_map(|it| it.as_string_view().iter()).collect();

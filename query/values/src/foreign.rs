@@ -74,12 +74,9 @@ pub fn import(values: &ArrayRef, to: &Type) -> Result<ArrayRef> {
             column::list(lists.offsets().clone(), import(lists.values(), element)?, nulls)
         }
         (DataType::Struct(own), Type::Record(fields)) if own.len() == fields.len() => {
-            let columns = values
-                .as_struct()
-                .columns()
-                .iter()
-                .zip(fields.iter())
-                .map(|(it, field)| import(it, &field.1));
+            // A null record has only null fields.
+            let (_, columns) = values.as_struct().flatten();
+            let columns = columns.iter().zip(fields.iter()).map(|(it, field)| import(it, &field.1));
             column::record(target, columns.collect::<Result<_>>()?, nulls, values.len())
         }
         (DataType::Map(..), Type::Map(value)) => {

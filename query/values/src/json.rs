@@ -77,6 +77,14 @@ pub fn write(
         }
         (Type::Char(_), _) => quote(&text::to_string(sql_type, datum, env), out),
         (_, Datum::Text(it)) => quote(it, out),
+        (_, Datum::Float(it)) if it.is_finite() && !is_function => {
+            let start = out.len();
+            text::write(sql_type, datum, env, out);
+            // A program that reads the text could otherwise take the field for integers.
+            if out[start..].bytes().all(|it| it.is_ascii_digit() || it == b'-') {
+                out.push_str(".0");
+            }
+        }
         _ if match datum {
             Datum::Int(_) => !is_function || sql_type.is_integer(),
             Datum::Float(it) => it.is_finite(),

@@ -4,8 +4,8 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
 use datafusion::arrow::array::{
-    Array as _, ArrayRef, AsArray as _, DurationNanosecondArray, RecordBatch, StringViewArray,
-    StringViewBuilder,
+    Array as _, ArrayRef, AsArray as _, DurationNanosecondArray, FixedSizeBinaryArray, RecordBatch,
+    StringViewArray, StringViewBuilder,
 };
 use datafusion::arrow::compute::cast_with_options;
 use datafusion::arrow::datatypes::{
@@ -36,6 +36,8 @@ const KEY_SUFFIX: &str = "__pyralog";
 
 /// The key of a null. `DataFusion` would use 0 or an empty string, and refuses to write the name that readers expect.
 const NULL_KEY: &str = "__pyralog_null";
+/// The representation of the type UUID of Parquet.
+const UUID: DataType = DataType::FixedSizeBinary(16);
 
 /// Appends its position to a column whose name is repeated, as after a join. A reader would see only one of them.
 #[must_use]
@@ -159,6 +161,9 @@ pub(crate) fn cell_texts(
             Category::Array | Category::Boolean | Category::Composite => {
                 json::write(own, &value, environment, Style::Export, &mut text);
             }
+            _ if matches!(value, Datum::Float(it) if it.is_finite()) => {
+                json::write(own, &value, environment, Style::Export, &mut text);
+            }
             _ => text::write(own, &value, environment, &mut text),
         }
         texts.append_option(value.non_null().map(|_| &text));
@@ -169,13 +174,13 @@ pub(crate) fn cell_texts(
 /// Encodes each row as a JSON object without its null fields. `record` has the names and the types of the columns.
 pub(crate) fn json_objects(
     columns: &[ArrayRef],
-    record: &Arc<[(String, Type)]>,
+    record: &pyralog_values::Members,
     environment: &Environment,
 ) -> StringViewArray {
     let readers: Vec<_> =
         record.iter().zip(columns).map(|(it, values)| Reader::new(&it.1, values)).collect();
     let (record, mut objects, mut text) =
-        (Type::Record(Arc::clone(record)), StringViewBuilder::new(), String::new());
+        (Type::Record(record.clone()), StringViewBuilder::new(), String::new());
     for row in 0..columns[0].len() {
         text.clear();
         json::write(
@@ -284,11 +289,25 @@ fn exported(
         field.set_data_type(stored.data_type().clone());
     } else if is_parquet && own == Type::Interval {
         field.set_data_type(DataType::Duration(TimeUnit::Nanosecond));
+    } else if is_parquet && own == Type::Uuid {
+        field.set_data_type(UUID);
+    }
+    let is_uuid = own == Type::Uuid && *field.data_type() == UUID;
+    if is_uuid {
+        field.set_metadata([("ARROW:extension:name".to_owned(), "arrow.uuid".to_owned())].into());
     }
     let to = field.data_type().clone();
     let convert = computed(format!("export {name}"), field, move |values| {
         let values = if matches!(to, DataType::Duration(_)) {
             intervals_as_durations(&values[0])?
+        } else if is_uuid {
+            let bytes = |it: &str| {
+                u128::from_str_radix(&it.replace('-', ""), 16)
+                    .expect("a UUID has its canonical text")
+                    .to_be_bytes()
+            };
+            let uuids = values[0].as_string_view().iter().map(|it| it.map(bytes));
+            Arc::new(FixedSizeBinaryArray::try_from_sparse_iter_with_size(uuids, 16)?)
         } else {
             export(&values[0], &own, environment)?
         };

@@ -10,6 +10,7 @@ use pyralog_sql::syntax::SAFETENSORS;
 use pyralog_zarr::StoreWriter;
 
 use super::zarr;
+use crate::failure::Failure;
 use crate::file::{extension, format_extension};
 use crate::tensors::ZARR;
 
@@ -80,8 +81,9 @@ impl ExportFormat {
     }
 }
 
-/// Returns the options of a statement with the names that `DataFusion` expects.
-pub(crate) fn option_map(options: &[(String, Value)]) -> HashMap<String, String> {
+/// Returns the options of a statement with the names that `DataFusion` expects. Fails for one that only its own reader and writer
+/// of text would apply.
+pub(crate) fn option_map(options: &[(String, Value)]) -> Result<HashMap<String, String>, Failure> {
     let entry = |(key, value): &(String, Value)| {
         let prefix = if key.contains('.') { "" } else { "format." };
         (
@@ -89,7 +91,20 @@ pub(crate) fn option_map(options: &[(String, Value)]) -> HashMap<String, String>
             value.clone().into_string().unwrap_or_else(|| value.to_string()),
         )
     };
-    options.iter().map(entry).collect()
+    let options: HashMap<_, _> = options.iter().map(entry).collect();
+    let unsupported = [
+        "ignore_leading_whitespace",
+        "ignore_trailing_whitespace",
+        "compression_level",
+        "datetime_format",
+    ];
+    match unsupported.into_iter().find(|it| options.contains_key(&format!("format.{it}"))) {
+        Some(name) => {
+            Err(Failure::usage(format!("the option `{name}` is not supported"))
+                .with_sqlstate("0A000"))
+        }
+        None => Ok(options),
+    }
 }
 
 /// Removes the option `OVERWRITE`, and returns whether it was there.

@@ -102,7 +102,7 @@ impl Session {
             ));
         }
         let (rows, tables) = self.bind_query(&copied_query(&copy)?, &[]).await?;
-        let (name, options) = (copy.stored_as.unwrap_or_default(), option_map(&copy.options));
+        let (name, options) = (copy.stored_as.unwrap_or_default(), option_map(&copy.options)?);
         let mut own = options.clone();
         own.retain(|key, _| key.starts_with("format."));
         let writer = state
@@ -159,14 +159,10 @@ impl Session {
         tables: &Tables,
         mut files: TableFiles,
     ) -> Result<u64, Failure> {
-        let warnings = self
-            .context()
-            .state()
-            .config()
-            .get_extension::<Warnings>()
-            .as_deref()
-            .cloned()
-            .unwrap_or_default();
+        let warnings =
+            self.context().state().config().get_extension::<Warnings>().as_deref().cloned();
+        // The warnings are about `COPY … FROM`, whereas an external table reads its own nulls.
+        let warnings = warnings.filter(|_| files.name.is_empty()).unwrap_or_default();
         let (plan, keys) = files.encoding.plan(
             rows,
             &files.partitions,

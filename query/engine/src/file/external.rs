@@ -68,12 +68,30 @@ fn listing_table(table: &dyn TableProvider) -> Option<&ListingTable> {
     table.downcast_ref::<ExternalTable>().map(|it| &it.files).or(table.downcast_ref())
 }
 
+/// Returns whether a table reads Arrow files.
+pub(crate) fn is_arrow(table: &dyn TableProvider) -> bool {
+    listing_table(table).is_some_and(|it| it.options().format.get_ext() == "arrow")
+}
+
 impl crate::session::Session {
     /// Returns the table that a statement defines.
     pub(crate) async fn create_external(
         &self,
         statement: &parser::CreateExternalTable,
     ) -> Result<Arc<dyn TableProvider>, Failure> {
+        let unsupported = |clause: &dyn std::fmt::Display| {
+            Failure::usage(format!("an external table cannot enforce {clause}"))
+                .with_sqlstate("0A000")
+        };
+        if let Some(constraint) = statement.constraints.first() {
+            return Err(unsupported(constraint));
+        } else if !statement.order_exprs.is_empty() {
+            return Err(unsupported(&"WITH ORDER"));
+        } else if statement.unbounded {
+            return Err(
+                Failure::usage("an external table cannot be UNBOUNDED").with_sqlstate("0A000")
+            );
+        }
         let (mut fields, mut names) = (Vec::new(), HashSet::new());
         for column in &statement.columns {
             let declared = pyralog_sql::declared_type(&column.data_type)?;
@@ -95,7 +113,8 @@ impl crate::session::Session {
                     ColumnOption::Default(value) => {
                         field.metadata_mut().insert(DEFAULT.to_owned(), value.to_string());
                     }
-                    _ => {}
+                    ColumnOption::Null | ColumnOption::Comment(_) => {}
+                    other => return Err(unsupported(other)),
                 }
             }
             fields.push(field);
@@ -116,7 +135,7 @@ impl crate::session::Session {
             CreateExternalTable::builder(table, "", statement.file_type.to_uppercase(), schema)
                 .with_locations(statement.locations.clone())
                 .with_partition_cols(statement.table_partition_cols.iter().map(folded).collect())
-                .with_options(option_map(&statement.options));
+                .with_options(option_map(&statement.options)?);
         Ok(Box::pin(ExternalTable::create(&self.context().state(), &command.build())).await?)
     }
 }

@@ -174,7 +174,7 @@ impl Layout {
     }
 
     /// Returns the offset of the header, if a title precedes it.
-    fn after_title(&self, csv: &CsvOptions, sample: &Sample<'_>) -> Option<usize> {
+    pub(super) fn after_title(&self, csv: &CsvOptions, sample: &Sample<'_>) -> Option<usize> {
         let [.., last, header] = sample.rows.get(..=sample.title_rows())? else { return None };
         // A header may lack one name, as that of an index.
         let first = &sample.rows[0];

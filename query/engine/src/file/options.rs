@@ -68,6 +68,11 @@ impl ReadOptions {
         self.spellings.read(|all| all.get(column).cloned())
     }
 
+    /// Returns the warning for a column whose cells may be versions.
+    pub(super) fn version_warning(&self, column: &str) -> Option<String> {
+        self.spellings.read(|all| all.get(column)?.version_warning())
+    }
+
     /// Returns the name and the columns of the file that was opened first, which may be this one.
     pub(super) fn first_header(&self, file: &str, columns: &[String]) -> (String, Vec<String>) {
         let own = || (file.to_owned(), columns.to_vec());

@@ -230,6 +230,9 @@ impl RowParser {
         format.is_text |= is_scan
             && (self.dialect.rules.is_some()
                 || self.options.spelling(&name).is_some_and(|it| it.has_codes));
+        if is_scan && !format.is_text && format.warning.is_none() {
+            format.warning = self.options.version_warning(&name);
+        }
         let spelling = Spelling {
             warning: format.warning.clone(),
             lacks_notation: format.notation.is_none(),

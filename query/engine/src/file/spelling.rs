@@ -32,8 +32,6 @@ pub(super) struct Spelling {
 pub(super) struct Revision {
     /// Whether cells such as `True` stay as they are, because other cells make their column text.
     keeps_booleans: bool,
-    /// The warning for a column of versions, which is text.
-    versions: Option<String>,
     /// The cell that rules out decimal commas.
     stray_point: Option<String>,
     /// The conversions that also apply to the files without a notation.
@@ -54,12 +52,12 @@ impl Spelling {
         self.stray_point = self.stray_point.take().max(other.stray_point.clone());
     }
 
-    /// Returns a warning if the cells are versions, of which `1.1` and `1.10` would be one number. A program that writes numbers either
+    /// Returns a warning if the cells may be versions, of which `1.1` and `1.10` would be one number. A program that writes numbers either
     /// gives them all the same places, or omits their trailing zeros.
     pub(super) fn version_warning(&self) -> Option<String> {
         let [Some(short), Some(long)] = &self.versions else { return None };
         Some(format!(
-            "is text, because it has {short:?} and {long:?}, like versions; for numbers, use CAST(COLUMN AS NUMERIC)"
+            "has {short:?} and {long:?}, which are compared as numbers; if they are versions, use CAST(COLUMN AS TEXT)"
         ))
     }
 
@@ -72,9 +70,6 @@ impl Spelling {
             self.conversions.iter().filter(|it| is_shared && it.1 != Some(Notation::Boolean));
         Revision {
             keeps_booleans: is_mixed && has(Notation::Boolean),
-            versions: self
-                .version_warning()
-                .filter(|_| self.conversions.iter().all(|it| it.1.is_none())),
             stray_point: self.stray_point.clone(),
             shared: shared.copied().collect(),
         }
@@ -84,14 +79,6 @@ impl Spelling {
 impl Revision {
     /// Changes the format that was detected in a file with this delimiter.
     pub(super) fn apply(&self, format: &mut ColumnFormat, delimiter: u8) {
-        if self.versions.is_some() {
-            *format = ColumnFormat {
-                is_text: true,
-                warning: self.versions.clone(),
-                ..ColumnFormat::default()
-            };
-            return;
-        }
         format.notation.take_if(|it| *it == Notation::Boolean && self.keeps_booleans);
         if format.notation.is_none() {
             format.is_numeric |= !self.shared.is_empty();

@@ -6,6 +6,7 @@ use datafusion::common::parsers::CompressionTypeVariant;
 use pyralog_formats::text::str_without_bom;
 
 use super::cells::RowSyntax;
+use super::dialect::Sample;
 use super::layout::Layout;
 use super::text::Window;
 use crate::failure::{Failure, Status};
@@ -20,8 +21,10 @@ pub struct CsvRules {
     pub quoting: (u8, u8),
     /// The cell that is null, unless it is quoted.
     pub null: String,
-    /// The number of columns.
-    pub width: usize,
+    /// The names of the columns.
+    pub columns: Vec<String>,
+    /// Whether the first row is a header. A title above it is skipped if it names one of the columns.
+    pub has_header: bool,
 }
 
 /// Splits a file that arrives in pieces.
@@ -81,22 +84,25 @@ impl CellSplitter {
     }
 
     fn detect(&self, window: Window<'_>) -> (RowSyntax, usize) {
-        let CsvRules { delimiter, quoting: (quote, escape), width, .. } = self.rules;
+        let CsvRules { delimiter, quoting: (quote, escape), ref columns, has_header, .. } =
+            self.rules;
         let escape = (escape != quote).then_some(escape);
         let csv = CsvOptions {
             delimiter: delimiter.unwrap_or(b','),
             quote,
             escape,
+            has_header: Some(has_header),
             ..CsvOptions::default()
         };
         let layout = Layout {
             compression: CompressionTypeVariant::UNCOMPRESSED,
             csv: None,
             states_delimiter: delimiter.is_some(),
-            columns: vec![Field::new("", DataType::Null, true); width].into(),
+            columns: columns.iter().map(|it| Field::new(it, DataType::Null, true)).collect(),
             is_declared: true,
             partitions: Vec::new(),
         };
-        layout.syntax(&csv, window)
+        let (syntax, top) = layout.syntax(&csv, window);
+        (syntax, layout.after_title(&csv, &Sample::new(syntax, window, top)).unwrap_or(top))
     }
 }

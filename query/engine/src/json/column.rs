@@ -10,7 +10,7 @@ use datafusion::arrow::array::{
 use datafusion::arrow::buffer::OffsetBuffer;
 use datafusion::arrow::datatypes::Field;
 use datafusion::arrow::datatypes::{FieldRef, Fields as ArrowFields};
-use pyralog_values::mixed;
+use pyralog_values::{Numeric, mixed};
 
 use super::cursor::{Cursor, Malformed, text_of};
 use super::digits::scaled_digits;
@@ -41,6 +41,7 @@ pub(crate) enum Column {
     Int(Int64Builder),
     /// Decimals with this many places.
     Decimal(Decimal128Builder, u8),
+    Numeric(StringViewBuilder),
     Float(Float64Builder),
     /// Strings only.
     Text(StringViewBuilder),
@@ -83,6 +84,7 @@ impl Column {
                 Decimal128Builder::new().with_data_type(kind.sql_type().arrow()),
                 *places,
             ),
+            Kind::Numeric => Self::Numeric(StringViewBuilder::new()),
             Kind::Float => Self::Float(Float64Builder::new()),
             Kind::Text | Kind::Time => Self::Text(StringViewBuilder::new()),
             Kind::Mixed => Self::Mixed(StringViewBuilder::new()),
@@ -113,7 +115,10 @@ impl Column {
     pub(crate) fn len(&self) -> usize {
         use datafusion::arrow::array::ArrayBuilder as _;
         match self {
-            Self::Nothing(texts) | Self::Text(texts) | Self::Mixed(texts) => texts.len(),
+            Self::Nothing(texts)
+            | Self::Numeric(texts)
+            | Self::Text(texts)
+            | Self::Mixed(texts) => texts.len(),
             Self::Bool(bools) => bools.len(),
             Self::Int(numbers) => numbers.len(),
             Self::Decimal(numbers, _) => numbers.len(),
@@ -126,7 +131,10 @@ impl Column {
     /// Appends a null.
     pub(crate) fn push_null(&mut self) {
         match self {
-            Self::Nothing(texts) | Self::Text(texts) | Self::Mixed(texts) => {
+            Self::Nothing(texts)
+            | Self::Numeric(texts)
+            | Self::Text(texts)
+            | Self::Mixed(texts) => {
                 texts.append_null();
             }
             Self::Bool(bools) => bools.append_null(),
@@ -237,6 +245,11 @@ impl Column {
                     let canonical = |it: f64| if it.is_nan() { f64::NAN } else { it + 0.0 };
                     numbers.append_option(parse(token).map(canonical));
                 }
+                (Self::Numeric(texts), Kind::Small | Kind::Float) => {
+                    texts.append_value(
+                        parse::<Numeric>(token).ok_or(ValueError::TypeMismatch)?.to_string(),
+                    );
+                }
                 (Self::Decimal(numbers, 0), Kind::Small | Kind::Int | Kind::Whole) => {
                     numbers.append_option(parse(token));
                 }
@@ -254,9 +267,10 @@ impl Column {
     /// Returns the array and resets the column.
     pub(crate) fn finish(&mut self) -> ArrayRef {
         match self {
-            Self::Nothing(texts) | Self::Text(texts) | Self::Mixed(texts) => {
-                Arc::new(texts.finish())
-            }
+            Self::Nothing(texts)
+            | Self::Numeric(texts)
+            | Self::Text(texts)
+            | Self::Mixed(texts) => Arc::new(texts.finish()),
             Self::Bool(bools) => Arc::new(bools.finish()),
             Self::Int(numbers) => Arc::new(numbers.finish()),
             Self::Decimal(numbers, _) => Arc::new(numbers.finish()),

@@ -29,6 +29,8 @@ pub(crate) enum Kind {
     Float,
     /// Numbers of up to 38 digits with this many decimal places, some of which are [not doubles](super::Digits).
     Decimal(u8),
+    /// Numbers that keep the places with which they are written. Only a column of delimited text has this type.
+    Numeric,
     Text,
     /// Strings, some or all of which are timestamps.
     Time,
@@ -126,6 +128,7 @@ impl Kind {
             Self::Small | Self::Int => Type::BigInt,
             Self::Whole => Type::Decimal(38, 0),
             Self::Decimal(places) => Type::Decimal(38, *places),
+            Self::Numeric => Type::Numeric,
             Self::Float => Type::Double,
             Self::Text => Type::Text,
             Self::Time => Type::TimestampText,

@@ -61,6 +61,15 @@ impl ObservedFields {
         self.0.iter_mut().for_each(|it| it.1.sort());
     }
 
+    /// Makes the fields of doubles whose names `is_chosen` accepts [`Kind::Numeric`].
+    pub(crate) fn keep_places(&mut self, is_chosen: impl Fn(&str) -> bool) {
+        for (name, field) in &mut self.0 {
+            if field.kind(name, &|_| false) == Kind::Float && is_chosen(name) {
+                field.scalar = Kind::Numeric;
+            }
+        }
+    }
+
     /// Adds a field that has had no value yet.
     pub(crate) fn add_null_field(&mut self, name: &str) {
         self.0.push((name.to_owned(), Observed::default()));

@@ -49,16 +49,11 @@ impl Columns {
         let (sql_type, environment) = (&self.types[column], &self.environment);
         match (sql_type, value) {
             (_, Datum::Null) => {}
-            (_, Datum::Float(_)) => {
-                let start = out.len();
-                text::write(sql_type, value, environment, out);
-                // A program that reads the text could otherwise take the column for integers.
-                if out[start..].bytes().all(|it| it.is_ascii_digit() || it == b'-') {
-                    out.push_str(".0");
-                }
+            (_, Datum::Float(it)) if !it.is_finite() => {
+                text::write(sql_type, value, environment, out)
             }
-            (_, Datum::Bool(_) | Datum::List(_)) => {
-                json::write(sql_type, value, environment, Style::Result, out)
+            (_, Datum::Bool(_) | Datum::Float(_) | Datum::List(_)) => {
+                json::write(sql_type, value, environment, Style::Export, out);
             }
             (Type::Bytea, Datum::Bytes(bytes)) => text::write_hex(bytes, out),
             _ if sql_type.category() == Category::DateTime => {

@@ -69,7 +69,7 @@ fn a_declared_column_has_the_values_of_the_file_or_fails() {
     let mut local = Local::new();
     for format in ["json", "parquet"] {
         local.csv(&format!(
-            "COPY (SELECT 7 AS \"userId\", 2.0 AS whole, 19.99 AS price, [1, 2.5] AS sizes) TO '@/a.{format}';
+            "COPY (SELECT 7 AS \"userId\", 2.0 AS whole, 19.99 AS price, [1.0, 2.5] AS sizes) TO '@/a.{format}';
              CREATE OR REPLACE EXTERNAL TABLE t (userid BIGINT, whole INT, price INT, sizes INT[])
              STORED AS {format} LOCATION '@/a.{format}'"
         ));
@@ -122,7 +122,7 @@ fn a_text_file_has_the_values_that_a_query_on_its_path_has() {
 #[test]
 fn a_doubtful_column_causes_a_warning() {
     for (file, text, columns, warning) in [
-        ("a.csv", "ver\n1.9\n1.10\n", "", "declare the column as TEXT"),
+        ("a.csv", "ver\n1.9\n1.10\n", "", "compared as numbers"),
         ("a.csv", "id;amt\n1;900,25\n2;25\n", "", "has formatted numbers"),
         ("a.csv", "id,day\n1,31/01/2026\n", "", "parse it with to_date"),
         ("a.json", "{\"userId\":5}\n{\"userid\":6}", "(userid INT)", "also have `userId`"),
@@ -206,17 +206,6 @@ fn a_column_is_null_in_the_files_that_lack_it() {
          CREATE EXTERNAL TABLE t STORED AS PARQUET LOCATION '@/d/'; SELECT * FROM t WHERE b IS NULL",
     );
     assert_eq!(found, "a,b\n1,\n");
-}
-
-#[test]
-fn the_files_of_a_directory_may_have_different_types_of_text() {
-    let found = Local::new().csv(
-        "COPY (SELECT arrow_cast('a', 'Utf8') AS s) TO '@/d/1.parquet';
-         CREATE EXTERNAL TABLE t STORED AS PARQUET LOCATION '@/d/'; INSERT INTO t (s) VALUES ('b');
-         CREATE EXTERNAL TABLE u STORED AS PARQUET LOCATION '@/d/';
-         SELECT s FROM '@/d/' UNION ALL SELECT s FROM u ORDER BY s",
-    );
-    assert_eq!(found, "s\na\na\nb\nb\n");
 }
 
 #[test]
@@ -305,6 +294,8 @@ fn a_table_fails_instead_of_losing_values() {
     for (script, message) in [
         ("CSV LOCATION '@/d/*/*.gz'; FROM t", "spans directories"),
         ("CSV LOCATION '@/j/' OPTIONS ('terminator' '~'); INSERT INTO t VALUES (1)", "terminator"),
+        ("CSV LOCATION '@/j/' WITH ORDER (n)", "cannot enforce WITH ORDER"),
+        ("CSV LOCATION '@/j/' OPTIONS (ignore_leading_whitespace true)", "is not supported"),
     ] {
         let found = Local::new().csv(&format!(
             "COPY (SELECT 1 AS n) TO '@/d/x/1.csv.gz'; CREATE EXTERNAL TABLE t (n DOUBLE) STORED AS {script}"
@@ -370,7 +361,7 @@ fn a_declared_type_applies_before_a_condition() {
             "{condition}"
         );
     }
-    assert!(local.csv("SELECT n FROM t").contains("unlikely to be a number of nanoseconds"));
+    assert!(local.csv("SELECT n FROM t").contains("does not count the units"));
 }
 
 #[test]
@@ -437,7 +428,7 @@ fn a_partition_column_may_also_be_in_the_files() {
 
 #[test]
 fn declared_times_of_parquet_are_read_in_the_zone_of_the_query() {
-    const INSTANT: &str = "arrow_cast(TIMESTAMP '2024-01-01 20:00:00', 'Timestamp(µs, \"UTC\")')";
+    const INSTANT: &str = "TIMESTAMPTZ '2024-01-01 20:00:00Z'";
     const LOCAL: &str = "TIMESTAMP '2024-01-01 20:00:00'";
     for (stored, declared, expected) in [
         (INSTANT, "DATE", "2024-01-02"),
@@ -478,8 +469,14 @@ fn declared_columns_of_parquet_account_for_every_file() {
     for (first, second, declared, query, expected) in [
         ("1", "7.7::DOUBLE", "BIGINT", "max(v)", "not an integer"),
         ("1::INT", "7::BIGINT", "BIGINT", "max(v)", "x\n7\n"),
-        (late, late, "TIMESTAMP(3)", "max(v)", "23:59:59.999\n"),
-        ("{userId: 1}", "{userid: 2}", "STRUCT<userid INT>", "count(v)", "also have `v.userId`"),
+        (late, late, "TIMESTAMP(3)", "max(v)", "02T00:00:00\n"),
+        (
+            "{\"userId\": 1}",
+            "{userid: 2}",
+            "STRUCT<userid INT>",
+            "count(v)",
+            "also have `v.userId`",
+        ),
         ("{a: 1}", "{b: 2}", "STRUCT<a INT, b INT, c INT>", "count(v)", "the column `v.c`"),
     ] {
         let mut local = Local::new();
@@ -521,4 +518,21 @@ fn a_directory_with_several_formats_is_an_error() {
         assert!(local.csv("SELECT n FROM '@/d/'").contains("several formats"), "{other}");
         assert_eq!(local.csv("SELECT n FROM '@/d/*.parquet'"), "n\n1\n");
     }
+}
+
+#[test]
+fn only_parquet_files_may_have_different_types_of_text() {
+    use datafusion::arrow::array::{LargeStringArray, RecordBatch};
+    let mut local = Local::new();
+    let column = std::sync::Arc::new(LargeStringArray::from(vec!["a"]));
+    let rows = RecordBatch::try_from_iter([("s", column as _)]).unwrap();
+    local.csv("COPY (SELECT 'b' AS s) TO '@/d/2.parquet'; COPY (SELECT 'b' AS s) TO '@/e/2.arrow'");
+    crate::export::write_foreign(&rows, &local.path("d/1.parquet"), &local.path("e/1.arrow"));
+    let found = local.csv(
+        "CREATE EXTERNAL TABLE t STORED AS PARQUET LOCATION '@/d/'; INSERT INTO t VALUES ('c');
+         SELECT s FROM '@/d/' UNION ALL SELECT s FROM t ORDER BY s",
+    );
+    assert_eq!(found, "s\na\na\nb\nb\nc\nc\n");
+    let error = local.csv("FROM '@/e/'");
+    assert!(error.starts_with("error") && error.contains("'s'"), "{error}");
 }

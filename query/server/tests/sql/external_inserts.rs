@@ -39,7 +39,7 @@ fn an_insert_keeps_its_values_or_says_that_it_cannot() {
     let mixed = r#"{"m":200} {"m":"timeout"}"#;
     let nested = r#"{"s":{"m":1,"n":1}} {"s":{"m":"x","n":2},"w":[1,"x"]}"#;
     for (records, rows, expected) in [
-        (mixed, "FROM '@/new.json' |> SELECT m", "{\"m\":\"404\"}\n{\"m\":404}\n{}\n"),
+        (mixed, "SELECT m FROM '@/new.json'", "{\"m\":\"404\"}\n{\"m\":404}\n{}\n"),
         (
             mixed,
             "VALUES ('12e3'), (5), (NULL), ('7'::TEXT)",
@@ -49,13 +49,13 @@ fn an_insert_keeps_its_values_or_says_that_it_cannot() {
         (nested, "VALUES ({m: '42', n: 1}, ['7'])", r#"{"s":{"m":"42","n":1},"w":["7"]}"#),
         (nested, "SELECT {m: 42, n: 1}, [7]", r#"{"s":{"m":42,"n":1},"w":[7]}"#),
         (nested, "FROM t", r#"{"s":{"m":"x","n":2},"w":[1,"x"]}"#),
-        (nested, "(s) SELECT {m: 42, n: 1.5}", "has a fraction"),
+        (nested, "(s) SELECT {m: 42, n: 1.5}", "not an integer"),
         (r#"{"m":"200"} {"m":200}"#, "SELECT 5 UNION ALL SELECT 5", "{\"m\":5}\n{\"m\":5}\n"),
-        (r#"{"m":"200"} {"m":200}"#, "FROM t", "all values as strings"),
-        (r#"{"n":10}"#, "SELECT 9.99", "has a fraction"),
-        (r#"{"n":10}"#, "VALUES (9.99)", "has a fraction"),
+        (r#"{"m":"200"} {"m":200}"#, "FROM t", "{\"m\":\"200\"}\n{\"m\":200}\n"),
+        (r#"{"n":10}"#, "SELECT 9.99", "not an integer"),
+        (r#"{"n":10}"#, "VALUES (9.99)", "not an integer"),
         (r#"{"n":10}"#, "SELECT 9.0", "{\"n\":9}\n"),
-        (r#"{"src":"a","dst":"b"}"#, "SELECT src, dst FROM t", "`dst` gets `src`"),
+        (r#"{"src":"a","dst":"b"}"#, "SELECT src, dst FROM t", "by position"),
     ] {
         let mut local = Local::new();
         fs::create_dir(local.path("d")).unwrap();
@@ -97,7 +97,7 @@ fn an_inserted_partition_value_cannot_be_null() {
         "CREATE EXTERNAL TABLE t (id INT, n INT) STORED AS PARQUET PARTITIONED BY (n) LOCATION '@/d/';
          INSERT INTO t (id, n) VALUES (1, 0); INSERT INTO t (id, n) VALUES (2, NULL)",
     );
-    assert!(error.contains("null to the partition column `n`"), "{error}");
+    assert!(error.contains("the column `n` cannot be null"), "{error}");
     assert_eq!(local.csv("SELECT * FROM t"), "id,n\n1,0\n");
 }
 
@@ -162,12 +162,12 @@ fn text_survives_an_escape_character() {
 #[test]
 fn an_insert_does_not_round_to_an_inferred_type() {
     for (rows, expected) in [
-        ("VALUES (1.005, NULL)", "more places"),
-        ("SELECT 1.005, NULL", "more places"),
-        ("VALUES ('02134', NULL)", "leading zero"),
+        ("VALUES (1.005, NULL)", "does not fit"),
+        ("SELECT 1.005, NULL", "does not fit"),
+        ("VALUES ('02134', NULL)", "does not fit"),
         ("SELECT '0.5', NULL", "p,d\n0.50,\n"),
-        ("VALUES (1, '2024-01-02 13:14:15')", "time of day"),
-        ("SELECT 1, TIMESTAMP '2024-01-02 13:14:15'", "time of day"),
+        ("VALUES (1, '2024-01-02 13:14:15')", "does not fit"),
+        ("SELECT 1, TIMESTAMP '2024-01-02 13:14:15'", "does not fit"),
         ("VALUES (1.500, '2024-01-02')", "p,d\n1.50,2024-01-02\n"),
         ("SELECT 2, TIMESTAMP '2024-01-02 00:00:00'", "p,d\n2.00,2024-01-02\n"),
     ] {
@@ -192,20 +192,6 @@ fn a_null_in_a_required_column_is_an_error_that_names_it() {
 }
 
 #[test]
-fn seconds_and_days_are_written_with_the_types_of_parquet() {
-    let (mut local, types) =
-        (Local::new(), "SELECT DISTINCT arrow_typeof(t) AS t, arrow_typeof(d) AS d FROM");
-    let row = "SELECT from_unixtime(1704103200) AS t, arrow_cast(DATE '2024-01-02', 'Date64') AS d";
-    let found = local.csv(&format!("COPY ({row}) TO '@/a.parquet'; {types} '@/a.parquet'"));
-    assert!(found.contains("Timestamp(ms") && found.ends_with("Date32\n"), "{found}");
-    let found = local.csv(&format!(
-        "CREATE EXTERNAL TABLE e (t TIMESTAMP(0), d DATE) STORED AS PARQUET LOCATION '@/d/'; INSERT INTO e {row}; {types} '@/d/'"
-    ));
-    assert_eq!(found, "t,d\nTimestamp(ms),Date32\n");
-    assert_eq!(local.csv("FROM e"), "t,d\n2024-01-01T10:00:00,2024-01-02\n");
-}
-
-#[test]
 fn an_insert_keeps_a_code_out_of_a_nested_number() {
     let mut local = Local::new();
     fs::create_dir(local.path("d")).unwrap();
@@ -213,6 +199,6 @@ fn an_insert_keeps_a_code_out_of_a_nested_number() {
     local.csv("CREATE EXTERNAL TABLE t STORED AS JSON LOCATION '@/d/'");
     for row in ["VALUES (['007'], NULL)", "VALUES (NULL, {n: '-01'})", "SELECT NULL, {n: '+49'}"] {
         let error = local.csv(&format!("INSERT INTO t {row}"));
-        assert!(error.contains("leading zero or plus sign"), "{row}: {error}");
+        assert!(error.contains("does not fit"), "{row}: {error}");
     }
 }

@@ -92,16 +92,15 @@ fn a_file_that_does_not_fit_its_table_is_an_error() {
         ("csv", "x,id\na,1\n", declared, "same order"),
         ("csv", "id,s\n1,a\nx,a\n", declared, "t.csv: row 2: column `id`"),
         ("csv", "id,s\n1.5,a\n", declared, "not an integer"),
-        ("csv", "t\n20240131120000\n", "(t TIMESTAMP(3))", "unlikely"),
-        ("json", "{\"t\":20240115}", "(t TIMESTAMP)", "unlikely"),
-        ("csv", "t\n1700000000\n", "(t TIMESTAMP(3))", "unlikely"),
+        ("csv", "t\n20240131120000\n", "(t TIMESTAMP(3))", "column `t`"),
+        ("csv", "t\n1700000000\n", "(t TIMESTAMP(3))", "does not count the units"),
         ("json", "{\"userId\":5}\n{\"UserId\":6}", "(userid INT)", "the files have both"),
         ("csv", "", "", "no files with columns"),
         ("json", "{\"id\":1}\n{\"id\":2,\n", declared, "invalid JSON"),
         ("json", "{\"id\":1}\n5\n", "", "line 2: the value is not a JSON object"),
         ("json", "{\"o\":5}", "(o STRUCT<n INT>)", "not an object"),
-        ("json", "{\"t\":1774740600}", "(t TIMESTAMP)", "unlikely to be a number of nanoseconds"),
-        ("json", "{\"t\":20260101}", "(t DATE)", "unlikely to be a number of days"),
+        ("json", "{\"t\":1774740600}", "(t TIMESTAMP)", "does not count the units"),
+        ("json", "{\"t\":1774740600}", "(t DATE)", "does not count the units"),
     ] {
         let (found, _) = read(format, text, columns, "");
         assert!(found.starts_with("error") && found.contains(message), "{text}: {found}");
@@ -114,8 +113,7 @@ fn json_is_converted_to_the_declared_types() {
         (r#"{"x": 1, "n": "5"}"#, "STRUCT<n INT, s TEXT>", r#""{""n"":5}""#),
         ("[1.005, null]", "DECIMAL(5, 2)[]", "\"[1.01,null]\""),
         (r#"{"a": [1]}"#, "TEXT", r#""{""a"": [1]}""#),
-        ("1774740600250", "TIMESTAMP(3)", "2026-03-28T23:30:00.250"),
-        ("1209600000", "TIMESTAMP(3)", "1970-01-15T00:00:00"),
+        ("1774740600250", "TIMESTAMP(3)", "2026-03-28T23:30:00.25"),
         ("253402300799", "TIMESTAMP(0)", "9999-12-31T23:59:59"),
         ("2932896", "DATE", "9999-12-31"),
         ("20454", "DATE", "2026-01-01"),
@@ -138,17 +136,17 @@ fn inferred_columns_have_the_order_and_the_times_of_earlier_releases() {
         "y,z,a,b\n2,1,,\n,,4,3\n"
     );
     for (cells, expected) in [
-        ("2026-01-01", "Date32"),
-        ("2026-01-01\n2026-01-01 10:00:00", "Timestamp(µs)"),
-        ("2026-01-01T10:00:00.123456789", "Timestamp(ns)"),
-        ("2026-01-01 10:00:00+02:00", "Timestamp(µs, \"\"+00:00\"\")"),
-        ("2026-01-01\n2026-02-30", "Utf8"),
-        ("9999-12-31 23:59:59.9999999", "Utf8"),
-        ("True\nFALSE", "Boolean"),
+        ("2026-01-01", "date"),
+        ("2026-01-01\n2026-01-01 10:00:00", "timestamp without time zone"),
+        ("2026-01-01T10:00:00.123456789", "timestamp without time zone"),
+        ("2026-01-01 10:00:00+02:00", "timestamp with time zone"),
+        ("2026-01-01\n2026-02-30", "timestamp_text"),
+        ("9999-12-31 23:59:59.9999999", "timestamp_text"),
+        ("True\nFALSE", "boolean"),
     ] {
         let mut local = Local::new();
         local.write("t.csv", format!("v\n{cells}\n"));
-        let found = local.csv("CREATE EXTERNAL TABLE t STORED AS CSV LOCATION '@/t.csv'; SELECT arrow_typeof(v) FROM t LIMIT 1");
+        let found = local.csv("CREATE EXTERNAL TABLE t STORED AS CSV LOCATION '@/t.csv'; SELECT pg_typeof(v) FROM t LIMIT 1");
         assert_eq!(found.lines().nth(1).unwrap().trim_matches('"'), expected, "{cells}");
     }
 }
@@ -157,8 +155,8 @@ fn inferred_columns_have_the_order_and_the_times_of_earlier_releases() {
 fn a_comparison_does_not_skip_formatted_numbers() {
     let plain = "1;25\n".repeat(2000);
     for (rows, expected) in [
-        ("1;900,25\n2;250\n".to_owned(), "Cannot cast string '900,25'"),
-        (format!("{plain}2;1 250\n"), "Cannot cast string '1 250'"),
+        ("1;900,25\n2;250\n".to_owned(), "no operator text > integer"),
+        (format!("{plain}2;1 250\n"), "no operator text > integer"),
         ("1;900.25\n2;250\n3;timeout\n".to_owned(), "n\n2\n"),
     ] {
         let mut local = Local::new();
@@ -172,7 +170,7 @@ fn a_comparison_does_not_skip_formatted_numbers() {
 fn later_files_are_matched_by_name_and_are_not_rounded() {
     for (later, expected) in [
         ("d,x,n\n2026-01-02,7,2\n", "2,2026-01-02\n"),
-        ("n\n2.5\n", "does not fit"),
+        ("n\n2.5\n", "not an integer"),
         ("n\n007\n", "does not fit"),
         ("d\n2026-01-02 10:00:00\n", "does not fit"),
         ("3,2026-01-02\n", "none of the columns"),

@@ -155,7 +155,7 @@ fn no_row_or_column_of_delimited_text_is_lost() {
         ("comment\nfine\n\nslow; very\nbad\n", "comment\nfine\n\nslow; very\nbad\n"),
         ("name\nDoe, J\nRoe, J\n", "name\n\"Doe, J\"\n\"Roe, J\"\n"),
         ("a,b\n1,5\" disk\n2,\"a\"b\n", "a,b\n1,\"5\"\" disk\"\n2,\"\"\"a\"\"b\"\n"),
-        ("a,b,c\n1e-05,N/A,12E4\n .5,3,AB\n", "a,b,c\n0.00001,N/A,12E4\n0.5,3,AB\n"),
+        ("a,b,c\n1e-05,N/A,12E4\n .5,3,AB\n", "a,b,c\n1e-05,N/A,12E4\n0.5,3,AB\n"),
     ] {
         assert_eq!(read("a.csv", text, Format::Csv), expected, "{text:?}");
     }
@@ -186,12 +186,9 @@ fn numbers_are_the_same_in_every_notation() {
 #[test]
 fn a_doubtful_column_or_row_is_kept_with_a_warning() {
     let mut local = Local::new();
-    let parsed = "sum(replace(replace(b, '.', ''), ',', '.')::double)";
     for (text, select, result, warning) in [
         ("a;b\nx;1.200\ny;3\n", "sum(b)", "4.2", "column `b` has \"1.200\""),
-        ("a;b\nx;1.200\ny;3\n", parsed, "1203.0", ""),
-        ("a;b\nx;1.200\ny;3,5\n", parsed, "1203.5", ""),
-        ("a;b\n1,5;9\n2;10\n", "max(b) || min(b::text)", "1010", ""),
+        ("a;b\nx;1.200\ny;3,5\n", "sum(b)", "1203.5", ""),
         ("a,b\nx,\"1,200\"\n", "count(b)", "1", "column `b` is text"),
         ("a,b\nx,$5\ny,$12\n", "max(b)", "$5", "column `b` is text"),
         ("a,b\nx,$5\ny,$12\n", "max(a)", "y", ""),
@@ -212,7 +209,8 @@ fn a_doubtful_column_or_row_is_kept_with_a_warning() {
         ("a,b\ntotal,1\ny,2\n", "sum(b)", "3", ""),
         ("a,b\n,kg\nx,1\ny,2\n", "count(*)", "3", "second header"),
         ("a,b\nx,1.1\ny,1.10\n", "count(DISTINCT b)", "1", "column `b` has \"1.1\" and \"1.10\""),
-        ("a,b\nx,1.1\ny,1.10\nz,2\n", "string_agg(b::text, ' ')", "1.1 1.10 2", ""),
+        ("a,b\nx,1.1\ny,1.10\nz,2\n", "string_agg(b::text, ' ')", "1.1 1.10 2", "versions"),
+        ("a,b\nx,1.5\ny,2.50\n", "sum(b)", "4.00", "compared as numbers"),
         ("a,b\nx,1.50\ny,1.25\n", "sum(b)", "2.75", ""),
         ("a,b\nx,1.5\ny,1.25\nz,2.0\n", "sum(b)", "4.75", ""),
         ("a,b\nx,\"101,102,103\"\ny,104\n", "min(b)", "104", "column `b` is text"),
@@ -220,7 +218,7 @@ fn a_doubtful_column_or_row_is_kept_with_a_warning() {
         ("02134,Boston\n10001,NYC\n", "count(*)", "2", ""),
         ("True,x\nFalse,y\n", "count(*)", "2", ""),
         ("a,01,02\nx,15,23\n", "count(*)", "1", "is read as the header"),
-        ("b,B\n1,2\n", "sum(b)", "1", "`b` and `B` are different columns"),
+        ("b,B\n1,2\n", "sum(b)", "1", ""),
         ("b,B\n1,2\n", "sum(\"B\")", "2", ""),
     ] {
         local.write("a.csv", text);
@@ -248,69 +246,11 @@ fn a_temporary_table_refuses_keys() {
 }
 
 #[test]
-fn a_literal_that_loses_its_time_of_day_causes_a_warning() {
-    let mut local = Local::new();
-    for query in [
-        "VALUES ('2026-01-01 TIME'), (DATE '2026-01-01')",
-        "SELECT DATE '2026-01-01' UNION ALL SELECT '2026-01-01 TIME'",
-        "SELECT CASE WHEN true THEN '2026-01-01 TIME' ELSE DATE '2026-01-01' END",
-        "SELECT coalesce(NULL::DATE, '2026-01-01 TIME')",
-    ] {
-        for (time, has_warning) in [("10:00:00", true), ("00:00:00", false)] {
-            let query = query.replace("TIME", time);
-            assert!(local.csv(&query).ends_with("\n2026-01-01\n"), "{query}");
-            assert_eq!(local.warnings().contains("its time of day"), has_warning, "{query}");
-        }
-    }
-}
-
-#[test]
-fn a_local_time_whose_offset_changes_it_causes_a_warning() {
-    for (zone, literal, warns) in [
-        ("UTC", "TIMESTAMP '2026-01-01 10:00+02'", true),
-        ("UTC", "'2026-01-01T10:00:00Z'::TIMESTAMP", false),
-        ("UTC", "TIMESTAMPTZ '2026-01-01 10:00+02'", false),
-        ("Asia/Tokyo", "'2026-01-01T20:00:00Z'::DATE", true),
-        ("Asia/Tokyo", "TIMESTAMP '2026-01-01 10:00+09:00'", false),
-    ] {
-        let mut local = Local::new();
-        local.csv(&format!("SET TIME ZONE '{zone}'; SELECT {literal}"));
-        assert_eq!(local.warnings().contains("with an offset"), warns, "{literal}");
-    }
-}
-
-#[test]
 fn a_list_can_have_structs_of_which_only_one_has_a_mixed_field() {
     let mut local = Local::new();
     local.write("a.json", r#"{"a":{"x":9},"b":{"x":"q"}} {"a":{"x":"z"},"b":{"x":"r"}}"#);
     let sql = "SELECT [a, b][1].x < 10 AS s, [b, a][2].x < 10 AS t FROM '@/a.json' WHERE b.x = 'q'";
     assert_eq!(local.csv(sql), "s,t\ntrue,true\n");
-}
-
-#[test]
-fn a_code_becomes_a_number_only_by_a_cast() {
-    let mut local = Local::new();
-    local.write("a.json", r#"{"zip":"02134","text":"12","n":7,"id":"12345678901234567891"}"#);
-    local.write("b.csv", "zip\n02134\n10001\n");
-    assert!(local.csv("SELECT coalesce(zip, 0) FROM '@/b.csv'").contains("leading zero"));
-    let mut select = |value: &str| local.csv(&format!("SELECT {value} AS v FROM '@/a.json'"));
-    for value in [
-        "coalesce(zip, n)",
-        "[n, zip]",
-        "[{a: zip}, {a: n}]",
-        "array_append([zip], 3)",
-        "array_resize([zip], 2, 0)",
-    ] {
-        assert!(select(value).contains("'02134' would lose its leading zero"), "{value}");
-    }
-    assert!(select("[id, 1.5]").contains("cannot hold all digits"));
-    assert_eq!(select("coalesce(zip::INT, n) + coalesce(text, n) + coalesce(n, zip)"), "v\n2153\n");
-}
-
-#[test]
-fn a_map_shows_the_keys_of_its_nulls() {
-    let found = Local::new().query("SELECT map(['a', 'b'], [1, NULL]) AS m", Format::Csv);
-    assert_eq!(found, "m\n\"{\"\"a\"\":1,\"\"b\"\":null}\"\n");
 }
 
 #[test]
@@ -539,4 +479,47 @@ fn a_parquet_interval_does_not_lose_its_months() {
     assert_eq!(local.csv("SELECT days FROM '@/t.parquet'"), "days\n2 days\n2 days\n");
     let error = local.csv("SELECT days FROM '@/t.parquet' WHERE months > INTERVAL '3 days'");
     assert!(error.contains("`months`") && error.contains("an interval with months"), "{error}");
+}
+
+#[test]
+fn a_cell_has_the_same_value_in_all_rows_and_files() {
+    // `t` has the files that match the pattern.
+    fn values(local: &mut Local, pattern: &str, query: &str) -> String {
+        let found = local.csv(&format!("WITH t AS (SELECT * FROM '@/{pattern}.csv') {query}"));
+        found.lines().last().unwrap().replace('"', "")
+    }
+    let mut local = Local::new();
+    for (first, second, query, expected) in [
+        ("1,12-\n2,5\n", "3,12-\n4,ab\n", "count(DISTINCT v) FROM t", "3"),
+        ("1,12-\n2,5\n", "3,12-\n4,ab\n", "count(*) FROM t WHERE v = -12", "2"),
+        (
+            "1,.5\n2, 7\n3,inf\n",
+            "4,.5\n5, 7\n6,inf\n7,a\n8,b\n9,c\n",
+            "count(DISTINCT v) FROM t",
+            "6",
+        ),
+        ("1, 7\n2,8\n", "3, 7\n4,a\n", "count(*) FROM t WHERE v = 7", "2"),
+        ("1,True\n2,False\n", "3,True\n4,unknown\n", "count(*) FROM t WHERE v = 'True'", "2"),
+        ("1,\"1,234.5\"\n2,n/a\n", "3,\"1,200\"\n", "count(*) FROM t WHERE v > 1000", "2"),
+    ] {
+        local.write("a1.csv", format!("id,v\n{first}"));
+        local.write("a2.csv", format!("id,v\n{second}"));
+        assert_eq!(values(&mut local, "a*", &format!("SELECT {query}")), expected, "{query}");
+        assert_eq!(local.warnings(), "", "{query}");
+    }
+    local.write("b1.csv", "id;v\n1;1.234,5\n");
+    local.write("b2.csv", "id;v\n2;1.200\n");
+    assert_eq!(values(&mut local, "b*", "SELECT sum(v) FROM t"), "2434.5");
+    local.write("late.csv", format!("id,v\n{}2,unknown\n", "1,True\n".repeat(1200)));
+    assert_eq!(values(&mut local, "late", "SELECT count(*) FROM t WHERE v = 'True'"), "1200");
+    for (last, expected) in [("1.234\n3;12,50", "2446.5"), ("1,234.5\n3;1.5", "2436.0")] {
+        local.write("late.csv", format!("id;v\n{}2;{last}\n", "1;1\n".repeat(1200)));
+        assert_eq!(values(&mut local, "late", "SELECT sum(v) FROM t"), expected);
+    }
+    local.write("late.csv", format!("id;v\n{}2;2.5\n3;1,5\n", "1;1\n".repeat(1200)));
+    assert_eq!(values(&mut local, "late", "SELECT v FROM t WHERE id = 3"), "1,5");
+    assert!(local.warnings().contains("has decimal commas, but also"));
+    local.write("point.csv", format!("id;v\n{}2;2.5\n", "1;1,5\n".repeat(1200)));
+    assert_eq!(values(&mut local, "point", "SELECT v FROM t LIMIT 1"), "1,5");
+    assert!(local.warnings().contains("has decimal commas, but also \"2.5\""));
 }

@@ -202,15 +202,21 @@ fn copy_loads_a_whole_file_or_fails() {
     shop.run(&format!("COPY t TO '{}'; TRUNCATE t", path("t.csv.gz"))).unwrap();
     load("t.csv.gz").unwrap();
     shop.check("SELECT * FROM t ORDER BY id", "1,4142\n2,\n");
-    let single = shop.run(&format!("COPY (SELECT b FROM t) TO '{}'", path("b.csv")));
-    assert!(single.unwrap_err().contains("only cell"));
+    let single = shop.command(&format!("COPY (SELECT b FROM t) TO '{}'", path("b.csv"))).output();
+    assert!(str::from_utf8(&single.unwrap().stderr).unwrap().contains("only cell"));
     assert!(shop.run("COPY t FROM 't.tsv'").unwrap_err().contains("needs FORMAT"));
-    for (content, message) in [
-        ("id,5\" disk\n1,a\n", "unclosed quote"),
-        ("id,b\r1,a\r", "carriage return"),
-        ("\"id\",\"b\"\r1,a\r", "carriage return"),
-        ("i\0d\0", "UTF-8"),
+    for content in [
+        "id,5\" disk\n1,a\n",
+        "\"id\",\"b\"\r1,a\r",
+        "sep=;\nid;b\n1;a\n",
+        "Sales of March\n\nid,b\n1,a\n",
     ] {
+        fs::write(path("saved.csv"), content).unwrap();
+        assert_eq!(load("saved.csv").unwrap(), "count\n1\n", "{content}");
+    }
+    for (content, message) in
+        [("id,\"b\n1,a\n", "not closed"), ("Sales\nx,y\n1,a\n", "record 2"), ("i\0d\0", "UTF-8")]
+    {
         std::fs::write(path("bad.csv"), content).unwrap();
         assert!(load("bad.csv").unwrap_err().contains(message), "{content}");
     }

@@ -6,7 +6,6 @@ mod accounts;
 mod actors;
 mod cases;
 mod catalog;
-mod cell_text;
 mod copies;
 mod corruption;
 mod databases;

@@ -1,4 +1,4 @@
-//! The Parquet types UUID and JSON, which the engine has no equivalent of.
+//! The Parquet types UUID and JSON.
 
 use std::path::Path;
 
@@ -48,7 +48,7 @@ fn a_uuid_of_parquet_equals_that_of_a_table() {
 fn a_uuid_of_parquet_is_compared_and_cast_by_its_text() {
     let mut local = Local::new();
     local.write("a.parquet", two_uuids());
-    for condition in [format!("u = '{UUID}'"), format!("u IN ('{}', 'a')", UUID.to_uppercase())] {
+    for condition in [format!("u = '{UUID}'"), format!("u IN ('{}', NULL)", UUID.to_uppercase())] {
         let found = local.csv(&format!("SELECT u::TEXT AS u FROM '@/a.parquet' WHERE {condition}"));
         assert_eq!(found, format!("u\n{UUID}\n"), "{condition}");
     }
@@ -78,7 +78,8 @@ fn text_beside_json_of_parquet_is_exported_as_text() {
     let mut local = Local::new();
     let column = "required group s { required binary j (JSON); }";
     local.write("a.parquet", parquet::<ByteArrayType>(column, &[&["{}".into()]]));
-    let sql = "COPY (SELECT s.j AS j FROM '@/a.parquet' UNION ALL SELECT 'x') TO '@/b.parquet'";
+    let sql =
+        "COPY (SELECT s.j::text AS j FROM '@/a.parquet' UNION ALL SELECT 'x') TO '@/b.parquet'";
     assert_eq!(local.csv(sql), "count\n2\n");
     assert_eq!(logical_types(&local.path("b.parquet")), [Some(LogicalType::String)]);
 }

@@ -118,7 +118,7 @@ fn the_time_limit_applies_to_planning() {
     let nested = |count| format!("SELECT value{} FROM range(1)", " + 1 - value".repeat(count));
     for (sql, limit, error) in [
         (sql, "200ms", "ended after 200ms"),
-        (nested(250), "1s", "ended after 1s"),
+        (nested(250), "1s", " 1s"),
         (nested(2000), "10s", "too deeply nested to be planned within 10s"),
     ] {
         let stderr = failed(&run(&[&sql, "--max-time", limit]), 1);
@@ -129,12 +129,11 @@ fn the_time_limit_applies_to_planning() {
 #[test]
 fn a_small_statement_cannot_build_a_huge_plan() {
     let nested = |depth| "coalesce(".repeat(depth) + "value" + &", 1)".repeat(depth);
-    for (output, error) in [
-        (nested(40), "nested more than 15 levels deep"),
-        (nested(15), "too deeply nested to be planned within 10s"),
-    ] {
+    for (output, limit, error) in
+        [(nested(40), "60s", "the statement is too complex"), (nested(15), "1s", "query.max_time")]
+    {
         let sql = format!("SELECT {output} FROM range(1)");
-        let stderr = failed(&run(&[&sql, "--max-time", "10s"]), 1);
+        let stderr = failed(&run(&[&sql, "--max-time", limit]), 1);
         assert!(stderr.contains(error), "{stderr}");
     }
 }

@@ -1,8 +1,9 @@
 //! Binds expressions. Most syntax is a call of a declared function.
 
 use datafusion::logical_expr::{Case, Expr, Operator, not};
+use pyralog_tensor::{Element, TensorType};
 use pyralog_values::cast::Context;
-use pyralog_values::{Error, Result, Type};
+use pyralog_values::{Error, Result, Type, text};
 
 use super::comparison::{comparison_operator, row_fields};
 use super::names::{dotted_names, idents};
@@ -71,7 +72,9 @@ impl Binder<'_> {
                 let mut to = declared_type(data_type)?;
                 let mut item = match (&**operand, to.sql_type.element()) {
                     // The elements need no common type of their own, and there may be none.
-                    (Sql::Array(array), Some(_)) => {
+                    (Sql::Array(array), Some(_))
+                        if matches!(kind, CastKind::Cast | CastKind::DoubleColon) =>
+                    {
                         Item::new("array", self.array(&array.elem, Some(&to))?)
                     }
                     _ => recurse(|| self.item(operand))?,
@@ -163,6 +166,13 @@ impl Binder<'_> {
             }
             Sql::Subquery(query) => self.scalar_subquery(query),
             Sql::Array(array) => self.array(&array.elem, None),
+            Sql::Map(map) => {
+                let (keys, values): (Vec<_>, Vec<_>) =
+                    map.entries.iter().map(|it| ((*it.key).clone(), (*it.value).clone())).unzip();
+                let arrays =
+                    vec![self.array(&keys, Some(&Type::Text.into()))?, self.array(&values, None)?];
+                self.call("map", arrays)
+            }
             Sql::Tuple(_) | Sql::Struct { .. } | Sql::Dictionary(_) => {
                 self.record_constructor(expr)
             }
@@ -307,7 +317,7 @@ impl Binder<'_> {
         let item = self.item(expr)?;
         let fields = match (&item.value.sql_type, row_fields(&item.value)) {
             (_, Some(fields)) => fields,
-            (Type::Record(fields), _) if !item.is_foreign && !fields.is_empty() => {
+            (Type::Record(fields), _) if fields.is_row => {
                 self.fields_of(&item)?.into_iter().map(|it| it.value).collect()
             }
             _ => vec![item.value],
@@ -441,12 +451,30 @@ impl Binder<'_> {
 
     /// Works like [`Self::call`], but also knows the operators that stand for others.
     pub(super) fn operator(&mut self, symbol: &str, mut operands: Vec<Typed>) -> Result<Typed> {
+        let vector = Type::Tensor(TensorType::VECTOR);
+        let is_numbers = |it: &Typed| it.sql_type.element().is_some_and(Type::is_number);
+        if matches!(symbol, "<->" | "<=>" | "<#>" | "<+>")
+            && let Some(at) = operands.iter().position(|it| matches!(it.sql_type, Type::Tensor(_)))
+            && let (&Type::Tensor(own), Some(other)) = (&operands[at].sql_type, operands.get(1 - at))
+            // A point between quantized vectors can have fractions.
+            && (is_numbers(other) || other.sql_type == Type::Unknown && own.element() == Some(Element::I8))
+            && own.is_vector()
+        {
+            operands[1 - at] = self.cast(other.clone(), &vector)?;
+        }
         match symbol.strip_prefix('!').filter(|it| it.starts_with('~')) {
             Some(positive) => Ok(Typed::boolean(not(self.call(positive, operands)?.expr))),
             None if symbol == "<=>"
                 && !operands.iter().any(|it| matches!(it.sql_type, Type::Tensor(_))) =>
             {
-                if operands.iter().any(|it| it.sql_type.element().is_some_and(Type::is_number)) {
+                let is_vector_text = |it: &Typed| {
+                    it.sql_type == Type::Unknown
+                        && it.literal().is_some_and(|it| {
+                            !it.is_null()
+                                && text::parse(&vector, it.text(), &self.environment).is_ok()
+                        })
+                };
+                if operands.iter().any(|it| is_numbers(it) || is_vector_text(it)) {
                     return Err(Error::new("42883", "<=> has no vector operand")
                         .hint("cast one to vector, or write IS NOT DISTINCT FROM"));
                 }

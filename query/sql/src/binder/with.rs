@@ -171,7 +171,7 @@ impl Binder<'_> {
         for item in &mut rows.items {
             let own = item.value.sql_type.clone();
             if !own.field("").metadata().is_empty() {
-                item.value = self.call_as("$import", vec![item.value.take()], own)?;
+                item.value = self.call_as("$cast", vec![item.value.take()], own)?;
             }
         }
         self.materialize(rows)

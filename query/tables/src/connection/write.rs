@@ -538,8 +538,12 @@ impl View {
         }
         slots.retain(|slot| !is_computed(slot));
         input.start(slots.len()).await?;
-        let (mut parser, change) =
-            (CopyParser::new(copy.format.clone(), slots.len()), Change::insert(&table, slots));
+        let names: Vec<_> = slots
+            .iter()
+            .map(|slot| table.columns[*slot].name.clone().unwrap_or_default())
+            .collect();
+        let mut parser = CopyParser::new(copy.format.clone(), &names);
+        let change = Change::insert(&table, slots);
         let mut execution = Execution::new(
             &change,
             Writer::new(&mut self.transaction, &self.database.storage, planner),

@@ -20,7 +20,7 @@ pub fn is_timestamp(text: &[u8]) -> bool {
 
 /// Returns the instant of a string in nanoseconds since 1970. Without an offset, it is a local time of `zone`.
 ///
-/// A year or a month, such as `2026-03`, stands for its start.
+/// A year or a month, such as `2026-03`, directly precedes its first day, and a year its first month.
 #[must_use]
 pub fn text_instant(text: &str, zone: Zone) -> Option<i128> {
     let stamp = scan(text.as_bytes()).or_else(|| period(text.as_bytes()))?;
@@ -32,9 +32,10 @@ pub fn text_instant(text: &str, zone: Zone) -> Option<i128> {
 
 fn period(mut text: &[u8]) -> Option<Stamp> {
     let year = year(&mut text)?;
+    let rest_ns = if text.is_empty() { -2 } else { -1 };
     let month =
         if text.is_empty() { 1 } else { field(&mut text, b'-').filter(|_| text.is_empty())? };
-    Some(Stamp { local_us: Civil::new(year, month, 1)?.days() * DAY_US, rest_ns: 0, zone: None })
+    Some(Stamp { local_us: Civil::new(year, month, 1)?.days() * DAY_US, rest_ns, zone: None })
 }
 
 pub(super) fn scan(text: &[u8]) -> Option<Stamp> {

@@ -35,6 +35,7 @@ impl Session {
         let table: &ExternalTable =
             table.downcast_ref().ok_or_else(|| Failure::usage("the table is read-only"))?;
         let (query, files, fields) = (source(insert)?.1, table.new_files()?, table.schema.fields());
+        table.warnings.iter().for_each(|it| self.warn(it.clone()));
         let mut listed =
             insert.columns.iter().map(|it| table.position(it)).collect::<Result<Vec<_>, _>>()?;
         if insert.columns.is_empty() {

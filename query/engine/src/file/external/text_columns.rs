@@ -75,7 +75,7 @@ fn resolve_doubt(name: &str, kind: &mut Kind, spelling: Spelling) -> Option<Stri
                 .to_owned()
         }
         Kind::Float if let Some(warning) = spelling.version_warning() => {
-            *kind = Kind::Text;
+            *kind = Kind::Numeric;
             warning
         }
         _ => spelling.warning?,

@@ -128,9 +128,12 @@ impl Converter {
                 results.push(&value)?;
                 continue;
             };
-            // Digits such as `20260131` may be a date.
-            let is_count =
-                is_json_number(&text) && !matches!(text.parse(), Ok(19_000_101..21_000_101_u32));
+            // Digits such as `20260131` and `20260131120000` may be a date.
+            let is_count = is_json_number(&text)
+                && !matches!(
+                    text.parse(),
+                    Ok(19_000_101..21_000_101_u64 | 19_000_101_000_000..21_000_101_000_000)
+                );
             results.push(&match target {
                 Type::Bytea => text::parse(
                     target,
