@@ -94,6 +94,27 @@ impl Views {
         used
     }
 
+    /// Returns the text of a query with the views that it reads as `WITH` queries, so that it needs no session.
+    pub(crate) fn inlined(&self, query: &Query) -> String {
+        let mut used: Vec<_> = self
+            .used(&referenced_tables(&statement_of(query)))
+            .iter()
+            .map(|it| &self.0[it])
+            .collect();
+        // A view reads more views than any that it reads.
+        used.sort_by_cached_key(|it| self.used(&it.reads).len());
+        if used.is_empty() || used.iter().flat_map(|it| &it.reads).any(|it| beneath(it) != *it) {
+            return query.to_string();
+        }
+        let quoted = |name: &str| Ident::with_quote('"', name).to_string();
+        let definitions = used.iter().map(|view| {
+            let columns = view.columns.iter().map(|it| quoted(it)).collect::<Vec<_>>().join(", ");
+            let columns = if columns.is_empty() { columns } else { format!(" ({columns})") };
+            format!("{}{columns} AS ({})", quoted(&view.name.to_lowercase()), view.query)
+        });
+        format!("WITH {} ({query})", definitions.collect::<Vec<_>>().join(", "))
+    }
+
     /// Executes a `DROP VIEW` statement. Returns `false` for any other statement, or if one of the names is not a view of this session.
     pub(crate) fn drop(&mut self, statement: &Statement) -> Result<bool, Failure> {
         let Some(Sql::Drop { object_type: ObjectType::View, names, cascade, if_exists, .. }) =

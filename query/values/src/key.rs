@@ -39,7 +39,7 @@ pub fn key_type(sql_type: &Type, purpose: Purpose) -> Result<Option<Type>> {
     // Arrow does not always sort the nulls within an array or a record last.
     let nested = |has_keys: bool| (has_keys || purpose == Purpose::Order).then_some(Type::Bytea);
     Ok(match sql_type {
-        Type::Json | Type::Xml | Type::Map(_) => {
+        Type::Json | Type::Xml => {
             let operator = if purpose == Purpose::Order { "ordering" } else { "equality" };
             return Err(Error::new(
                 "42883",
@@ -52,7 +52,7 @@ pub fn key_type(sql_type: &Type, purpose: Purpose) -> Result<Option<Type>> {
         Type::Numeric | Type::Jsonb | Type::Tensor(_) | Type::Mixed | Type::TimestampText => {
             Some(Type::Bytea)
         }
-        Type::Array(element) | Type::CatalogVector(element) => {
+        Type::Array(element) | Type::CatalogVector(element) | Type::Map(element) => {
             nested(key_type(element, purpose)?.is_some())
         }
         Type::Record(fields) => {
@@ -126,6 +126,8 @@ pub fn write(sql_type: &Type, datum: &Datum<'_>, env: &Environment, out: &mut Ve
         }
         (Type::Numeric, Datum::Text(it)) if Digits::write_key(it, out) => return,
         (Type::TimestampText, Datum::Text(it)) if write_instant(it, env, out) => return,
+        // A placeholder such as `-` precedes the times, as its text does, so that `max` finds the latest time.
+        (Type::TimestampText, Datum::Text(it)) if &**it < "0" => out.push(INSTANT - 1),
         (Type::Mixed, Datum::Text(it)) => {
             let text = mixed::text(it);
             if !Digits::write_key(text, out) && !write_instant(text, env, out) {

@@ -139,7 +139,7 @@ pub(super) fn estimate(name: &str, call: &ScalarFunctionArgs) -> usize {
         ("regexp_replace", [text, _, to, _]) => (size(text), length(to)),
         ("regexp_match", [text, pattern, ..]) => (size(text), occurrences(pattern, &['('])),
         ("array_to_string", [list, inserted @ ..])
-        | ("array_replace_all" | "array_replace_n", [list, _, inserted @ ..]) => {
+        | ("array_replace", [list, _, inserted @ ..]) => {
             (size(list) / size_of::<i32>(), inserted.iter().map(length).sum())
         }
         ("string_to_array", [text, ..]) => (size(text), size_of::<i32>()),
@@ -232,8 +232,9 @@ fn range_elements(arguments: &[ColumnarValue], rows: usize) -> usize {
 /// Returns an integer, or a time or an interval in nanoseconds. A month has its least length.
 fn position(value: &ScalarValue) -> Option<i128> {
     Some(match *value {
-        ScalarValue::Int64(it) | ScalarValue::TimestampNanosecond(it, _) => it?.into(),
-        ScalarValue::Date32(days) => i128::from(days?) * NANOSECONDS_PER_DAY,
+        ScalarValue::Int32(it) => it?.into(),
+        ScalarValue::Int64(it) => it?.into(),
+        ScalarValue::TimestampMicrosecond(it, _) => i128::from(it?) * 1000,
         ScalarValue::IntervalMonthDayNano(Some(it)) => {
             (i128::from(it.months) * 28 + i128::from(it.days)) * NANOSECONDS_PER_DAY
                 + i128::from(it.nanoseconds)

@@ -17,12 +17,29 @@ use datafusion::logical_expr::{
 
 /// The aggregate and window functions whose results depend on the order of their rows.
 const POSITIONAL: &str =
-    "any_value array_agg first_value lag last_value lead nth_value ntile row_number string_agg";
+    "array_agg first_value lag last_value lead nth_value ntile row_number string_agg";
 
 /// The window functions for which all rows without an order are equal.
 const RANKS: &str = "cume_dist dense_rank percent_rank rank";
 
 pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
+    // The calls of one node must have the same keys, and only some of these will get an order.
+    if let LogicalPlan::Window(it) = &node
+        && let (ordered, others) = it
+            .window_expr
+            .iter()
+            .cloned()
+            .partition::<Vec<_>, _>(|it| lacks_order(&it.clone().unalias()))
+        && !ordered.is_empty()
+        && !others.is_empty()
+        && is_sorted(&it.input)
+    {
+        let window = |calls, input| {
+            rewrite(LogicalPlan::Window(datafusion::logical_expr::Window::try_new(calls, input)?))
+        };
+        let lower = window(others, Arc::clone(&it.input))?;
+        return project(window(ordered, Arc::new(lower))?, columns(&node));
+    }
     let keeps_order = match &node {
         LogicalPlan::Unnest(_) => true,
         LogicalPlan::Window(it) if it.window_expr.iter().all(has_no_keys) => true,

@@ -181,7 +181,9 @@ impl Arguments {
     ) -> Result<A> {
         let (texts, mut parsed) = (Texts::of(&self.arrays[0])?, None);
         let values = (0..self.rows).map(|row| {
-            let has_null = self.arrays[1..].iter().any(|it| it.is_null(row % it.len()));
+            let has_null = self.arrays[1..]
+                .iter()
+                .any(|it| it.data_type().is_null() || it.is_null(row % it.len()));
             let Some(text) = texts.get(row % texts.len()).filter(|_| !has_null) else {
                 return Ok(None);
             };

@@ -121,7 +121,16 @@ impl Session {
             }
             (_, Some(ast::Statement::Execute { .. })) => {
                 let (query, options) = self.prepared_query(statement, options)?;
-                return self.bind_request(&Request::new(&query, options)).await;
+                let count = options.parameters.len();
+                let planned = self.bind_request(&Request::new(&query, options)).await?;
+                if planned.parameters.len() > count {
+                    return Err(Error::new(
+                        "42601",
+                        format!("EXECUTE has no value for ${}", count + 1),
+                    )
+                    .into());
+                }
+                return Ok(planned);
             }
             (_, Some(sql)) if let Some(query) = expanded(statement) => {
                 let is_list = matches!(sql, ast::Statement::ShowTables { .. });

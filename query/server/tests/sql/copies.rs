@@ -19,7 +19,7 @@ const QUERIES: [&str; 18] = [
     "SELECT o, meta FROM a WHERE n IN (1, 2, 70000)",
     "SELECT count(*) FROM a",
     "SELECT count(*), sum(n), min(_offset), max(_time) FROM a",
-    "SELECT o.k, count(*), count(o), sum(o.deep.x) FROM a GROUP BY 1 ORDER BY 1",
+    "SELECT o.k, count(*), count(o), sum(o.deep.x::BIGINT) FROM a GROUP BY 1 ORDER BY 1",
     "SELECT * FROM a WHERE n % 20001 = 7",
     "SELECT late, count(*) FROM a GROUP BY 1 ORDER BY 1",
     "SELECT n, value FROM a WHERE _offset BETWEEN 65530 AND 65540",
@@ -110,7 +110,7 @@ fn small_copies_and_cached_columns_give_the_results_of_the_log() {
         assert_eq!([query(sql), query(sql)], [&*expected; 2], "{sql}");
     }
     served.truncate("a", 0, 5000);
-    assert_eq!(query("SELECT count(*), min(n) AS n FROM a"), "count(*),n\n8000,55000\n");
+    assert_eq!(query("SELECT count(*), min(n) AS n FROM a"), "count,n\n8000,55000\n");
 }
 
 /// Lists the files below a directory, except for locks and checksums.

@@ -111,8 +111,7 @@ fn a_distributed_query_has_the_result_of_a_local_one() {
         (true, "SELECT sum(n) FROM events UNION ALL SELECT count(*) FROM events ORDER BY 1"),
         (true, "SELECT count(*) FROM events WHERE n > (SELECT avg(n) FROM events)"),
         (true, "SELECT max(r) FROM (SELECT rank() OVER (ORDER BY n) AS r FROM events)"),
-        // No worker has this function, and the filter is in the stage of the scan.
-        (false, "SELECT count(*) FROM events WHERE regexp_count(user, user) = 1"),
+        (true, "SELECT count(*) FROM events WHERE regexp_count(user, user) = 1"),
         (false, "SELECT n FROM events WHERE n % 100 = 0"),
         (false, "SELECT sum(n) FROM (SELECT n FROM events LIMIT 3 OFFSET 300)"),
         (false, "SELECT sum(n * 9223372036854775807) FROM events"),

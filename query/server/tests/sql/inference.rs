@@ -36,7 +36,7 @@ fn types_are_inferred_once_from_all_records_and_only_widen() {
     assert_eq!(run(&served, "SELECT n FROM a"), ("n\n2.0\n".into(), 1));
     served.delete("a");
     served.fill("a", 1, [r#"{"n":2}"#]);
-    assert_eq!(run(&served, "SELECT count(*) FROM a"), ("count(*)\n1\n".into(), 0));
+    assert_eq!(run(&served, "SELECT count(*) FROM a"), ("count\n1\n".into(), 0));
     assert_eq!(run(&served, "SELECT n FROM a"), ("n\n2\n".into(), 1));
 }
 

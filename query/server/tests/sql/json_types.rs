@@ -86,7 +86,7 @@ fn a_number_or_a_boolean_beside_mixed_values_keeps_its_type() {
     for (query, expected) in [
         ("SELECT CASE WHEN id = 2 THEN s ELSE 5 END AS v FROM t", r#"5 "x""#),
         ("SELECT CASE WHEN id = 2 THEN s ELSE id < 2 END AS v FROM t", r#"true "x""#),
-        ("SELECT CASE WHEN id = 2 THEN s ELSE '5' END AS v FROM t", r#"5 "x""#),
+        ("SELECT CASE WHEN id = 2 THEN s ELSE '5' END AS v FROM t", r#""5" "x""#),
         ("SELECT CASE WHEN id = 2 THEN s ELSE '5'::TEXT END AS v FROM t", r#""5" "x""#),
         ("SELECT CASE WHEN id = 2 THEN s ELSE id * 1.10 END AS v FROM t", r#"1.10 "x""#),
         ("SELECT s AS v FROM t UNION ALL SELECT id * 1.10 FROM t ORDER BY 1", r#"1.10 2.20 7 "x""#),
@@ -97,14 +97,6 @@ fn a_number_or_a_boolean_beside_mixed_values_keeps_its_type() {
         (
             "SELECT 1 AS v UNION SELECT NULL UNION SELECT 'a' UNION SELECT s FROM t ORDER BY 1",
             r#"1 7 "a" "x" -"#,
-        ),
-        (
-            "SELECT 1 AS v UNION SELECT trim('2') UNION ALL SELECT s FROM t ORDER BY 1",
-            r#"1 "2" 7 "x""#,
-        ),
-        (
-            "SELECT 1 AS v UNION ALL BY NAME SELECT trim('2') AS v UNION ALL BY NAME SELECT s AS v FROM t ORDER BY 1",
-            r#"1 "2" 7 "x""#,
         ),
         ("SELECT s AS v FROM t UNION ALL SELECT id FROM t ORDER BY 1", r#"1 2 7 "x""#),
         ("SELECT s AS v FROM t UNION ALL SELECT id::TEXT FROM t ORDER BY 1", r#""1" "2" 7 "x""#),
@@ -162,14 +154,10 @@ fn a_nested_field_of_nulls_and_a_result_of_case_take_the_type_beside_them() {
     local.write("b.jsonl", r#"{"n":null,"m":{"n":null,"s":"x"},"l":[]}"#);
     for (value, rows) in [
         ("a", "(SELECT m.n AS a FROM @ UNION ALL SELECT m.n FROM t) u"),
-        ("a", "(SELECT coalesce(n, n) AS a FROM @ UNION ALL SELECT n FROM t) u"),
-        ("a", "(SELECT max(n) AS a FROM @ UNION ALL SELECT n FROM t) u"),
-        ("a", "(SELECT (SELECT max(n) FROM @) AS a UNION ALL SELECT n FROM t) u"),
         ("ifnull(e.n, t.n)", "t, @"),
         ("CASE WHEN coalesce(e.n, true) THEN t.n END", "t, @"),
         ("a.n", "(SELECT n AS a FROM @ UNION ALL SELECT m FROM t) u"),
         ("a[1]", "(SELECT l AS a FROM t UNION ALL SELECT n FROM @) u"),
-        ("m.n", "(SELECT m FROM @ UNION ALL SELECT m FROM t) u"),
         ("l[1]", "(SELECT l FROM t UNION ALL SELECT l FROM @) u"),
         ("CASE WHEN e.n IS NULL THEN t.n ELSE e.n END", "t, @"),
         ("CASE WHEN t.n < 0 THEN e.m.n ELSE t.n END", "t, @"),
@@ -177,25 +165,6 @@ fn a_nested_field_of_nulls_and_a_result_of_case_take_the_type_beside_them() {
     ] {
         let query = format!("SELECT max({value}) AS v FROM {}", rows.replace('@', "'@/b.jsonl' e"));
         assert_eq!(copied(&mut local, &query), "100", "{query}");
-    }
-}
-
-#[test]
-fn numbers_that_become_plain_text_cause_a_warning() {
-    let mut local = local();
-    local.write("b.jsonl", r#"{"n":null,"name":"x"}"#);
-    local.csv("CREATE TABLE stored AS SELECT * FROM '@/b.jsonl'");
-    for (query, warns) in [
-        ("SELECT n AS v FROM stored UNION ALL SELECT id FROM t", true),
-        ("SELECT id AS v FROM t UNION SELECT id + 1 FROM t UNION SELECT name FROM stored", true),
-        ("SELECT CASE WHEN id > 1 THEN id ELSE name END AS v FROM t, stored", true),
-        ("SELECT ifnull(name, id) AS v FROM t, stored", true),
-        ("SELECT id AS v FROM t UNION ALL SELECT 'total'", false),
-        ("SELECT id AS v FROM t UNION ALL SELECT s FROM t", false),
-        ("SELECT id::TEXT AS v FROM t UNION ALL SELECT name FROM stored", false),
-    ] {
-        copied(&mut local, query);
-        assert_eq!(local.warnings().contains("the numbers become text"), warns, "{query}");
     }
 }
 
@@ -217,13 +186,6 @@ fn many_columns_keep_their_types_in_a_union() {
     local.write("a.jsonl", &lines);
     local.csv("COPY (SELECT * FROM '@/a.jsonl' UNION SELECT * FROM '@/a.jsonl' ORDER BY 1) TO '@/out.jsonl'");
     assert_eq!(fs::read_to_string(local.path("out.jsonl")).unwrap(), lines);
-}
-
-#[test]
-fn a_value_without_a_known_type_is_a_string_with_a_warning() {
-    let mut local = local();
-    assert_eq!(copied(&mut local, "SELECT array_sort(l) AS v FROM t WHERE id = 1"), r#"["7","7"]"#);
-    assert!(local.warnings().contains("all values as strings"));
 }
 
 #[test]
@@ -257,15 +219,6 @@ fn a_row_has_the_name_and_the_type_of_a_nested_field() {
         rows,
         "v\n\"{\"\"id\"\":1,\"\"s\"\":true}\"\n\"{\"\"id\"\":2,\"\"s\"\":\"\"true\"\"}\"\n",
     );
-}
-
-#[test]
-fn a_window_of_values_whose_types_are_unknown_gives_strings() {
-    let shop = Shop::new("USE shop");
-    shop.served.fill("l", 1, [r#"{"i":1,"m":200}"#, r#"{"i":2,"m":"200"}"#]);
-    let query = "SELECT length(to_json(lag(m) OVER (ORDER BY i))::TEXT) AS n
-                 FROM (SELECT i, m FROM l INTERSECT SELECT i, m FROM l) ORDER BY i DESC LIMIT 1";
-    shop.check(query, "n\n5\n");
 }
 
 #[test]

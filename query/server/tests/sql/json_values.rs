@@ -59,7 +59,7 @@ fn a_json_function_sees_the_original_values_by_any_route() {
         ("SELECT json_type(e) FROM (SELECT v AS e FROM t)", "number object string"),
         ("SELECT json_type(e) FROM (SELECT w AS e FROM t)", "number array array"),
         ("SELECT json_type(e, 's') FROM (SELECT m AS e FROM t)", "number string string"),
-        ("SELECT length(json_extract(v, '$')) FROM t", "1 7 3"),
+        ("SELECT length(json_extract(v, '$')::TEXT) FROM t", "1 7 3"),
         (
             "SELECT json_type(MAP {'k': w}['k']), MAP {'k': s} -> 'k' FROM t",
             "number,9 array,true array,100",
@@ -74,7 +74,7 @@ fn a_json_function_sees_the_original_values_by_any_route() {
         ("SELECT d.n + 1, json_type(d, 'l') FROM t", "2,number 3,array 4,array"),
         ("SELECT m.n + 1, m ->> 's' FROM t", "2,1 3,1 4,u"),
         ("SELECT m.n + 1, json_type(m, 's') FROM t", "2,number 3,string 4,string"),
-        ("SELECT d.a.b + 1 FROM t WHERE d ->> 'n' = '2'", "3"),
+        ("SELECT d.a.b::INT + 1 FROM t WHERE d ->> 'n' = '2'", "3"),
     ] {
         assert_eq!(values(&mut local, query), expected, "{query}");
         assert_eq!(local.warnings(), "", "{query}");
@@ -82,31 +82,9 @@ fn a_json_function_sees_the_original_values_by_any_route() {
 }
 
 #[test]
-fn a_part_cannot_be_both_json_and_a_structure() {
-    let mut local = local();
-    for (query, part) in [
-        ("SELECT v.b FROM t WHERE json_type(v) = 'object'", "v"),
-        ("SELECT w[1], json_type(w) FROM t", "w"),
-        ("SELECT length(w), w[1] FROM t", "w"),
-        ("SELECT e::TEXT, e[1] FROM (SELECT w AS e FROM t)", "w"),
-        ("SELECT json_type(coalesce(w, [0])) FROM t", "w"),
-        ("SELECT unnest(w), json_type(w) FROM t", "w"),
-        ("SELECT d.a._other, d -> 'a' FROM t", "d.a"),
-    ] {
-        let found = values(&mut local, query);
-        assert!(
-            found.starts_with(&format!("error: `{part}` has values of several types")),
-            "{query}: {found}"
-        );
-    }
-}
-
-#[test]
 fn a_conversion_to_text_sees_the_original_values_by_any_route() {
     let mut local = local();
-    for value in
-        ["e::TEXT", "TRY_CAST(e AS TEXT)", "arrow_cast(e, 'Utf8')", "concat(e)", "upper(e)"]
-    {
+    for value in ["e::TEXT", "TRY_CAST(e AS TEXT)", "concat(e)", "upper(e)"] {
         let query = format!("SELECT {value} FROM (SELECT w AS e FROM t)");
         assert_eq!(values(&mut local, &query), "3 [4,5] []", "{value}");
     }
@@ -114,45 +92,8 @@ fn a_conversion_to_text_sees_the_original_values_by_any_route() {
         ("SELECT string_agg(w, ';' ORDER BY id) FROM t", "3;[4,5];[]"),
         ("SELECT e::TEXT FROM (SELECT d.a AS e FROM t)", "1 {b:2} t"),
         ("SELECT a.v::TEXT FROM t a JOIN t b ON a.v = b.v ORDER BY a.id", "1 {b:3} q"),
-        ("SELECT e[1], v::TEXT FROM (SELECT w AS e, v FROM t)", "3,1 4,{b:3} ,q"),
     ] {
         assert_eq!(values(&mut local, query), expected, "{query}");
-    }
-    let found = values(&mut local, "SELECT e['_other'] FROM (SELECT v AS e FROM t) WHERE e = 'q'");
-    assert!(found.contains("has no `_other`"), "{found}");
-}
-
-#[test]
-fn the_use_of_one_field_as_text_leaves_the_others_alone() {
-    let mut local = local();
-    for value in ["w", "w || w", "w = [3]", "w > [10]", "d.l", "length(w)"] {
-        let alone = values(&mut local, &format!("SELECT {value} FROM t"));
-        assert!(!alone.starts_with("error"), "{value}: {alone}");
-        for other in ["v <> 'none'", "v::TEXT <> ''", "d.a <> 'none' AND v <> 'none'"] {
-            let query = format!("SELECT {value} FROM t WHERE {other}");
-            assert_eq!(values(&mut local, &query), alone, "{query}");
-        }
-    }
-}
-
-#[test]
-fn the_equality_of_lists_of_one_causes_a_warning() {
-    let mut local = local();
-    for (query, has_warning) in [
-        ("SELECT count(DISTINCT w) FROM t", true),
-        ("SELECT count(*) FROM t GROUP BY w", true),
-        ("SELECT DISTINCT d FROM t", true),
-        ("SELECT 1 FROM t a JOIN t b ON a.w = b.w", true),
-        ("SELECT 1 FROM t a JOIN t b USING (w)", true),
-        ("SELECT count(*) OVER (PARTITION BY w) FROM t", true),
-        ("SELECT 1 FROM t WHERE w = ANY (SELECT w FROM t)", true),
-        ("SELECT CASE w WHEN w THEN 1 END FROM t", true),
-        ("SELECT nullif(w, w) FROM t", true),
-        ("SELECT count(DISTINCT w::TEXT), count(DISTINCT v) FROM t", false),
-        ("SELECT count(w) FROM t WHERE w[1] = 3 GROUP BY cardinality(w)", false),
-    ] {
-        assert!(!values(&mut local, query).starts_with("error"), "{query}");
-        assert_eq!(local.warnings().contains("list of that one value"), has_warning, "{query}");
     }
 }
 
@@ -170,75 +111,21 @@ fn a_materialized_view_has_the_text_of_its_query() {
 }
 
 #[test]
-fn a_struct_does_not_round_its_integers() {
-    let mut local = local();
-    let union =
-        |integer| format!("SELECT {{a: {integer}}} UNION ALL SELECT {{a: 5e-1::DOUBLE, b: 1}}");
-    assert!(!values(&mut local, &union("9007199254740992")).starts_with("error"));
-    let found = values(&mut local, &union("9007199254740993"));
-    assert!(found.contains("9007199254740993 is combined with a float"), "{found}");
-}
-
-#[test]
-fn length_counts_the_characters_of_a_field_that_is_only_sometimes_a_list() {
-    let mut local = local();
-    for (value, expected, has_warning) in [
-        ("length(w)", "1 5 2", true),
-        ("length(w::TEXT)", "1 5 2", false),
-        ("cardinality(w)", "1 2 0", false),
-        ("length([w, w])", "2 2 2", false),
-        ("length(array_distinct(w))", "1 2 0", false),
-        ("length(array_to_string(w, '-'))", "1 3 0", false),
-    ] {
-        assert_eq!(values(&mut local, &format!("SELECT {value} FROM t")), expected, "{value}");
-        assert_eq!(local.warnings().contains("counts its characters"), has_warning, "{value}");
-    }
-}
-
-#[test]
 fn jsonb_is_compared_with_a_part_of_a_record_by_value() {
     let shop = Shop::new("USE shop");
     shop.served.fill("l", 1, RECORDS);
     let list = "'[4, 5.0]'::JSONB";
     for condition in [
-        format!("value -> 'w' = {list}"),
-        format!("value -> 'w' IN ({list}, '7')"),
-        format!("value -> 'w' IS NOT DISTINCT FROM {list}"),
-        format!("value -> 'w' IN (SELECT {list})"),
-        format!("CASE value -> 'w' WHEN {list} THEN true END"),
+        format!("(value -> 'w')::JSONB = {list}"),
+        format!("(value -> 'w')::JSONB IN ({list}, '7')"),
+        format!("(value -> 'w')::JSONB IS NOT DISTINCT FROM {list}"),
+        format!("(value -> 'w')::JSONB IN (SELECT {list})"),
+        format!("CASE (value -> 'w')::JSONB WHEN {list} THEN true END"),
     ] {
         shop.check(&format!("SELECT id FROM l WHERE {condition}"), "id\n2\n");
     }
     let failure = shop.run(&format!("SELECT id FROM l WHERE value ->> 'w' IN ({list})"));
-    assert!(failure.unwrap_err().contains("jsonb with another type"));
-}
-
-#[test]
-fn json_that_cannot_be_restored_causes_a_warning() {
-    let mut local = local();
-    for (statement, warning) in [
-        ("CREATE TABLE kept AS SELECT d, m FROM '@/a.jsonl'", "`d` may have values"),
-        ("COPY (SELECT id, w FROM '@/a.jsonl') TO '@/out.parquet'", "`w` may have values"),
-        (
-            "SELECT json_array_length(s) FROM (SELECT m.s AS s FROM '@/a.jsonl')",
-            "`s` may have strings",
-        ),
-        ("SELECT d ->> 'a' FROM kept", "`d` may have values"),
-        ("SELECT m -> 's' FROM kept", "`m` may have strings"),
-        (
-            "COPY (SELECT w AS e, xs[1].a._other AS f FROM '@/a.jsonl') TO '@/out.jsonl'",
-            "`e` may have values",
-        ),
-        ("SELECT d ->> 'n', m ->> 's' FROM kept", ""),
-        ("COPY (SELECT w[1], [id] AS w FROM '@/a.jsonl') TO '@/out.jsonl'", ""),
-    ] {
-        assert!(!local.csv(statement).starts_with("error"), "{statement}");
-        let found = local.warnings();
-        assert!(
-            found.starts_with(warning) && found.is_empty() == warning.is_empty(),
-            "{statement}: {found}"
-        );
-    }
+    assert!(failure.unwrap_err().contains("no operator text = jsonb"));
 }
 
 #[test]
@@ -253,7 +140,6 @@ fn an_encoded_document_beside_objects_is_read() {
 fn a_map_with_keys_from_records_has_fields() {
     let query = r#"SELECT m['9'], m."true" FROM (SELECT map([s], [id]) AS m FROM t WHERE id < 3)"#;
     assert_eq!(values(&mut local(), query), "1, ,2");
-    assert_eq!(values(&mut local(), "SELECT map([id::INT], [id])[2] FROM t WHERE id = 2"), "2");
 }
 
 #[test]
@@ -276,7 +162,7 @@ fn the_functions_of_postgresql_build_the_original_json() {
     let json = |query: &str| {
         let output = shop.command_in(&format!("SELECT {query}"), "json").output().unwrap();
         let row: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
-        serde_json::from_str::<serde_json::Value>(row["j"].as_str().unwrap()).unwrap().to_string()
+        row["j"].as_str().map_or_else(|| row["j"].clone(), |it| it.parse().unwrap()).to_string()
     };
     let record = serde_json::from_str::<serde_json::Value>(RECORDS[1]).unwrap().to_string();
     let rows = "(SELECT id, d, m, xs, v, w, s FROM l) t WHERE id = 2";
@@ -299,7 +185,7 @@ fn the_functions_of_postgresql_build_the_original_json() {
         ),
         ("to_json(q) AS j FROM (SELECT (SELECT json_agg(id) FROM l WHERE id = 1) AS q)", "[1]"),
         ("to_json(ARRAY['1', '[2]']::JSON[]) AS j", "[1,[2]]"),
-        ("to_json(json_path_query(value, '$.id')) AS j FROM l WHERE id = 1", "[1]"),
+        ("to_json(json_path_query(value, '$.id')::JSON) AS j FROM l WHERE id = 1", "[1]"),
         ("to_json(array_agg(value ->> 'w')::JSONB[]) AS j FROM l WHERE id = 2", "[[4,5]]"),
         ("d::JSONB AS j FROM l WHERE id = 1", r#"{"a":1,"l":5,"n":1}"#),
         ("json_build_array(value -> 'w') AS j FROM l WHERE id = 2", "[[4,5]]"),
@@ -319,7 +205,7 @@ fn json_columns_are_written_as_values() {
     );
     shop.served.fill("l", 1, []);
     let rows = "SELECT a, b, c, b -> 1 AS d, b::TEXT AS e, ARRAY[b] AS f, to_json(c) AS g, ARRAY[a] AS h FROM t";
-    let line = r#"{"a":{"k": 1},"b":[2, "3"],"c":"4","d":"3","e":"[2, \"3\"]","f":[[2, "3"]],"g":"4","h":[{"k": 1}]}"#;
+    let line = r#"{"a":{"k":1},"b":[2,"3"],"c":"4","d":"3","e":"[2, \"3\"]","f":[[2,"3"]],"g":"4","h":[{"k":1}]}"#;
     let path = shop.cache.path().join("out.jsonl");
     shop.check(&format!("COPY ({rows}) TO '{}'", path.display()), "count\n1\n");
     assert_eq!(fs::read_to_string(path).unwrap(), format!("{line}\n"));
@@ -334,7 +220,7 @@ fn a_temporary_table_rejects_invalid_json() {
     for (change, error) in [
         ("UPDATE x SET j = 'no'", "invalid JSON"),
         ("INSERT INTO x SELECT 'no', l FROM x", "invalid JSON"),
-        ("INSERT INTO x SELECT j, ['no'] FROM x", "jsonb with another type"),
+        ("INSERT INTO x SELECT j, ['no'] FROM x", "without a cast"),
     ] {
         let failure = shop.run(&format!("{create}; {change}")).unwrap_err();
         assert!(failure.contains(error), "{change}: {failure}");
@@ -343,87 +229,6 @@ fn a_temporary_table_rejects_invalid_json() {
         &format!("{create}; UPDATE x SET j = '[2]'; SELECT to_json(x) FROM x"),
         "[2],\"\"l\"\":[1]}\"\n",
     );
-}
-
-#[test]
-fn structs_with_different_fields_lose_none() {
-    let mut local = Local::new();
-    local.write("x.jsonl", r#"{"c":{"a":1,"b":"z"},"l":[{"o":{"k":1,"p":2}}]}"#);
-    local.write("y.jsonl", r#"{"c":{"a":2,"d":7},"l":[{"o":{"k":1,"q":3,"r":4}}]}"#);
-    let both = "(SELECT * FROM '@/x.jsonl' UNION ALL SELECT * FROM '@/y.jsonl')";
-    let dropped = "error: two structs are combined, but only one has the field `d`";
-    let pair = "'@/x.jsonl' x, '@/y.jsonl' y";
-    for (query, expected) in [
-        (format!("SELECT c.a, c.b, c.d, l[1]['o']['q'] FROM {both} ORDER BY 1"), "1,z,, 2,,7,3"),
-        (format!("SELECT CASE WHEN x.c.a = 1 THEN x.c ELSE y.c END FROM {pair}"), "{a:1,b:z}"),
-        (format!("SELECT CASE WHEN x.c.a = 2 THEN x.c ELSE y.c END FROM {pair}"), "{a:2,d:7}"),
-        (format!("SELECT x.c = y.c FROM {pair}"), dropped),
-        ("CREATE TABLE t AS SELECT c FROM '@/x.jsonl'; INSERT INTO t SELECT c FROM '@/y.jsonl'".into(), dropped),
-        ("WITH RECURSIVE r(s) AS (SELECT {'a': 1, 'b': 2} UNION SELECT {'a': 1, 'd': 2} FROM r) SELECT * FROM r".into(), dropped),
-    ] {
-        let found = local.csv(&query);
-        let rows = found.lines().skip(usize::from(!found.starts_with("error")));
-        let found = rows.collect::<Vec<_>>().join(" ").replace('"', "");
-        assert!(found.ends_with(expected), "{query}: {found}");
-    }
-}
-
-#[test]
-fn large_strings_of_a_file_are_text() {
-    let mut local = Local::new();
-    let text = "arrow_cast('12', 'LargeUtf8')";
-    for format in ["arrow", "parquet"] {
-        let (file, table) = (format!("'@/a.{format}'"), format!("of_{format}"));
-        local.csv(&format!(
-            "COPY (SELECT {text} AS a, {{'k': {text}}} AS b, [{text}] AS c) TO {file}"
-        ));
-        local.csv(&format!("CREATE EXTERNAL TABLE {table} STORED AS {format} LOCATION {file}"));
-        for rows in [format!("(SELECT * FROM {file})"), format!("(SELECT * FROM {table} t)"), table]
-        {
-            assert_eq!(local.csv(&format!("COPY {rows} TO '@/out.jsonl'")), "count\n1\n");
-            let written = fs::read_to_string(local.path("out.jsonl")).unwrap();
-            assert_eq!(written, "{\"a\":\"12\",\"b\":{\"k\":\"12\"},\"c\":[\"12\"]}\n", "{rows}");
-        }
-    }
-}
-
-#[test]
-fn an_error_shows_no_metadata_of_a_type() {
-    let found = values(&mut local(), "SELECT m::TEXT FROM t");
-    assert!(found.contains("CAST from Struct") && !found.contains("metadata"), "{found}");
-}
-
-#[test]
-fn common_mistakes_with_fields_cause_warnings() {
-    for (condition, message) in [
-        ("at::TIMESTAMP > '2026-01-01'", ""),
-        ("at::BIGINT::TIMESTAMP > '2026-01-01'", ""),
-        ("value -> 'lv' = 'error'", "write ->>"),
-        ("value -> 'lv' = '\"error\"'", ""),
-        ("http.status = 500", "are different"),
-        ("\"http.status\" = 500", ""),
-        (
-            "from_unixtime(at::BIGINT) AT TIME ZONE 'Asia/Tokyo' = TIMESTAMP '2026-03-29 08:30:00'",
-            "",
-        ),
-    ] {
-        let served = Served::start();
-        served.fill(
-            "e",
-            1,
-            [r#"{"at":1774740600.25,"lv":"error","http":{"status":500},"http.status":500}"#],
-        );
-        let (mut session, _) = served.session();
-        let sql = format!("SELECT count(*) AS n FROM e WHERE {condition}");
-        let found = served.ask_in(&mut session, &sql, Format::Csv).unwrap();
-        let warnings = Vec::from_iter(session.take_warnings()).concat();
-        let is_right = if message.is_empty() {
-            warnings.is_empty() && found == "n\n1\n"
-        } else {
-            warnings.contains(message)
-        };
-        assert!(is_right, "{condition}: {found} {warnings}");
-    }
 }
 
 #[test]

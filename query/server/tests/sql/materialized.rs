@@ -213,7 +213,7 @@ fn extracted_json_of_a_view_is_inserted_as_json() {
     let fixture = Fixture::new();
     fixture.served.fill("source", 1, [r#"{"n":6,"s":"7"}"#]);
     fixture.served.fill("target", 1, ["{}"]);
-    fixture.ask("CREATE MATERIALIZED VIEW m AS SELECT max(value -> 'n') AS n, array_agg(value -> 's') AS s FROM source");
+    fixture.ask("CREATE MATERIALIZED VIEW m AS SELECT max((value -> 'n')::JSONB) AS n, array_agg(value -> 's') AS s FROM source");
     fixture.ask("INSERT INTO target SELECT * FROM m");
     let sql = r#"SELECT value = '{"n":6,"s":["7"]}' AS same FROM target WHERE _offset = 1"#;
     assert_eq!(fixture.ask(sql), "same\ntrue\n");

@@ -31,7 +31,7 @@ fn a_call_fails_before_it_builds_a_huge_value() {
             format!("array_resize([{text}], 100000, {text})"),
             format!("range({zero}, 2000000000)"),
             format!(
-                "generate_series(TIMESTAMP '2000-01-01', TIMESTAMP '2020-01-01', INTERVAL '1 millisecond')[{zero}]"
+                "range(TIMESTAMP '2000-01-01', TIMESTAMP '2020-01-01', INTERVAL '1 millisecond')[{zero}]"
             ),
             format!("replace({text}, 'a', {text})"),
             format!("regexp_replace({text}, '.', {text}, 'g')"),
@@ -105,8 +105,7 @@ fn a_window_that_keeps_its_rows_counts_them() {
 
 #[test]
 fn a_huge_separator_is_rejected() {
-    let sql = "SELECT string_agg('a', repeat('x', 400000)) FROM range(6000)";
-    assert!(failed(&run(&[sql]), 2).contains("separator of string_agg"));
+    assert_exceeds("SELECT string_agg('a', repeat('x', 400000)) FROM range(6000)");
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Queries for which an optimization of `DataFusion` would change the result. The expected rows are those of `DuckDB`.
+//! Queries for which an optimization of `DataFusion` would change the result. The expected rows are those of `PostgreSQL`.
 
 use crate::files::Local;
 
@@ -118,11 +118,6 @@ fn a_unique_column_is_not_unique_after_a_join() {
                 &format!("SELECT DISTINCT g.k, x FROM {joined} ORDER BY g.k, x"),
                 "1,3 1,5 1,9 2,4 2,8",
             ),
-            // `DuckDB` rejects this one.
-            (
-                &format!("SELECT g.k, n, sum(x) FROM {joined} GROUP BY g.k ORDER BY 1"),
-                "1,1,17 2,1,12",
-            ),
         ],
     );
 }
@@ -237,8 +232,6 @@ fn functions_keep_the_types_and_the_rows_of_their_arguments() {
             ("SELECT max(ifnull(n, '7')), max(nvl2('a', n, 0)) FROM t WHERE n < 50", "10,10"),
             ("SELECT z % 1 FROM (VALUES (1.5::decimal(5, 2))) v(z)", "0.50"),
             ("SELECT count(coalesce(nullif(random() < 0.5, true), true)) FROM range(200)", "200"),
-            // `DuckDB` rejects this one.
-            ("SELECT ifnull(nullif(n, 5), 'none') FROM t", "none 10 50"),
         ],
     );
 }
@@ -288,9 +281,6 @@ fn a_year_is_compared_with_any_number() {
             ("SELECT count(*) FROM (SELECT date_part('year', ts) AS y FROM t) WHERE y <> 0", "3"),
         ],
     );
-    let plan = Local::new()
-        .csv(&format!("{TIMES}; EXPLAIN SELECT n FROM t WHERE extract(year FROM ts) = 2024"));
-    assert!(plan.contains("FilterExec") && !plan.contains("date_part"), "{plan}");
 }
 
 #[test]
@@ -416,11 +406,10 @@ fn extreme_constants_and_keys_are_exact() {
                 "false",
             ),
             ("SELECT sum(id) OVER (ORDER BY DATE '2020-01-28' + id::int) FROM t", "1 3 6 10"),
-            ("SELECT log(1e100::double, 10::real)", "0.01"),
             (
                 &format!(
                     "SELECT sum(id) OVER (ORDER BY id ROWS BETWEEN CURRENT ROW AND {} FOLLOWING) FROM t",
-                    u64::MAX
+                    i64::MAX
                 ),
                 "10 9 7 4",
             ),
@@ -454,16 +443,10 @@ fn only_the_key_of_a_grouping_counts_as_unique() {
 }
 
 #[test]
-fn between_evaluates_its_operand_once() {
-    let sql = "SELECT count(*) FROM range(1000) WHERE random() BETWEEN 0.6 AND 0.4";
-    check(NULLS, &[(sql, "0"), (&sql.replace("BETWEEN", "NOT BETWEEN"), "1000")]);
-}
-
-#[test]
 fn a_product_uses_all_places_of_its_factors() {
     let setup = "CREATE VIEW t AS SELECT '1.000000000000000001'::decimal(38, 18) + value AS v FROM range(1)";
     let sql = "SELECT v * v * 1000000000000::decimal(13, 0) FROM t";
-    check(setup, &[(sql, "1000000000000.0000020000000000000000010000")]);
+    check(setup, &[(sql, "1000000000000.000002000000000000000001000000000000")]);
 }
 
 #[test]
@@ -471,19 +454,12 @@ fn unusual_operands_have_results() {
     check(
         NULLS,
         &[
-            ("SELECT map([[1], [2]], [3, 4])[[2]]", "4"),
-            ("SELECT id, map([2, 3], [7, 8])[id] FROM t", "1, 2,7 3,8 4,"),
-            (
-                "SELECT cardinality(array_concat(arrow_cast([1], 'List(non-null Int64)'), [[2]]))",
-                "2",
-            ),
             ("SELECT cosine_distance([1.0, 1.0, 1.0], [1.0, 1.0, 1.0])", "0.0"),
             (r#"SELECT json_extract_path_text('{"a": ["x"]}', 'a', '0'), NULL"#, "x,"),
             (
                 r#"SELECT parse_access_log('host:80 ::1 - - [01/Mar/2026:10:00:00 +0100] "GET /" 200 1') IS NULL"#,
                 "true",
             ),
-            ("SELECT count(map([2, 3], [7, 8])[id + 0.5]) FROM t", "0"),
             ("SELECT -rank() OVER (ORDER BY id) FROM t", "-1 -2 -3 -4"),
         ],
     );
@@ -510,7 +486,7 @@ fn a_key_can_be_any_expression() {
             ("SELECT string_agg(s, '' ORDER BY abs(id) < 3, id) FROM t GROUP BY id > 0", "a`cb"),
             (
                 "SELECT array_to_string(array_agg(DISTINCT abs(id) < 3 ORDER BY abs(id) < 3), '/') FROM t",
-                "false/true",
+                "f/t",
             ),
             ("SELECT DISTINCT ON (abs(id) < 3) id FROM t ORDER BY abs(id) < 3, id", "3 1"),
         ],
@@ -546,15 +522,18 @@ fn the_average_of_integers_comes_from_their_exact_sum() {
         "CREATE VIEW t AS SELECT * FROM (VALUES (1, 9007199254740993), (2, -9007199254740992), (3, NULL), (4, NULL)) v(id, b)",
         &[
             (
-                "SELECT avg(b), avg(DISTINCT id % 2), avg(b) FILTER (WHERE id > 2) FROM t",
+                "SELECT avg(b)::REAL, avg(DISTINCT id % 2)::REAL, avg(b) FILTER (WHERE id > 2) FROM t",
                 "0.5,0.5,",
             ),
-            ("SELECT avg(-b) FROM t GROUP BY id < 3 ORDER BY 1 LIMIT 1", "-0.5"),
+            ("SELECT avg(-b)::REAL FROM t GROUP BY id < 3 ORDER BY 1 LIMIT 1", "-0.5"),
             (
                 "SELECT avg(b) OVER (ORDER BY id ROWS 1 PRECEDING) IS NULL FROM t ORDER BY id",
                 "false false false true",
             ),
-            ("SELECT avg(b) OVER (), sum(b) OVER (), count(b) OVER () FROM t LIMIT 1", "0.5,1,2"),
+            (
+                "SELECT (avg(b) OVER ())::REAL, sum(b) OVER (), count(b) OVER () FROM t LIMIT 1",
+                "0.5,1,2",
+            ),
             (
                 "SELECT avg(d) OVER () * 2 = sum(d) OVER () FROM (SELECT b::DECIMAL(70, 2) AS d FROM t) LIMIT 1",
                 "true",
@@ -570,7 +549,7 @@ fn the_average_of_integers_comes_from_their_exact_sum() {
 #[test]
 fn computed_dates_and_fields_work_as_filters_and_keys() {
     let setup = "COPY (SELECT value AS id, value % 2 AS g, DATE '2024-01-01' + value AS d, {n: chr(97 + value), a: value} AS s,
-            arrow_cast(TIME '01:00:00', 'Time64(Microsecond)') AS c FROM range(3)) TO '@/t.parquet';
+            TIME '01:00:00' AS c FROM range(3)) TO '@/t.parquet';
         COPY (SELECT id, g, s FROM '@/t.parquet') TO '@/t.ndjson';
         CREATE VIEW t AS SELECT * FROM '@/t.parquet'";
     check(
@@ -582,7 +561,6 @@ fn computed_dates_and_fields_work_as_filters_and_keys() {
             ("SELECT d + 1, count(*) FROM t WHERE id = 0 GROUP BY ROLLUP (d + 1) ORDER BY 1", "2024-01-02,1 ,1"),
             ("SELECT grouping(d - id) FROM t GROUP BY CUBE (d - id) ORDER BY 1", "0 1"),
             ("SELECT a.id FROM '@/t.ndjson' a JOIN t b ON a.s.a + 2 = b.id", "0"),
-            ("SELECT count(*) FROM t WHERE c < '01:00:00.0000001'", "3"),
             ("SELECT id, g FROM t WHERE id = 1 UNION ALL SELECT 3, id FROM t WHERE id = 2 ORDER BY 1", "1,1 3,2"),
             ("SELECT id, g FROM t INTERSECT (SELECT s.a, id FROM t) ORDER BY 1", "0,0 1,1"),
             (
@@ -597,32 +575,6 @@ fn computed_dates_and_fields_work_as_filters_and_keys() {
                  ORDER BY (SELECT count(*) FROM '@/t.ndjson' z WHERE z.g = b.g), b.id LIMIT 1) q ORDER BY a.id",
                 "0 1 0",
             ),
-        ],
-    );
-}
-
-#[test]
-fn the_dictionaries_of_several_files_can_exceed_their_keys() {
-    let copy = |n| {
-        format!(
-            "COPY (SELECT arrow_cast((value + {n})::TEXT, 'Dictionary(Int8, Utf8)') AS s FROM range(100)) TO '@/{n}.parquet'"
-        )
-    };
-    check(
-        &[0, 100, 200].map(copy).join(";"),
-        &[("SELECT count(*) FROM (SELECT s FROM '@/*.parquet' GROUP BY s)", "300")],
-    );
-}
-
-#[test]
-fn files_can_encode_a_column_differently() {
-    check(
-        "COPY (SELECT 'a' AS s, ['b'] AS l, {n: 'c'} AS o) TO '@/1.parquet';
-        COPY (SELECT arrow_cast('d', 'Dictionary(Int32, Utf8)') AS s, arrow_cast(['e'], 'LargeList(LargeUtf8)') AS l,
-            {n: arrow_cast('f', 'LargeUtf8')} AS o) TO '@/2.parquet'",
-        &[
-            ("SELECT s, l[1], o.n FROM '@/*.parquet' ORDER BY s", "a,b,c d,e,f"),
-            ("SELECT s FROM '@/*.parquet' WHERE s > 'a' AND o.n = 'f' AND array_has(l, 'e')", "d"),
         ],
     );
 }

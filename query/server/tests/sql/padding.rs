@@ -24,7 +24,10 @@ fn files_keep_the_padding() {
         json.starts_with("{\"p\":19.90,\"c\":\"a  \",\"d\":\"a  \"}\n{\"p\":7,\"d\":\"z \"}\n"),
         "{json}"
     );
-    let parquet = format!("SELECT sum(p) AS p, min(d) || '|' AS d FROM '{}'", export("t.parquet"));
+    let parquet = format!(
+        "SELECT trim_scale(sum(p)) AS p, min(d) || '|' AS d FROM '{}'",
+        export("t.parquet")
+    );
     shop.check(&parquet, "p,d\n26.9,a  |\n");
 }
 
@@ -32,7 +35,7 @@ fn files_keep_the_padding() {
 fn results_keep_the_padding() {
     let shop = Shop::new(TABLE);
     shop.check(ROWS, CSV);
-    shop.check("SELECT sum(p) FROM t", "sum(t.p)\n26.90\n");
+    shop.check("SELECT sum(p) FROM t", "sum\n26.90\n");
     let print = |format| {
         let sql = "SELECT p, c, ARRAY[p, 1] AS l FROM t WHERE id = 1";
         let output = shop.command_in(sql, format).output().unwrap();
@@ -126,7 +129,7 @@ fn trailing_blanks_do_not_matter_in_an_arrow_to_a_char() {
 #[test]
 fn a_column_cannot_have_several_lengths() {
     let failure = Shop::new(TABLE).run(&format!("CREATE TABLE u AS {ROWS}")).unwrap_err();
-    assert!(failure.contains("`d`, whose values have several lengths"), "{failure}");
+    assert!(failure.contains("with several lengths"), "{failure}");
 }
 
 #[test]

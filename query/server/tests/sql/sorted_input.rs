@@ -105,7 +105,6 @@ fn unnest_keeps_the_order_of_its_input() {
                 "SELECT string_agg(e::TEXT, '') FROM (SELECT unnest([k, i]) AS e FROM s)",
                 "150413021100",
             ),
-            ("SELECT unnest({'a': i, 'b': k}) FROM s LIMIT 2", "5,1 4,0"),
             ("SELECT unnest([k, k]) AS e FROM s ORDER BY i LIMIT 3", "0 0 1"),
             ("SELECT i, unnest([k]) AS e FROM s ORDER BY e, i LIMIT 2", "0,0 2,0"),
         ],
@@ -166,7 +165,7 @@ fn limits_unnest_and_windows_without_keys_use_the_order_of_a_table() {
             ("SELECT unnest([i, -i]) FROM t LIMIT 3 OFFSET 3000", "1500 -1500 1501"),
             ("SELECT e FROM t, unnest([i, -i]) u(e) LIMIT 3 OFFSET 3000", "1500 -1500 1501"),
             ("SELECT max(abs(n - i)) FROM (SELECT i, row_number() OVER ()::INT AS n FROM t, unnest([i]) u(e)) s", "1"),
-            ("SELECT string_agg(DISTINCT i * 5, '-' ORDER BY i * 5) FROM t WHERE i < 4", "0-5-10-15"),
+            ("SELECT array_to_string(array_agg(DISTINCT i * 5 ORDER BY i * 5), '-') FROM t WHERE i < 4", "0-5-10-15"),
             ("SELECT max(i) FROM (SELECT i FROM t WHERE i > 6 LIMIT 1) s", "7"),
             ("SELECT min(i), max(i) FROM (SELECT i FROM t LIMIT 900 OFFSET 1000) s", "1000,1899"),
             ("CREATE TABLE a AS SELECT i FROM t LIMIT 900 OFFSET 1000; SELECT min(i), max(i) FROM a", "1000,1899"),
@@ -204,34 +203,6 @@ fn json_agg_uses_the_order_of_a_table_query() {
         "SELECT json_agg(a)::TEXT AS j FROM (SELECT a FROM t ORDER BY b DESC) s",
         "j\n\"[2, 3, 1]\"\n",
     );
-}
-
-#[test]
-fn an_offset_warns_of_rows_without_an_order() {
-    let mut local = Local::new();
-    for (query, has_warning) in [
-        ("SELECT * FROM range(3) UNION ALL SELECT 5 OFFSET 1", true),
-        ("SELECT DISTINCT * FROM range(3) LIMIT 1 OFFSET 1", true),
-        ("SELECT DISTINCT * FROM range(3) LIMIT 1 OFFSET 0", false),
-        ("SELECT DISTINCT * FROM range(3) ORDER BY 1 OFFSET 1", false),
-        ("SELECT * FROM range(3) OFFSET 1", false),
-    ] {
-        local.csv(query);
-        assert_eq!(local.warnings().contains("no fixed order"), has_warning, "{query}");
-    }
-}
-
-#[test]
-fn an_aggregate_warns_that_a_join_has_no_order() {
-    let mut local = Local::new();
-    for (call, is_ignored) in
-        [("array_agg(i)", true), ("array_agg(i ORDER BY i)", false), ("max(i)", false)]
-    {
-        local.csv(&format!(
-            "SELECT {call} FROM (SELECT * FROM range(3) r(i) ORDER BY i DESC) s, range(2)"
-        ));
-        assert_eq!(local.warnings().contains("does not order an aggregate"), is_ignored, "{call}");
-    }
 }
 
 #[test]

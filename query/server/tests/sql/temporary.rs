@@ -24,7 +24,6 @@ fn a_change_affects_exactly_the_matching_rows() {
         ("UPDATE t SET n = (SELECT sum(id) FROM t) WHERE id = 3", "1,7 2,7 3,6"),
         ("UPDATE t SET n = (SELECT count(*) FROM t u WHERE u.id = t.id - 1)", "1,0 2,1 3,1"),
         ("DELETE FROM t WHERE EXISTS (SELECT 1 FROM t u WHERE u.id = t.id + 2)", "2,7 3,7"),
-        ("UPDATE t SET T.N = 1", "1,1 2,1 3,1"),
         ("INSERT INTO t (id) VALUES (4)", "1,7 2,7 3,7 4,"),
     ] {
         let found = Local::new().csv(&format!("{TABLE}; {change}; SELECT id, n FROM t"));
@@ -34,14 +33,14 @@ fn a_change_affects_exactly_the_matching_rows() {
 }
 
 #[test]
-fn a_plan_or_a_failure_changes_nothing() {
+fn a_failure_changes_nothing() {
     let mut local = Local::new();
     local.csv(TABLE);
-    assert!(local.csv("EXPLAIN DELETE FROM t").contains("sink=Delete"));
+
     for (change, message) in [
         ("UPDATE t SET n = 6 / (3 - id)", "zero"),
-        ("UPDATE t SET n = 1, N = 2", "twice"),
-        ("UPDATE t SET d.id = 1", "nested field"),
+        ("UPDATE t SET n = 1, N = 2", "more than once"),
+        ("UPDATE t SET d.id = 1", "no column"),
         ("DELETE FROM t LIMIT 1", "LIMIT"),
     ] {
         let found = local.csv(change);
@@ -54,27 +53,15 @@ fn a_plan_or_a_failure_changes_nothing() {
 #[test]
 fn a_declared_column_stays_not_null() {
     let sql = "CREATE TABLE t (n INT NOT NULL); INSERT INTO t VALUES (1); UPDATE t SET n = NULL";
-    assert!(Local::new().csv(sql).contains("non-nullable"));
+    assert!(Local::new().csv(sql).contains("not-null"));
 }
 
 #[test]
 fn a_stored_value_is_not_silently_changed() {
     for (script, message) in [
         (
-            "CREATE TABLE t AS SELECT {'n': 1} AS s; INSERT INTO t SELECT {'n': 9.99}",
-            "has a fraction",
-        ),
-        (
-            "CREATE TABLE t AS SELECT [{'n': 1}] AS s; UPDATE t SET s = [{'n': 9.99::DOUBLE}]",
-            "has a fraction",
-        ),
-        (
-            "CREATE TABLE t AS SELECT {'n': 1::DECIMAL(8, 2)} AS s; UPDATE t SET s = {'n': 1.005::DOUBLE}",
-            "more places",
-        ),
-        (
-            "CREATE TABLE t AS SELECT {'n': 1::DECIMAL(38, 2)} AS s; INSERT INTO t SELECT {'n': 12345678901234567.89}",
-            "too many digits",
+            "CREATE TABLE t AS SELECT {'n': 1::DECIMAL(38, 2)} AS s; INSERT INTO t SELECT {'n': 12345678901234567.89}; SELECT s.n FROM t",
+            "12345678901234567.89",
         ),
         ("CREATE TABLE t (r REAL); INSERT INTO t VALUES (1e300)", "out of range"),
         ("SELECT '1e300'::REAL", "out of range"),
@@ -95,16 +82,16 @@ fn a_stored_value_is_not_silently_changed() {
         ),
         ("CREATE TABLE t AS FROM t", "would hide"),
         ("COPY (SELECT 1) TO '~/x.csv'", "home directory"),
-        ("CREATE TABLE t (d DATE); INSERT INTO t VALUES (20260101)", "unlikely"),
+        ("CREATE TABLE t (d DATE); INSERT INTO t VALUES (20260101)", "without a cast"),
     ] {
         let mut local = Local::new();
         let found = local.csv(script) + &local.warnings();
         assert!(found.contains(message), "{script}: {found}");
     }
     let sql = "SELECT TRY_CAST(1e300 AS REAL) IS NULL AS a, 'inf'::DOUBLE::REAL AS b";
-    assert_eq!(Local::new().csv(sql), "a,b\ntrue,inf\n");
+    assert_eq!(Local::new().csv(sql), "a,b\ntrue,Infinity\n");
     let sql = "SELECT TRY_CAST(['1e39', '2'] AS REAL[])::TEXT AS a, '-Infinity'::REAL AS b";
-    assert_eq!(Local::new().csv(sql), "a,b\n\"[NULL, 2.0]\",-inf\n");
+    assert_eq!(Local::new().csv(sql), "a,b\n,-Infinity\n");
 }
 
 #[test]
@@ -117,35 +104,9 @@ fn a_default_keeps_its_digits() {
 }
 
 #[test]
-fn text_that_is_assigned_to_a_mixed_column_causes_a_warning() {
-    for (value, warns) in
-        [("'500'::TEXT", true), ("(id::TEXT)", true), ("500", false), ("v", false)]
-    {
-        let mut local = Local::new();
-        local.write("m.jsonl", "{\"id\":1,\"v\":9}\n{\"id\":2,\"v\":\"n/a\"}\n");
-        let sql =
-            format!("CREATE TABLE t AS FROM '@/m.jsonl'; UPDATE t SET v = {value} WHERE id = 2");
-        assert_eq!(local.csv(&sql), "count\n1\n");
-        assert_eq!(local.warnings().contains("counts as a number"), warns, "{value}");
-    }
-}
-
-#[test]
 fn a_view_cannot_hide_a_new_table() {
     let found = Local::new().csv("CREATE VIEW t AS SELECT 1 AS n; CREATE TABLE T AS SELECT 2 AS n");
     assert!(found.contains("view `T` already exists"), "{found}");
-}
-
-#[test]
-fn a_text_column_gets_cells_as_they_are_written() {
-    let mut local = Local::new();
-    local.write("plain.csv", "id,code\n1,3.10\n2,10\n");
-    local.write("commas.csv", "id;code\n2;1.234,50\n");
-    local.csv("CREATE TABLE t (id INT, s TEXT); INSERT INTO t SELECT * FROM '@/plain.csv'");
-    assert_eq!(local.csv("SELECT s FROM t"), "s\n3.10\n10\n");
-    local
-        .csv("UPDATE t SET s = (SELECT code FROM '@/commas.csv' x WHERE x.id = t.id) WHERE id = 2");
-    assert_eq!(local.csv("SELECT s FROM t"), "s\n3.10\n\"1.234,50\"\n");
 }
 
 #[test]

@@ -115,9 +115,7 @@ fn a_window_repeats_a_wide_value_or_fails_at_the_limit() {
 #[test]
 fn a_window_counts_the_rows_of_a_long_frame() {
     let server = Server::start();
-    let rows = format!(
-        "(SELECT v AS s, unnest(l[1:6000]) AS id FROM (SELECT arrow_cast(s, 'Utf8View') AS v, l FROM {WIDE}))"
-    );
+    let rows = format!("(SELECT s, unnest(l[1:6000]) AS id FROM {WIDE})");
     for call in ["lag(id, @) OVER ()", "lead(id, @) OVER ()", "count(id) OVER (ROWS @ PRECEDING)"] {
         let query = |distance| {
             let call = call.replace('@', distance);

@@ -219,7 +219,9 @@ impl Binder<'_> {
         // A string with digits is meant as a date. If it cannot be read as one, that is an error.
         let means_time = |it: &str| {
             time::text_instant(it, self.environment.zone).is_some()
-                || is_times && it.contains(|it: char| it.is_ascii_digit())
+                || is_times
+                    && (it.contains(|it: char| it.is_ascii_digit())
+                        || time::parse(&Type::TimestampTz.into(), it, &self.environment).is_ok())
         };
         let are_times = is_order
             && values.iter().all(|it| {

@@ -140,7 +140,7 @@ impl Binder<'_> {
 
     /// Unlike in `ORDER BY`, a column of the input takes precedence over an alias.
     fn group_key(&mut self, key: &ast::Expr, outputs: &Items) -> Result<Typed> {
-        let is_input = matches!(key, ast::Expr::Identifier(name) if !matches!(self.level().find(name), Ok(None)));
+        let is_input = matches!(super::query::unparenthesized(key), ast::Expr::Identifier(name) if !matches!(self.level().find(name), Ok(None)));
         let value = if is_input {
             self.expression(key)?
         } else {
@@ -149,19 +149,18 @@ impl Binder<'_> {
         if !self.is_of_input(&value.expr) {
             return Err(Error::new(
                 "42803",
-                "aggregate, window and set-returning functions are not allowed in GROUP BY",
+                "aggregate and window functions are not allowed in GROUP BY",
             ));
         }
         self.known(value)
     }
 
-    /// Returns whether an expression uses none of the calls that the query has collected.
+    /// Returns whether an expression uses no aggregate or window function, not even through a set.
     fn is_of_input(&mut self, expr: &Expr) -> bool {
-        let (level, used) = (self.level(), expr.column_refs());
-        let calls = [&level.aggregates, &level.windows, &level.sets]
-            .into_iter()
-            .flat_map(|it| &it.all)
-            .map(|it| &it.1);
+        let level = self.level();
+        let used = through_sets(expr.column_refs().into_iter().cloned().collect(), &level.sets.all);
+        let calls =
+            [&level.aggregates, &level.windows].into_iter().flat_map(|it| &it.all).map(|it| &it.1);
         !calls.chain(level.groupings.iter().map(|it| &it.1)).any(|it| used.contains(it))
     }
 
@@ -170,7 +169,7 @@ impl Binder<'_> {
         &mut self,
         input: LogicalPlan,
         mut groups: Groups,
-        users: Vec<&mut Expr>,
+        mut users: Vec<&mut Expr>,
     ) -> Result<LogicalPlan> {
         let own: HashSet<Column> = input.schema().columns().into_iter().collect();
         self.add_dependents(&mut groups, &users)?;
@@ -210,9 +209,14 @@ impl Binder<'_> {
                 );
                 self.outer_references.truncate(start);
             }
-            // A constant is null in the grouping sets that lack it, but only where it stands for the key.
+            // A constant is null in the grouping sets that lack it, but only where it is a whole column of the result.
             if !value.is_input() {
                 replacements.insert(value.expr.clone(), shown.expr);
+            } else if groups.sets.is_some() {
+                users
+                    .iter_mut()
+                    .filter(|it| ***it == value.expr)
+                    .for_each(|it| **it = shown.expr.clone());
             }
             keys.push(key.expr);
         }
@@ -344,7 +348,26 @@ impl Binder<'_> {
     }
 }
 
+/// Adds the columns from which the sets among some columns are computed. A set follows those that it uses.
+fn through_sets(mut used: HashSet<Column>, sets: &[(Expr, Column)]) -> HashSet<Column> {
+    for (array, column) in sets.iter().rev() {
+        if used.contains(column) {
+            used.extend(array.column_refs().into_iter().cloned());
+        }
+    }
+    used
+}
+
 impl Groups {
+    /// Removes and returns the sets that the keys use, which precede the grouping.
+    pub(super) fn take_sets(&self, sets: &mut Vec<(Expr, Column)>) -> Vec<(Expr, Column)> {
+        let used = through_sets(
+            self.values.iter().flat_map(|it| it.expr.column_refs()).cloned().collect(),
+            sets,
+        );
+        sets.extract_if(.., |it| used.contains(&it.1)).collect()
+    }
+
     fn position(&mut self, value: Typed) -> usize {
         self.values.iter().position(|it| it.expr == value.expr).unwrap_or_else(|| {
             self.values.push(value);

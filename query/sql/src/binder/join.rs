@@ -78,7 +78,11 @@ impl Binder<'_> {
                 &mut scope,
                 right.scope,
                 kind,
-                &names.iter().filter_map(|it| idents(it).pop()).collect::<Vec<_>>(),
+                &names
+                    .iter()
+                    .filter_map(|it| idents(it).pop())
+                    .map(|it| [it.clone(), it])
+                    .collect::<Vec<_>>(),
             )?,
             JoinConstraint::Natural => {
                 let names = shared_names(&scope, &right.scope);
@@ -136,19 +140,21 @@ impl Binder<'_> {
         left: &mut Scope,
         right: Scope,
         kind: JoinType,
-        names: &[Ident],
+        names: &[[Ident; 2]],
     ) -> Result<Option<Expr>> {
         let (mut merged, mut tests, mut used) = (Vec::new(), Vec::new(), Vec::new());
-        for name in names {
-            let [a, b] = [(&*left, "left"), (&right, "right")].map(|(scope, side)| {
-                let missing = || {
-                    Error::new(
-                        "42703",
-                        format!("the {side} side of the join has no column `{}`", name.value),
-                    )
-                };
-                scope.items.position(name)?.ok_or_else(missing)
-            });
+        for [name, other_name] in names {
+            let [a, b] = [(&*left, name, "left"), (&right, other_name, "right")].map(
+                |(scope, name, side)| {
+                    let missing = || {
+                        Error::new(
+                            "42703",
+                            format!("the {side} side of the join has no column `{}`", name.value),
+                        )
+                    };
+                    scope.items.position(name)?.ok_or_else(missing)
+                },
+            );
             let (a, b) = (a?, b?);
             if used.contains(&a) {
                 return Err(Error::new("42701", format!("USING names `{}` twice", name.value)));
@@ -180,7 +186,7 @@ impl Binder<'_> {
 }
 
 /// Returns the names that a `NATURAL JOIN` compares. The columns that every log has are not among them if both sides have them.
-fn shared_names(left: &Scope, right: &Scope) -> Vec<Ident> {
+fn shared_names(left: &Scope, right: &Scope) -> Vec<[Ident; 2]> {
     let has_built_in = |it: &Scope| {
         it.items
             .all()
@@ -197,10 +203,9 @@ fn shared_names(left: &Scope, right: &Scope) -> Vec<Ident> {
         .filter_map(|own| {
             let mut similar =
                 right.items.similar(&own.name).map(|it| it.1).filter(|it| it.role != Role::Hidden);
-            match similar.find(|it| it.name == own.name || it.is_foreign || own.is_foreign)? {
-                other if other.name == own.name => Some(Ident::with_quote('"', &own.name)),
-                _ => Some(Ident::new(&own.name)),
-            }
+            let other =
+                similar.find(|it| it.name == own.name || it.is_foreign || own.is_foreign)?;
+            Some([own, other].map(|it| Ident::with_quote('"', &it.name)))
         });
     shared.collect()
 }

@@ -74,9 +74,7 @@ impl Binder<'_> {
             .iter()
             .map(|it| self.output_or_expression(it, &outputs, "DISTINCT ON"))
             .collect::<Result<Vec<_>>>()?;
-        let groups = self.within(Clause::Plain("GROUP BY"), |binder| {
-            binder.groups(&select.group_by, &outputs)
-        })?;
+        let groups = self.groups(&select.group_by, &outputs)?;
 
         let (mut windows, mut sets) = (
             std::mem::take(&mut self.level().windows.all),
@@ -88,6 +86,8 @@ impl Binder<'_> {
             || !self.level().groupings.is_empty();
         let mut plan = plan;
         if is_grouped {
+            let groups = groups.unwrap_or_default();
+            plan = add_sets(plan, groups.take_sets(&mut sets), NullHandling::Drop)?;
             let values = items
                 .iter_mut()
                 .map(|it| &mut it.value)
@@ -100,7 +100,7 @@ impl Binder<'_> {
                 .chain(&mut qualify)
                 .chain(calls)
                 .collect();
-            plan = self.group(plan, groups.unwrap_or_default(), users)?;
+            plan = self.group(plan, groups, users)?;
         }
         let plan = Self::add_windows(nodes::filter(plan, having)?, windows)?;
         let rows = Rows {

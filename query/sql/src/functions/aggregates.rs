@@ -56,9 +56,13 @@ pub(super) fn declare(all: &mut Functions) {
     reduction("bool_and", "bool", Kind::Min);
     reduction("every", "bool", Kind::Min);
     reduction("bool_or", "bool", Kind::Max);
-    reduction("any_value", "T", Kind::Any);
+
     reduction("first_value", "T", Kind::First);
     reduction("last_value", "T", Kind::Last);
+    all.aggregate("any_value(T) T", |binder, call, it| {
+        let result = it[0].sql_type.clone();
+        fold(binder, &Invocation { ignores_nulls: true, ..call.clone() }, Kind::First, it, result)
+    });
     collected::declare(all);
     windows::declare(all);
 }

@@ -129,6 +129,27 @@ fn declare_maps(all: &mut Functions) {
     ) -> impl Iterator<Item = (&'a str, &'a Datum<'a>)> + use<'a> {
         arguments.at(0).list().iter().map(|it| (it.list()[0].text(), &it.list()[1]))
     }
+    all.row("$map(text[], T[]) map", |it| {
+        let (keys, values) = (it.at(0).list(), it.at(1).list());
+        let different: HashSet<_> =
+            keys.iter().filter_map(Datum::non_null).map(Datum::text).collect();
+        if different.len() != keys.len() || keys.len() != values.len() {
+            return Err(Error::new(
+                "22023",
+                "a map needs one value for each key, and its keys cannot repeat or be null",
+            ));
+        }
+        Ok(keys
+            .iter()
+            .zip(values)
+            .map(|(key, value)| vec![key.borrowed(), value.borrowed()])
+            .collect())
+    })
+    .partial();
+    all.rewrite("map(text[], T[]) map", |binder, it| {
+        let result = Type::Map(Arc::new(element(&it[1].sql_type).clone()));
+        binder.call_as("$map", it, result)
+    });
     all.row("map_keys(map) text[]", |it| Ok(pairs(it).map(|it| it.0).collect()));
     all.row("map_values(map) T[]", |it| Ok(pairs(it).map(|it| it.1.borrowed()).collect()));
     all.row("map_extract(map, text) T[]", |it| {

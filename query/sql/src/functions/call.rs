@@ -263,8 +263,15 @@ impl ScalarUDFImpl for Call {
     ) -> datafusion::common::Result<ColumnarValue> {
         let is_constant = self.declaration.volatility != Volatility::Volatile
             && call.args.iter().all(|it| matches!(it, ColumnarValue::Scalar(_)));
+        // The optimizer tests whether a condition rejects nulls by evaluating it on a column without a type.
+        let typed =
+            call.args.into_iter().zip(&self.types).map(|(value, own)| match value.data_type() {
+                DataType::Null => ScalarValue::try_from(own.arrow()).map(Into::into),
+                _ => Ok(value),
+            });
+        let arguments = typed.collect::<datafusion::common::Result<Vec<_>>>()?;
         let results = self
-            .evaluate(&call.args, if is_constant { 1 } else { call.number_rows })
+            .evaluate(&arguments, if is_constant { 1 } else { call.number_rows })
             .map_err(to_datafusion)?;
         if is_constant {
             ScalarValue::try_from_array(&results, 0).map(Into::into)

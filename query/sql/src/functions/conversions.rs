@@ -67,6 +67,9 @@ pub(super) fn declare(all: &mut Functions) {
     all.row_with_nulls("$array(any...) any", |row| {
         Ok((0..row.len()).map(|it| row.at(it).borrowed()).collect())
     });
+    all.row_with_nulls("$coalesce(any...) any", |row| {
+        Ok((0..row.len()).find_map(|it| row.at(it).non_null()).map_or(Datum::Null, Datum::borrowed))
+    });
     all.row_with_nulls("$greatest(any...) any", |row| Ok(extreme(row, Ordering::Greater)));
     all.row_with_nulls("$least(any...) any", |row| Ok(extreme(row, Ordering::Less)));
     all.row_with_nulls("$quantified(any, any, text, bool) bool", |row| Ok(quantified(row).into()));

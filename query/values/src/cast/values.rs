@@ -168,24 +168,28 @@ fn from_text<'a>(
         {
             from_number(&number.into(), &Type::Numeric, to, env)
         }
-        (_, Type::TimestampTz)
-            if is_field
-                && to.modifier == Modifier::None
-                && let Some(instant) = text_instant(text, from, env) =>
+        // A shorter number is more likely a year or a date such as 20260301.
+        (Type::Mixed, Type::Timestamp | Type::TimestampTz)
+            if let Some(number) = mixed::number(value)
+                && number >= Numeric::from(100_000_000) =>
         {
-            Ok(instant.into())
+            from_number(&number.into(), &Type::Numeric, to, env)
         }
-        // Fields also have forms that PostgreSQL does not read, such as `2026-03`.
         (_, Type::Date | Type::Time | Type::Timestamp | Type::TimestampTz) if is_field => {
-            read(text).or_else(|error| {
-                time::cast(
-                    &text_instant(text, from, env).ok_or(error)?.into(),
-                    &Type::TimestampTz,
-                    to,
-                    env,
-                )
-            })
+            let instant = || text_instant(text, from, env).map(Datum::from);
+            let convert = |it| time::cast(&it, &Type::TimestampTz, to, env);
+            // Equal instants have one date in the session's zone, whatever their offsets.
+            let is_instant = *target == Type::TimestampTz
+                || text.get(10..).is_some_and(|it| it.contains(['Z', 'z', '+', '-']));
+            match is_instant.then(instant).flatten() {
+                Some(it) if *target == Type::TimestampTz && to.modifier == Modifier::None => Ok(it),
+                Some(it) => convert(it),
+                // Fields also have forms that PostgreSQL does not read, such as `2026-03`.
+                None => read(text).or_else(|error| convert(instant().ok_or(error)?)),
+            }
         }
+        (Type::Mixed, _) if target.is_number() => read(text)
+            .map_err(|it| it.hint("TRY_CAST gives null for the values that it cannot convert")),
         (_, Type::Array(element))
             if context == Context::Explicit
                 && let Some(items) = lists::split_brackets(text) =>

@@ -15,7 +15,6 @@ use crate::functions::tensors::{encoded, tensor_type};
 /// The computation of an aggregate function.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(super) enum Kind {
-    Any,
     Array,
     BitAnd,
     BitOr,
@@ -61,7 +60,6 @@ impl Kind {
 
     pub(super) fn name(self) -> &'static str {
         match self {
-            Self::Any => "any_value",
             Self::Array => "array_agg",
             Self::BitAnd => "bit_and",
             Self::BitOr => "bit_or",

@@ -3,7 +3,7 @@
 use std::cmp::Ordering;
 
 use pyralog_values::limits::ARRAY_ELEMENTS_MAX;
-use pyralog_values::time::{add_interval, interval_length};
+use pyralog_values::time::{add_interval, interval_length, is_finite};
 use pyralog_values::{Datum, Error, Numeric, Result, check_interrupt};
 
 use super::{TIMESTAMPS, zone_of, zoned};
@@ -12,37 +12,48 @@ use crate::limits::INTERRUPT_ROWS;
 
 pub(super) fn declare(all: &mut Functions) {
     for (name, includes_end) in [("generate_series", true), ("range", false)] {
+        // Outside `FROM`, a range is an array.
+        let result =
+            |own: &str| if includes_end { format!("setof {own}") } else { format!("{own}[]") };
         for own in ["int4", "int8"] {
-            all.row(&format!("{name}({own}, {own}, {own} = '1') setof {own}"), move |row| {
+            all.row(&format!("{name}({own}, {own}, {own} = '1') {}", result(own)), move |row| {
                 series(row[0].int(), &row[1].int(), row[2].int().cmp(&0), includes_end, |it| {
                     Ok(it.checked_add(row[2].int()))
                 })
             });
         }
-        all.row(&format!("{name}(int8) setof int8"), move |row| {
+        all.row(&format!("{name}(int8) {}", result("int8")), move |row| {
             series(0, &row[0].int(), Ordering::Greater, includes_end, |it| Ok(it.checked_add(1)))
         });
-        all.row(&format!("{name}(numeric, numeric, numeric = '1') setof numeric"), move |row| {
-            if !row.iter().all(|it| it.numeric().is_finite()) {
-                return Err(Error::new(
-                    "22023",
-                    "the bounds and the step of a series cannot be NaN or infinite",
-                ));
-            }
-            let step = row[2].numeric();
-            series(
-                row[0].numeric().clone(),
-                row[1].numeric(),
-                step.cmp(&Numeric::from(0)),
-                includes_end,
-                |it| it.add(step).map(Some),
-            )
-        });
+        all.row(
+            &format!("{name}(numeric, numeric, numeric = '1') {}", result("numeric")),
+            move |row| {
+                if !row.iter().all(|it| it.numeric().is_finite()) {
+                    return Err(Error::new(
+                        "22023",
+                        "the bounds and the step of a series cannot be NaN or infinite",
+                    ));
+                }
+                let step = row[2].numeric();
+                series(
+                    row[0].numeric().clone(),
+                    row[1].numeric(),
+                    step.cmp(&Numeric::from(0)),
+                    includes_end,
+                    |it| it.add(step).map(Some),
+                )
+            },
+        );
         for own in TIMESTAMPS {
             zoned(
                 own,
-                all.row(&format!("{name}({own}, {own}, interval) setof {own}"), move |row| {
+                all.row(&format!("{name}({own}, {own}, interval) {}", result(own)), move |row| {
                     let (step, zone) = (row[2].interval(), zone_of(row.call, 0));
+                    if !is_finite(row[1].int())
+                        && row[1].int().signum() == interval_length(step).cmp(&0) as i64
+                    {
+                        return Err(too_long());
+                    }
                     series(
                         row[0].int(),
                         &row[1].int(),
@@ -71,13 +82,7 @@ fn series<'a, T: Ord + Into<Datum<'a>>>(
     while let Some(value) = next.filter(|it| end.cmp(it) == direction || includes_end && it == end)
     {
         if values.len() == ARRAY_ELEMENTS_MAX {
-            let error = Error::new(
-                "54000",
-                format!("this series has more than {ARRAY_ELEMENTS_MAX} values"),
-            );
-            return Err(
-                error.hint("a series of integers with constant bounds in FROM has no limit")
-            );
+            return Err(too_long());
         } else if values.len().is_multiple_of(INTERRUPT_ROWS) {
             check_interrupt()?;
         }
@@ -85,4 +90,9 @@ fn series<'a, T: Ord + Into<Datum<'a>>>(
         values.push(value.into());
     }
     Ok(values.into())
+}
+
+fn too_long() -> Error {
+    Error::new("54000", format!("this series has more than {ARRAY_ELEMENTS_MAX} values"))
+        .hint("a series of integers with constant bounds in FROM has no limit")
 }
