@@ -46,10 +46,10 @@ pub const FUNCTIONS: [Function; 11] = [
     function("json_path_locations", "text", 1, |it| {
         path(it, |path, it| path.locations(it).map(text))
     }),
-    function("json_patch", "text", 1, |_| {
+    function("json_patch", "json", 1, |_| {
         Ok(Box::new(|row| patch(row[0], &Json::parse(row[1])?).map(text)))
     }),
-    function("json_merge_patch", "text", 1, |_| {
+    function("json_merge_patch", "json", 1, |_| {
         Ok(Box::new(|row| merge(Json::parse(row[0])?, &Json::parse(row[1])?).to_text().map(text)))
     }),
     function("json_matches_schema", "bool", 0, |it| {
