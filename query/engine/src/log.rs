@@ -183,10 +183,11 @@ impl Log {
     /// timeout or server error.
     pub(crate) async fn at(
         mut self,
+        statement_us: i64,
         moment: impl Future<Output = Result<Moment, Failure>>,
     ) -> Result<Self, Failure> {
         // The clock is read first, so that `now()` is not in the past.
-        let now_us = self.client.now().get();
+        let now_us = self.client.now().get().min(statement_us);
         let moment = moment.await?;
         let is_past = matches!(moment, Moment::Time(time_us) if time_us < now_us);
         let ends = match moment {

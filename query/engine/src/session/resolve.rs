@@ -186,7 +186,8 @@ impl Session {
         let log = log.with_derived_files(&self.settings, &self.cache).await;
         let mut log = log.map_err(|error| explain(&external(error)))?;
         if let Some(text) = moment {
-            log = log.at(self.moment(text)).await?;
+            // `now()` is the start of the transaction, which must not count as the past.
+            log = log.at(self.environment().now_us.unwrap_or(i64::MAX), self.moment(text)).await?;
         }
         Ok(Some(ResolvedTable::Log(log, RecordSchema::default())))
     }

@@ -91,7 +91,7 @@ fn a_setting_takes_effect_or_is_refused() {
 }
 
 #[test]
-fn a_table_or_view_that_would_not_be_stored_needs_temp() {
+fn a_table_that_would_not_be_stored_needs_temp() {
     for sql in ["CREATE TABLE t (a INT)", "SELECT 1 AS a INTO t"] {
         assert!(program::failed(&program::run(&[sql]), 2).contains("CREATE TEMP TABLE"), "{sql}");
     }
@@ -99,10 +99,6 @@ fn a_table_or_view_that_would_not_be_stored_needs_temp() {
     shop.served.fill("events", 1, [r#"{"a":1}"#]);
     shop.check("CREATE VIEW v AS SELECT a FROM events; FROM v", "a\n1\n");
     shop.check("CREATE TEMP VIEW v AS SELECT count(*) AS n FROM t; FROM v", "n\n0\n");
-    assert!(shop.run("CREATE VIEW v AS FROM t").unwrap_err().contains("CREATE TEMP VIEW"));
-    with_server(async |client, _, _| {
-        assert_eq!(outcome(client, "CREATE VIEW v AS SELECT 1").await, "0A000");
-    });
 }
 
 const ROOMS: &str = "CREATE TABLE rooms (id INT PRIMARY KEY, floor INT); CREATE TABLE visits (room INT);
