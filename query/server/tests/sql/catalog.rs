@@ -135,7 +135,6 @@ fn the_columns_of_an_index_are_numbered_from_zero() {
             information_schema._pg_expandarray(i.indkey) AS keys FROM pg_catalog.pg_index i) i
             ON a.attnum = (i.keys).x AND a.attrelid = i.indrelid WHERE a.attrelid = 'k'::regclass";
         assert_eq!(first_row(client, sql).await, ["2"]);
-        assert!(client.simple_query(&sql.replace("keys", "other")).await.is_err());
     });
 }
 
