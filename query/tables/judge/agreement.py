@@ -10,6 +10,7 @@ import subprocess
 import tempfile
 from argparse import Namespace
 from collections import Counter
+from collections.abc import Callable
 from datetime import datetime
 from itertools import count
 from pathlib import Path
@@ -68,7 +69,7 @@ def run_script(command: list[str], setup: str, queries: list[str]) -> list[Resul
     return results
 
 
-def load(ours: System, theirs: System, pyralog: list[str], file: Path, random: Random) -> None:
+def load(ours: System, theirs: System, pyralog: Callable[..., list[str]], file: Path, random: Random) -> None:
     records = rows(random)
     for system in (ours, theirs):
         with system.connect() as connection:
@@ -77,7 +78,7 @@ def load(ours: System, theirs: System, pyralog: list[str], file: Path, random: R
             connection.cursor().executemany(insert, [list(it.values()) for it in records])
     lines = "".join(json.dumps(it) + "\n" for it in records)
     for command, text in ((["log", "create", "events", "--partitions", "2"], ""), (["produce", "events"], lines)):
-        subprocess.run([*pyralog, *command], input=text, text=True, check=True, capture_output=True)
+        subprocess.run(pyralog(*command), input=text, text=True, check=True, capture_output=True)
     pq.write_table(pa.Table.from_pylist([it | {"at": datetime.fromisoformat(str(it["at"]))} for it in records]), file)
 
 
@@ -85,7 +86,10 @@ def judge(ours: System, theirs: System, options: Namespace) -> int:
     random, counts = Random(options.seed), Counter[str]()
     generator = Queries(random)
     queries = [generator.next() for _ in range(options.queries)]
-    pyralog = [options.program, "--server", ours.query_servers[0].environment["PYRALOG__CLIENT__SERVERS"]]
+    server = "--server", ours.query_servers[0].environment["PYRALOG__CLIENT__SERVERS"]
+
+    def pyralog(*arguments: str) -> list[str]:
+        return [options.program, *arguments, *server]
 
     def compare(form: str, statement: Statement, found: Result, expected: Result) -> None:
         if found.is_error and NEEDS_OPTIMIZER.search(str(found.details)) and form == "unoptimized":
@@ -94,7 +98,8 @@ def judge(ours: System, theirs: System, options: Namespace) -> int:
             counts["fail in both" if found.is_error else form] += 1
         else:
             counts["different"] += 1
-            print(f"{for_psql(statement)} -- {form}\n-- found:    {found[:2]!s:.600}\n-- expected: {expected[:2]!s:.600}")
+            print(f"{for_psql(statement)} -- {form}")
+            print(f"-- found:    {found[:2]!s:.600}\n-- expected: {expected[:2]!s:.600}")
 
     with tempfile.TemporaryDirectory() as folder, ours.connect() as left, theirs.connect() as right:
         load(ours, theirs, pyralog, file := Path(folder) / "t.parquet", random)
@@ -115,7 +120,7 @@ def judge(ours: System, theirs: System, options: Namespace) -> int:
         wanted = [execute(right, with_literals(it, "t")) for it in valid]
         for form, setup in (("file", ""), ("unoptimized", "SET datafusion.optimizer.max_passes = 0;")):
             statements = [with_literals(it, f"'{file}'") for it in valid]
-            results = run_script([*pyralog, "sql", "--format", "json"], setup, [it.sql for it in statements])
+            results = run_script(pyralog("sql", "--format", "json"), setup, [it.sql for it in statements])
             for statement, found, expected in zip(statements, results, wanted, strict=True):
                 compare(form, statement, found, expected)
     print(f"{len(queries)} queries: {dict(counts.most_common())}")

@@ -8,7 +8,7 @@ from datetime import UTC, datetime, timedelta, timezone
 from random import Random
 
 ROWS = 24
-COLUMNS = {"id": "bigint", "a": "bigint", "b": "bigint", "x": "float8", "s": "text", "ok": "boolean", "at": "timestamptz"}
+COLUMNS = {"id": "int8", "a": "int8", "b": "int8", "x": "float8", "s": "text", "ok": "boolean", "at": "timestamptz"}
 WORDS = ["", "a", "ab", "Ab ", "b%", "kettle", "tea pot", "naïve", "10", "9"]
 START = datetime(2026, 2, 27, tzinfo=UTC)
 
@@ -32,9 +32,11 @@ FORMS = {
     "float": "(<float> + <float>); (<float> - <int>); (<float> * <int>); floor(<float>); round(<float>); (@a ^ 2)",
     "text": """(<text> || <text>); (<text> || <int>); upper(<text>); trim(<text>); left(<text>, 2); (<num>)::text;
         substr(<text>, 2, 3); replace(<text>, 'a', <text>); concat(<text>, <bool>); split_part(<text>, ' ', 1);
-        (<text>)::varchar(2); (<text>)::char(3)::text; to_char(<time>, 'Mon DD HH24'); (<time>)::text; lpad(<text>, 4, '*');
+        (<text>)::varchar(2); (<text>)::char(3)::text; to_char(<time>, 'Mon DD HH24'); (<time>)::text;
+        lpad(<text>, 4, '*');
         regexp_replace(<text>, '[aeiou]+', '-', 'g'); ARRAY[<text>, <text>]::text; to_json(ARRAY[<num>])::text""",
-    "bool": """(<int> < <int>); (<num> = <num>); (<num> >= <int>); (<float> > <num>); (<text> <= <text>); (<time> < <time>);
+    "bool": """(<int> < <int>); (<num> = <num>); (<num> >= <int>); (<float> > <num>); (<text> <= <text>);
+        (<time> < <time>);
         (<bool> AND <bool>); (<bool> OR <bool>); (NOT <bool>); (<bool>) IS NOT TRUE; (<int> IN (1, <int>, «4»));
         (<num> NOT IN (1.0, 2.5, «3»)); (<int> BETWEEN <int> AND <num>); (<text> LIKE «'%a%'»); (<text> ILIKE 'A_');
         (<text> ~ '^[a-k]'); (<num> IS DISTINCT FROM <num>); ((<int>, <text>) < (<int>, <text>));
@@ -48,7 +50,12 @@ AGGREGATES = """count(*); count(<text>); sum(<int>); sum(<num>); sum(<float>); a
 GROUP_ONLY = """count(DISTINCT <num>); trim_scale(max(<num>)); string_agg(<text>, ',' ORDER BY @id);
     array_agg(<num> ORDER BY @id DESC); json_agg(<int> ORDER BY @id)::text"""
 SELECTIONS = "lag(<text>); lead(<num>, 2, 0); last_value(<int>); ntile(3)"
-FRAMES = ["", "ROWS 2 PRECEDING", "RANGE BETWEEN 3 PRECEDING AND 1 FOLLOWING", "GROUPS BETWEEN 1 FOLLOWING AND 2 FOLLOWING"]
+FRAMES = [
+    "",
+    "ROWS 2 PRECEDING",
+    "RANGE BETWEEN 3 PRECEDING AND 1 FOLLOWING",
+    "GROUPS BETWEEN 1 FOLLOWING AND 2 FOLLOWING",
+]
 
 
 def rows(random: Random) -> list[dict[str, object]]:
@@ -91,7 +98,8 @@ class Queries:
         return self.one_of(f"CASE WHEN @id <> 5 THEN <{kind}> END")
 
     def point(self) -> str:
-        return f"SELECT {self.value(depth=3)} AS c, {self.value()} AS d FROM {{t}} p WHERE id = «{self.random.randrange(ROWS)}»"
+        columns = f"{self.value(depth=3)} AS c, {self.value()} AS d"
+        return f"SELECT {columns} FROM {{t}} p WHERE id = «{self.random.randrange(ROWS)}»"
 
     def scan(self) -> str:
         return f"SELECT {self.value(depth=3)} AS c, {self.value()} AS d FROM {{t}} p WHERE {self.value('bool')}"
@@ -99,7 +107,8 @@ class Queries:
     def group(self) -> str:
         keys = self.pick(["1", "1", "ROLLUP (1)", "GROUPING SETS (1, (p.b), ())"])
         having = self.pick(["", f" HAVING {self.one_of('count(<int>) > 1; bool_and(<bool>)')}"])
-        return f"SELECT {self.key()} AS c, {self.one_of(f'{AGGREGATES}; {GROUP_ONLY}')} AS d FROM {{t}} p GROUP BY {keys}{having}"
+        columns = f"{self.key()} AS c, {self.one_of(f'{AGGREGATES}; {GROUP_ONLY}')} AS d"
+        return f"SELECT {columns} FROM {{t}} p GROUP BY {keys}{having}"
 
     def window(self) -> str:
         partition = self.pick(["", f"PARTITION BY {self.key()}"])
@@ -114,7 +123,8 @@ class Queries:
         return f"SELECT p.id AS c, {self.value(tables='pq')} AS d FROM {{t}} p {join} {{t}} q ON {condition}"
 
     def subquery(self) -> str:
-        kind, source = self.pick(["int", "num", "text"]), f"FROM {{t}} q WHERE {self.value('bool', self.pick(['q', 'pq']))}"
+        kind = self.pick(["int", "num", "text"])
+        source = f"FROM {{t}} q WHERE {self.value('bool', self.pick(['q', 'pq']))}"
         test = self.pick(["IN", "NOT IN", "> ALL", "<= ANY"])
         value = self.pick(
             [
@@ -132,7 +142,8 @@ class Queries:
         return f" {self.pick(['UNION', 'INTERSECT', 'EXCEPT'])} {self.pick(['', 'ALL'])} ".join(sides)
 
     def top(self) -> str:
-        order = f"{self.one_of('CASE WHEN @id <> 5 THEN <num> END; @s; @at')} {self.pick(['', 'DESC', 'NULLS FIRST'])}, p.id"
+        key = self.one_of("CASE WHEN @id <> 5 THEN <num> END; @s; @at")
+        order = f"{key} {self.pick(['', 'DESC', 'NULLS FIRST'])}, p.id"
         return f"SELECT p.id AS c, {self.value()} AS d FROM {{t}} p ORDER BY {order} LIMIT «5» OFFSET «1»"
 
     def next(self) -> str:

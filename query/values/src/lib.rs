@@ -26,7 +26,7 @@ pub use datum::Datum;
 pub use environment::{Environment, check_interrupt, interrupt_with};
 pub use error::{Error, Place, Result};
 pub use numeric::{Numeric, Rounding};
-pub use sql_type::{Category, Declared, Modifier, OidKind, Type};
+pub use sql_type::{Category, Declared, Members, Modifier, OidKind, Type};
 
 #[cfg(test)]
 mod tests;

@@ -383,12 +383,15 @@ impl Numeric {
         match &self.value {
             Value::Small(it) => it.unsigned_abs().checked_ilog10().map_or(0, |it| it + 1),
             Value::Big(it) => {
-                // The factor is just below the decimal logarithm of 2.
-                let least =
-                    u32::try_from((it.bits() - 1) * 301_029_995 / 1_000_000_000).unwrap_or(0);
-                (least..least + 3)
-                    .find(|length| it.magnitude() < ten_to(*length).magnitude())
-                    .unwrap_or(least + 3)
+                // A power of ten is expensive, and needed only if the number is close to one.
+                let estimate = functions::log10_estimate(it);
+                let [least, most] = [estimate - 1e-6, estimate + 1e-6]
+                    .map(|it| u32::try_from(functions::truncate(it)).unwrap_or(0));
+                if least == most || it.magnitude() >= ten_to(most).magnitude() {
+                    most + 1
+                } else {
+                    most
+                }
             }
             Value::Special(_) => 0,
         }
@@ -527,7 +530,7 @@ fn inexact_scale(weight: i64, operand_scale: u32) -> u32 {
 }
 
 fn ten_to(power: u32) -> BigInt {
-    BigInt::from(10).pow(power)
+    BigInt::from(5).pow(power) << power
 }
 
 fn overflow() -> Error {

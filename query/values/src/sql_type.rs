@@ -86,10 +86,46 @@ pub enum Type {
     Array(Arc<Self>),
     /// `int2vector` or `oidvector`: an array whose positions start at 0, and whose text has spaces. `List`.
     CatalogVector(Arc<Self>),
-    /// A row or an object, with the names and types of its fields. `List`.
-    Record(Arc<[(String, Self)]>),
+    /// A row or an object. `List`.
+    Record(Members),
     /// Values of this type by text. `List` of pairs, which are `List`s.
     Map(Arc<Self>),
+}
+
+/// The names and the types of the fields of a record.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Members {
+    all: Arc<[(String, Type)]>,
+    /// Whether the record is a row, as `PostgreSQL` has them. Otherwise it is an object, as in JSON.
+    pub is_row: bool,
+}
+
+impl Members {
+    /// Makes the record a row or an object.
+    #[must_use]
+    pub fn row_if(self, is_row: bool) -> Self {
+        Self { is_row, ..self }
+    }
+}
+
+impl std::ops::Deref for Members {
+    type Target = [(String, Type)];
+
+    fn deref(&self) -> &Self::Target {
+        &self.all
+    }
+}
+
+impl FromIterator<(String, Type)> for Members {
+    fn from_iter<I: IntoIterator<Item = (String, Type)>>(fields: I) -> Self {
+        Self { all: fields.into_iter().collect(), is_row: false }
+    }
+}
+
+impl<const N: usize> From<[(String, Type); N]> for Members {
+    fn from(fields: [(String, Type); N]) -> Self {
+        fields.into_iter().collect()
+    }
 }
 
 /// The kind of object that an OID stands for, which determines its text.
@@ -233,6 +269,7 @@ impl Type {
         match self {
             Self::Array(element) => match **element {
                 Self::TimestampText => Self::Text.array().oid(),
+                Self::Record(_) => element.oid().map(|_| 2287),
                 Self::CatalogVector(_) => {
                     element.oid().map(|it| if it == 22 { 1006 } else { 1013 })
                 }
@@ -240,6 +277,7 @@ impl Type {
             },
             Self::CatalogVector(element) => Some(if **element == Self::SmallInt { 22 } else { 30 }),
             Self::TimestampText => Self::Text.oid(),
+            Self::Record(it) => it.is_row.then_some(2249),
             other => other.entry().map(|it| it.3),
         }
     }

@@ -42,7 +42,7 @@ def postgres_drivers(which: str = "all") -> None:
     tools.run("query/server/test/main.py", debug_program(), tools.home, which)
 
 
-@task("tables", gate="dml hermitage --seeds 1")
+@task("tables", gate="dml hermitage agreement --seeds 1 --queries 20")
 def tables(*arguments: str) -> None:
     """[JUDGE...] Compares the data models with PostgreSQL, Jena, Ladybug, pgvector and others; see `tables --help`."""
     judge_tables(debug_program(), *arguments)

@@ -3,21 +3,14 @@
 //! `datafusion-proto` sends only the name of a function, but a call also has types and a time zone. Each function is therefore sent
 //! with its definition, and no name is looked up in a session. A stage that calls a function of a host runs on the coordinator.
 
-use crate::rewrites::Counted;
-use crate::rules::{Helper, OpaqueExec};
-use crate::search::text::local_functions;
-use datafusion::execution::SessionStateDefaults;
-use datafusion::logical_expr::ScalarUDF;
-use pyralog_sql::functions::{Call, decode_aggregate, encode_aggregate};
 use std::collections::BTreeMap;
-use std::sync::Arc;
-use std::sync::LazyLock;
+use std::sync::{Arc, LazyLock};
 
 use datafusion::arrow::datatypes::Schema;
 use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::common::{Result, internal_datafusion_err, not_impl_datafusion_err, not_impl_err};
-use datafusion::execution::TaskContext;
-use datafusion::logical_expr::{AggregateUDF, HigherOrderUDF};
+use datafusion::execution::{SessionStateDefaults, TaskContext};
+use datafusion::logical_expr::{AggregateUDF, HigherOrderUDF, ScalarUDF, WindowUDF};
 use datafusion::physical_expr::PhysicalExpr;
 use datafusion::physical_expr::expressions::DynamicFilterPhysicalExpr;
 use datafusion::physical_plan::aggregates::AggregateExec;
@@ -36,10 +29,14 @@ use datafusion_proto::physical_plan::{
 use datafusion_proto::protobuf::physical_plan_node::PhysicalPlanType as Node;
 use datafusion_proto::protobuf::{PhysicalExprNode, PhysicalPlanNode};
 use prost::Message as _;
+use pyralog_sql::functions::{Call, decode_aggregate, encode_aggregate};
 
 use crate::error::external;
 use crate::log::Log;
+use crate::rewrites::Counted;
+use crate::rules::{Helper, OpaqueExec};
 use crate::scan::Scan;
+use crate::search::text::local_functions;
 
 type Plan = Arc<dyn ExecutionPlan>;
 type Expression = Arc<dyn PhysicalExpr>;
@@ -260,6 +257,15 @@ impl PhysicalExtensionCodec for PlanCodec {
             named_aggregate(name)
         };
         function.ok_or_else(|| unknown(name))
+    }
+
+    fn try_encode_udwf(&self, function: &WindowUDF, _: &mut Vec<u8>) -> Result<()> {
+        let known = SessionStateDefaults::default_window_functions();
+        known
+            .iter()
+            .any(|it| **it == *function)
+            .then_some(())
+            .ok_or_else(|| unknown(function.name()))
     }
 
     fn try_encode_higher_order_function(&self, it: &HigherOrderUDF, _: &mut Vec<u8>) -> Result<()> {

@@ -61,6 +61,9 @@ fn project_join_inputs(node: Plan, config: &ConfigOptions) -> Result<Transformed
 }
 
 fn push_down(node: Plan) -> Result<Transformed<Plan>> {
+    if is_above_narrowed_filter(&node) {
+        return Ok(Transformed::no(node));
+    }
     let pushed = remove_unnecessary_projections(Arc::clone(&node))?;
     if !discards_rows(&pushed.data) || !computes(&node) {
         return Ok(pushed);
@@ -73,6 +76,14 @@ fn push_down(node: Plan) -> Result<Transformed<Plan>> {
         return Ok(Transformed::yes(embedded));
     }
     Ok(Transformed::no(node))
+}
+
+/// Returns whether a projection reads a filter that drops columns. Below it, the projection would keep the positions of its columns.
+fn is_above_narrowed_filter(node: &Plan) -> bool {
+    node.downcast_ref::<ProjectionExec>().map(ProjectionExec::input).is_some_and(|input| {
+        input.downcast_ref::<FilterExec>().is_some_and(|it| it.projection().is_some())
+            || is_above_narrowed_filter(input)
+    })
 }
 
 fn discards_rows(node: &Plan) -> bool {

@@ -5,15 +5,15 @@
 use pyralog_engine::failure::Failure;
 
 /// The hints that cannot change a result. A final `*` matches any rest.
-const HINTS: &str = "work_mem maintenance_work_mem effective_cache_size random_page_cost seq_page_cost jit enable_* max_parallel_* \
+const HINTS: &str = "work_mem maintenance_work_mem effective_cache_size random_page_cost seq_page_cost jit* geqo* enable_* \
+                     hash_mem_multiplier parallel_* min_parallel_* max_parallel_* \
                      plan_cache_mode synchronous_commit lock_timeout deadlock_timeout row_security check_function_bodies \
                      escape_string_warning lc_messages log_* tcp_* hnsw.iterative_scan ivfflat.probes";
 
 /// The parameters that have one behaviour here, each with the values that select it.
 const FIXED: [(&str, &[&str]); 12] = [
     ("client_encoding", &["UTF8", "UTF-8", "UNICODE", "SQL_ASCII"]),
-    // The order of day and month does not matter, because only ISO 8601 is read.
-    ("datestyle", &["ISO", "MDY", "DMY", "YMD"]),
+    ("datestyle", &["ISO, MDY", "ISO", "MDY"]),
     ("intervalstyle", &["postgres"]),
     ("standard_conforming_strings", &["on", "true"]),
     ("extra_float_digits", &["1", "2", "3"]),

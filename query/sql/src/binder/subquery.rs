@@ -38,6 +38,7 @@ impl Binder<'_> {
                 .enumerate()
                 .map(|(position, it)| (format!("f{position}"), it.value))
                 .collect(),
+            true,
         )?;
         self.value_of(plan, row)
     }

@@ -181,12 +181,20 @@ fn declare_rounding(all: &mut Functions) {
             bind_rounding(binder, name, it)
         });
         if matches!(rounding, Rounding::Nearest | Rounding::Truncate) {
-            // PostgreSQL has no such function of a double. The integers need their own, because they would prefer it.
+            // PostgreSQL has no such function of a double. Integers and untyped values need their own, because they would prefer it.
             for own in ["numeric"].into_iter().chain(INTEGERS) {
                 all.rewrite(&format!("{name}({own}, int4) numeric"), move |binder, it| {
                     bind_rounding(binder, name, it)
                 });
             }
+            all.rewrite(&format!("{name}(unknown, int4) numeric"), move |binder, mut it| {
+                it[0] = binder.coerce(
+                    it[0].clone(),
+                    &Type::Numeric.into(),
+                    pyralog_values::cast::Context::Implicit,
+                )?;
+                bind_rounding(binder, name, it)
+            });
             all.row(&format!("{name}(float8, int4) float8"), move |it| {
                 floats::finite(
                     Numeric::from_f64(it[0].float()).round_with(places(&it[1]), rounding).to_f64(),

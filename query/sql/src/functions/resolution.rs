@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use pyralog_values::cast::{self, Context};
-use pyralog_values::{Category, Error, Result, Type};
+use pyralog_values::{Category, Error, Members, Result, Type};
 
 use super::{Declaration, Pattern, built_in};
 use crate::Typed;
@@ -294,11 +294,11 @@ fn merge(first: &Type, second: &Type) -> Option<Type> {
         (Type::Map(a), Type::Map(b)) => Type::Map(Arc::new(merge(a, b)?)),
         (Type::Record(a), Type::Record(b)) => {
             // Records are converted by position, which would mix up objects whose fields differ.
-            let is_row = |all: &[(String, Type)]| all.first().is_some_and(|it| it.0 == "f1");
+
             let fits = a.len() == b.len()
-                && (is_row(a) || is_row(b) || a.iter().zip(&**b).all(|it| it.0.0 == it.1.0));
+                && (a.is_row || b.is_row || a.iter().zip(&**b).all(|it| it.0.0 == it.1.0));
             let fields = a.iter().zip(&**b).map(|(a, b)| Some((a.0.clone(), merge(&a.1, &b.1)?)));
-            Type::Record(fields.collect::<Option<_>>().filter(|_| fits)?)
+            Type::Record(fields.collect::<Option<Members>>().filter(|_| fits)?.row_if(a.is_row))
         }
         (Type::Tensor(a), Type::Tensor(b)) => Type::Tensor(a.common(*b)?),
         _ if first.category() != second.category() => return None,

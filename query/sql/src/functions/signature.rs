@@ -1,7 +1,7 @@
 //! The signatures of functions, and the notation in which they are declared.
 
 use pyralog_tensor::TensorType;
-use pyralog_values::Type;
+use pyralog_values::{Members, Type};
 
 /// The name, the parameters and the result of a function, written as in `substr(text, int4, int4) text`.
 ///
@@ -13,7 +13,7 @@ use pyralog_values::Type;
 /// | `make_date(year int4, …)` | a parameter that a call can name |
 /// | `lpad(text, int4, text = ' ')` | a parameter with a default, which is read like a string literal |
 /// | `setof text` | the implementation returns an array, whose elements become rows |
-/// | `(key text, value jsonb)` | a result that is a record |
+/// | `(key text, value jsonb)` | a result that is a row |
 ///
 /// A name that starts with `$` is for the binder and for rewrites. No statement can call it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -122,7 +122,8 @@ fn parse_type(text: &str) -> Type {
     }
     if let Some(fields) = text.strip_prefix('(').and_then(|it| it.strip_suffix(')')) {
         let fields = fields.split(", ").filter_map(|it| it.split_once(' '));
-        return Type::Record(fields.map(|(name, it)| (name.to_owned(), parse_type(it))).collect());
+        let fields: Members = fields.map(|(name, it)| (name.to_owned(), parse_type(it))).collect();
+        return Type::Record(fields.row_if(true));
     }
     let named = Type::named(text).or_else(|| TensorType::parse(text)?.ok().map(Type::Tensor));
     named.unwrap_or_else(|| panic!("there is no type `{text}`"))

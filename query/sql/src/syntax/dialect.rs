@@ -96,6 +96,21 @@ impl Dialect for SqlDialect {
                     {
                         Some(parse_trim(parser))
                     }
+                    // Without a value, the word is the name of a column.
+                    (Keyword::INTERVAL, next)
+                        if ends_operand(next)
+                            || matches!(
+                                keyword(second),
+                                Keyword::FROM
+                                    | Keyword::AS
+                                    | Keyword::IS
+                                    | Keyword::IN
+                                    | Keyword::ASC
+                                    | Keyword::DESC
+                            ) =>
+                    {
+                        Some(parser.parse_identifier().map(Expr::Identifier))
+                    }
                     (Keyword::INTERVAL, Token::LParen) => {
                         parser.maybe_parse(parse_typed_string).transpose()
                     }
@@ -248,6 +263,29 @@ fn parse_typed_string(parser: &mut Parser<'_>) -> Result<Expr, ParserError> {
         _ => return parser.expected_ref("a string", parser.peek_token_ref()),
     };
     Ok(Expr::TypedString(TypedString { data_type, value, uses_odbc_syntax: false }))
+}
+
+/// Returns whether a token can follow an operand, but not start one.
+fn ends_operand(token: &Token) -> bool {
+    use Token::{
+        Comma, Div, DoubleColon, EOF, Eq, Gt, GtEq, Lt, LtEq, Mul, Neq, RParen, SemiColon,
+    };
+    matches!(
+        token,
+        Comma
+            | RParen
+            | SemiColon
+            | EOF
+            | DoubleColon
+            | Eq
+            | Neq
+            | Lt
+            | LtEq
+            | Gt
+            | GtEq
+            | Mul
+            | Div
+    )
 }
 
 /// Returns whether a token is among the operators that have one precedence, between comparisons and arithmetic.

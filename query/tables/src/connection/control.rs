@@ -186,6 +186,11 @@ impl Connection {
                 Ok("SET")
             }
             Sql::Set(Set::SetTransaction { modes, .. }) => state.set_modes(modes).map(|()| "SET"),
+            Sql::Commit { chain: true, .. } | Sql::Rollback { chain: true, .. }
+                if state.open.as_ref().is_none_or(|it| it.is_implicit) =>
+            {
+                Err(fail("25P01", "AND CHAIN can only be used in a transaction"))
+            }
             Sql::Commit { chain, .. } | Sql::Rollback { chain, savepoint: None } => {
                 let modes = state.open.as_ref().filter(|_| *chain).map(|open| open.modes);
                 let tag = self.end(state, matches!(sql, Sql::Commit { .. })).await?;

@@ -182,12 +182,8 @@ impl Numeric {
     }
 
     /// Returns the decimal logarithm of a positive number, with the precision of a double.
-    #[expect(clippy::cast_precision_loss, reason = "it is an estimate")]
     fn log10_estimate(&self) -> f64 {
-        let integer = self.integer();
-        let dropped = integer.bits().saturating_sub(64);
-        let top = u64::try_from(&*integer >> dropped).unwrap_or(u64::MAX);
-        (top as f64).log10() + dropped as f64 * LOG10_2 - f64::from(self.scale)
+        log10_estimate(&self.integer()) - f64::from(self.scale)
     }
 
     /// Estimates the power of ten of the first digit of the natural logarithm.
@@ -258,12 +254,20 @@ fn ratio(above: &BigInt, below: BigInt, scale: u32) -> Numeric {
     }
 }
 
+/// Returns the decimal logarithm of the magnitude of an integer, with the precision of a double.
+#[expect(clippy::cast_precision_loss, reason = "it is an estimate")]
+pub(super) fn log10_estimate(integer: &BigInt) -> f64 {
+    let dropped = integer.bits().saturating_sub(64);
+    let top = u64::try_from(integer.magnitude() >> dropped).unwrap_or(u64::MAX);
+    (top as f64).log10() + dropped as f64 * LOG10_2
+}
+
 /// Returns the bits with which a result is computed that has a number of digits.
 fn bits_for(digits: i64) -> u64 {
     digits.max(0).unsigned_abs() * 10 / 3 + GUARD_BITS
 }
 
 #[expect(clippy::cast_possible_truncation, reason = "truncating and saturating are the purpose")]
-fn truncate(float: f64) -> i64 {
+pub(super) fn truncate(float: f64) -> i64 {
     float as i64
 }

@@ -253,7 +253,11 @@ impl Unit {
         let Interval { months, days, nanoseconds } = interval;
         let length = match self {
             _ if let Some(length) = self.clock_us() => {
-                return Ok(Interval::new(months, days, nanoseconds - nanoseconds % (length * 1000)));
+                return Ok(Interval::new(
+                    months,
+                    days,
+                    nanoseconds - nanoseconds % (length * 1000),
+                ));
             }
             Self::Day => return Ok(Interval::new(months, days, 0)),
             Self::Month => 1,

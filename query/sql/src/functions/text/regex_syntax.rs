@@ -42,7 +42,9 @@ impl Options {
             'q' => self.is_literal = true,
             't' | 'x' => self.is_expanded = flag == 'x',
             'b' | 'e' => {
-                return Err(Error::unsupported(format!("the regular expression option \"{flag}\"")));
+                return Err(Error::unsupported(format!(
+                    "the regular expression option \"{flag}\""
+                )));
             }
             _ => {
                 return Err(Error::new(
