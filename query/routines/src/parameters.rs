@@ -8,7 +8,7 @@ use std::ops::ControlFlow;
 
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{
-    BinaryOperator, Expr, ObjectName, Value as Literal, VisitorMut,
+    BinaryOperator, Expr, FunctionArg, FunctionArgExpr, TableFactor, Value as Literal, VisitorMut,
 };
 use pyralog_batuta::{Meter, Value, Vector};
 use pyralog_engine::failure::{Failure, Status};
@@ -126,9 +126,16 @@ fn index(expr: &Expr) -> Option<usize> {
 impl VisitorMut for Places {
     type Break = ();
 
-    fn pre_visit_relation(&mut self, name: &mut ObjectName) -> ControlFlow<()> {
-        // The properties in the result of Cypher are JSON.
-        self.has_json |= dotted(name).eq_ignore_ascii_case("cypher");
+    fn pre_visit_table_factor(&mut self, factor: &mut TableFactor) -> ControlFlow<()> {
+        if let TableFactor::Table { name, args: Some(call), .. } = factor {
+            // The properties in the result of Cypher are JSON. It cannot be described without the text of its query.
+            self.has_json |= dotted(name).eq_ignore_ascii_case("cypher");
+            for argument in &call.args {
+                if let FunctionArg::Unnamed(FunctionArgExpr::Expr(expr)) = argument {
+                    self.operands.extend(index(expr));
+                }
+            }
+        }
         ControlFlow::Continue(())
     }
 
