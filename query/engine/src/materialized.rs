@@ -430,7 +430,7 @@ fn volatile_part(query: &LogicalPlan) -> Planned<Option<String>> {
                         ));
                     }
                     Expr::Placeholder(it) if it.id == NOW => {
-                        found = Some("`now` returns a different value on each run".into())
+                        found = Some("`now` returns a different value on each run".into());
                     }
                     Expr::Placeholder(_) => found = Some("the query has a parameter".into()),
                     Expr::ScalarSubquery(_) => {

@@ -151,11 +151,9 @@ impl ColumnType {
             Type::Varchar(Some(length)) => Self::Varchar(length),
             Type::Char(length) => Self::Char(length),
             Type::Tensor(tensor_type) => Self::Tensor(tensor_type),
-            Type::Unknown | Type::Name | Type::Letter | Type::Mixed | Type::TimestampText => {
-                Self::Text
-            }
+            Type::Unknown | Type::Name | Type::Letter | Type::Mixed => Self::Text,
             Type::Oid(_) => Self::BigInt,
-            Type::Nanoseconds { has_zone: true } => Self::TimestampTz,
+            Type::Nanoseconds { has_zone: true } | Type::TimestampText => Self::TimestampTz,
             Type::Nanoseconds { has_zone: false } => Self::Timestamp,
             _ if let Some((simple, _)) = SIMPLE.iter().find(|it| it.1 == *sql_type) => *simple,
             Type::Bpchar => {

@@ -158,7 +158,7 @@ impl CopyParser {
     /// Adds a row of a CSV file. Spreadsheets pad rows with empty cells.
     fn row(&mut self, cells: &[Option<&str>]) -> Result<()> {
         let (width, is_blank) =
-            (self.columns.len(), |it: &Option<&str>| it.is_none_or(|it| it.trim().is_empty()));
+            (self.columns.len(), |it: Option<&str>| it.is_none_or(|it| it.trim().is_empty()));
         self.records += 1;
         if cells.iter().flatten().any(|it| self.records == 1 && it.contains('\0')) {
             return Err(fail("22021", "the input is not text in UTF-8")
@@ -166,13 +166,13 @@ impl CopyParser {
         }
         self.has_ended |= width > 1 && cells == [Some("\\.")];
         if self.has_ended
-            || width > 1 && matches!(cells, [only] if is_blank(only))
+            || width > 1 && matches!(cells, [only] if is_blank(*only))
             || self.format.has_header && self.records == 1
         {
             return Ok(());
         } else if cells.len() < width {
             return Err(malformed(self.records, &format!("fewer than {width} fields")));
-        } else if !cells[width..].iter().all(is_blank) {
+        } else if !cells[width..].iter().all(|it| is_blank(*it)) {
             return Err(malformed(self.records, &format!("more than {width} fields")));
         }
         self.numbers.push(self.records);

@@ -7,7 +7,7 @@ use datafusion::common::ScalarValue;
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::VisitorMut;
 use datafusion::sql::sqlparser::ast::{
-    Expr, Ident, ObjectName, Query, SelectItem, Statement as Sql, UnaryOperator, Value,
+    Expr, Ident, ObjectName, Query, SelectItem, SetExpr, Statement as Sql, UnaryOperator, Value,
 };
 use pyralog_engine::session::parse;
 use pyralog_sql::Parameter;
@@ -181,4 +181,28 @@ pub(crate) fn indexed_form(scope: Scope<'_>, expr: &Expr) -> Result<Expr> {
         None => (expr.clone(), scope.plan(expr)?),
     };
     Ok(if value.sql_type == Type::Jsonb { call(EQUALITY_KEY, vec![expr]) } else { expr })
+}
+
+/// Returns the unquoted names that a query selects without an alias.
+pub(crate) fn unquoted_outputs(body: &SetExpr) -> Vec<String> {
+    fn last_part(expr: &Expr) -> Option<&Ident> {
+        match expr {
+            Expr::Identifier(it) => Some(it),
+            Expr::CompoundIdentifier(all) => all.last(),
+            Expr::Nested(expr) | Expr::Cast { expr, .. } => last_part(expr),
+            _ => None,
+        }
+    }
+    match body {
+        SetExpr::Select(select) => {
+            let parts = select.projection.iter().filter_map(|it| match it {
+                SelectItem::UnnamedExpr(expr) => last_part(expr),
+                _ => None,
+            });
+            parts.filter(|it| it.quote_style.is_none()).map(name).collect()
+        }
+        SetExpr::Query(query) => unquoted_outputs(&query.body),
+        SetExpr::SetOperation { left, .. } => unquoted_outputs(left),
+        _ => Vec::new(),
+    }
 }

@@ -8,7 +8,7 @@ use crate::tree::{File, cargo_metadata, root, sources};
 
 /// The workspace packages that each package may depend on (the second table of the design document). Development
 /// dependencies are unrestricted, because a test may use anything.
-const ARROWS: [(&str, &[&str]); 39] = [
+const ARROWS: [(&str, &[&str]); 41] = [
     ("pyralog-tls", &[]),
     ("pyralog-runtime", &["pyralog-tls"]),
     ("pyralog-formats", &[]),

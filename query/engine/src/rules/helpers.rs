@@ -1,10 +1,8 @@
 //! The functions that rules insert into plans. No statement can call them.
 
-use std::sync::{Arc, LazyLock};
+use std::sync::LazyLock;
 
 use datafusion::arrow::array::AsArray as _;
-use datafusion::arrow::compute::is_not_null;
-use datafusion::arrow::compute::kernels::zip::zip;
 use datafusion::arrow::datatypes::{DataType, Int64Type};
 use datafusion::common::{Result, exec_err};
 use datafusion::logical_expr::{
@@ -24,8 +22,6 @@ pub(crate) enum Helper {
     Materialize,
     /// Removes the content of null structs and lists.
     ClearNulls,
-    /// Works like `coalesce`, but evaluates each argument once.
-    FirstValid,
     /// Returns bytes that are equal for equal values.
     EncodeRow,
     /// Returns true, or fails if a number of rows exceeds 1.
@@ -49,7 +45,7 @@ impl ScalarUDFImpl for Helper {
             Self::Opaque => "opaque",
             Self::Materialize => "materialize",
             Self::ClearNulls => "clear_nulls",
-            Self::FirstValid => "first_valid",
+
             Self::EncodeRow => "encode_row",
             Self::AtMostOne => "at_most_one",
         }
@@ -76,16 +72,6 @@ impl ScalarUDFImpl for Helper {
             Self::Materialize => computed::materialize(&call)?,
             Self::ClearNulls => hidden_values::clear(&first()?)?.into(),
             Self::EncodeRow => distinct_rows::encode(&[first()?])?.into(),
-            Self::FirstValid => {
-                let or = |first: Arc<_>, next: &ColumnarValue| {
-                    Result::<_>::Ok(zip(
-                        &is_not_null(&first)?,
-                        &first,
-                        &next.to_array(call.number_rows)?,
-                    )?)
-                };
-                call.args[1..].iter().try_fold(first()?, or)?.into()
-            }
             Self::AtMostOne
                 if first()?.as_primitive::<Int64Type>().iter().any(|count| count > Some(1)) =>
             {

@@ -57,7 +57,7 @@ fn hide_connective(value: &mut Expr) {
         Expr::Alias(it) => hide_connective(&mut it.expr),
         Expr::Cast(it) => hide_connective(&mut it.expr),
         Expr::BinaryExpr(BinaryExpr { op: Operator::And | Operator::Or, .. }) => {
-            Helper::Opaque.wrap(value)
+            Helper::Opaque.wrap(value);
         }
         _ => {}
     }

@@ -21,7 +21,7 @@ pub(crate) fn protect(mut expr: Expr, schema: &DFSchema) -> Expr {
     match &mut expr {
         // It has the nullability of its column, although it is null if there is no row.
         Expr::ScalarSubquery(it) if !it.subquery.schema().field(0).is_nullable() => {
-            Helper::Opaque.wrap(&mut expr)
+            Helper::Opaque.wrap(&mut expr);
         }
         // Lists that exclude each other would become false for null, and the negation of that true.
         Expr::BinaryExpr(BinaryExpr { left, op: op @ (Operator::And | Operator::Or), right }) => {
@@ -33,13 +33,6 @@ pub(crate) fn protect(mut expr: Expr, schema: &DFSchema) -> Expr {
         }
         Expr::Case(case) => protect_guards(case, schema),
         Expr::InList(list) => return protect_list(list).unwrap_or(expr),
-        // It would become a `CASE`, which calls `random()` once to test an argument and again to return it.
-        Expr::ScalarFunction(call)
-            if call.name() == "coalesce"
-                && call.args.iter().rev().skip(1).any(Expr::is_volatile) =>
-        {
-            return Helper::FirstValid.call(std::mem::take(&mut call.args));
-        }
         _ => {}
     }
     expr

@@ -103,7 +103,7 @@ impl Host {
     /// Reverses one call of [`Self::add_functions`].
     pub fn remove_functions(&self, functions: &Arc<Functions>) {
         self.functions.change(|all| {
-            drop(all.iter().rposition(|it| Arc::ptr_eq(it, functions)).map(|at| all.remove(at)))
+            drop(all.iter().rposition(|it| Arc::ptr_eq(it, functions)).map(|at| all.remove(at)));
         });
     }
 

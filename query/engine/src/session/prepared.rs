@@ -37,10 +37,10 @@ impl PreparedQueries {
             Some(Sql::Deallocate { name, .. })
                 if name.quote_style.is_none() && syntax::name(name) == "all" =>
             {
-                self.0.clear()
+                self.0.clear();
             }
             Some(Sql::Deallocate { name, .. }) => {
-                drop(self.0.remove(&syntax::name(name)).ok_or_else(|| missing(&name.value))?)
+                drop(self.0.remove(&syntax::name(name)).ok_or_else(|| missing(&name.value))?);
             }
             _ => return Ok(false),
         }

@@ -128,10 +128,10 @@ impl Session {
                     }
                     None => return Ok(false),
                     Some(Temporary::External(table)) => {
-                        Box::pin(self.insert_external(&*table, insert, sink)).await?
+                        Box::pin(self.insert_external(&*table, insert, sink)).await?;
                     }
                     Some(Temporary::Memory(rows)) => {
-                        write_count(sink, self.insert_rows(rows, insert).await?)?
+                        write_count(sink, self.insert_rows(rows, insert).await?)?;
                     }
                 }
                 return Ok(true);

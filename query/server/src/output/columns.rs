@@ -50,7 +50,7 @@ impl Columns {
         match (sql_type, value) {
             (_, Datum::Null) => {}
             (_, Datum::Float(it)) if !it.is_finite() => {
-                text::write(sql_type, value, environment, out)
+                text::write(sql_type, value, environment, out);
             }
             (_, Datum::Bool(_) | Datum::Float(_) | Datum::List(_)) => {
                 json::write(sql_type, value, environment, Style::Export, out);
@@ -68,7 +68,7 @@ impl Columns {
         match &self.types[column] {
             _ if value.is_null() => out.push_str("null"),
             Type::Real | Type::Double if value.float().is_finite() => {
-                self.write_text(column, value, out)
+                self.write_text(column, value, out);
             }
             sql_type @ (Type::Json | Type::Jsonb | Type::Mixed) => {
                 json::quote(&text::to_string(sql_type, value, &self.environment), out);

@@ -523,3 +523,31 @@ fn computed_items_of_a_grouping_can_be_sort_keys() {
     let found = shop.run(sql).unwrap();
     assert_eq!(found.lines().skip(1).collect::<Vec<_>>(), ["-9,3,1.2599210498948732", "-4,2,2.0"]);
 }
+
+#[test]
+fn a_table_that_is_made_from_a_log_keeps_its_instants_and_names() {
+    let shop = Shop::new("CREATE TABLE other (n INT)");
+    let records = [
+        r#"{"eventId":1,"ts":"2026-03-29T13:00:00+02:00"}"#,
+        r#"{"eventId":2,"ts":"2026-03-29T12:30:00Z"}"#,
+    ];
+    shop.served.fill("events", 1, records);
+    let copied = shop.run("CREATE TABLE copied AS SELECT eventId, ts FROM events");
+    assert!(copied.is_ok(), "{copied:?}");
+    let late = |table| {
+        shop.run(&format!("SELECT eventId AS id FROM {table} WHERE ts > '2026-03-29T12:00Z'"))
+            .unwrap()
+    };
+    assert_eq!(late("copied"), late("events"));
+    assert!(
+        shop.run("SELECT 1 FROM events WHERE ts < 'yesterdy'").unwrap_err().contains("yesterdy")
+    );
+}
+
+#[test]
+fn a_volatile_operand_is_computed_once() {
+    let shop = Shop::new("CREATE TABLE other (n INT)");
+    let wrong = "SELECT count(*) FROM range(200) WHERE CASE floor(random() * 2) WHEN 0 THEN 'a' WHEN 1 THEN 'b' END IS NULL \
+                 OR nullif(floor(random() * 2), 0) = 0";
+    assert_eq!(shop.run(wrong).unwrap(), shop.run("SELECT count(*) FROM other").unwrap());
+}

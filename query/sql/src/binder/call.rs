@@ -227,7 +227,7 @@ impl Binder<'_> {
                 }
                 FunctionArgExpr::Expr(expr) => values.push(self.expression(expr)?),
                 FunctionArgExpr::QualifiedWildcard(range) => {
-                    values.push(self.whole_row(&idents(range))?)
+                    values.push(self.whole_row(&idents(range))?);
                 }
                 FunctionArgExpr::Wildcard if written.len() == 1 => {}
                 other => return Err(Error::new("42601", format!("{other} is not an argument"))),

@@ -216,13 +216,9 @@ impl Binder<'_> {
             return Ok(Comparison::Numbers);
         }
         let is_time = |it: &Type| it.category() == Category::DateTime && *it != Type::Time;
-        // A string with digits is meant as a date. If it cannot be read as one, that is an error.
-        let means_time = |it: &str| {
-            time::text_instant(it, self.environment.zone).is_some()
-                || is_times
-                    && (it.contains(|it: char| it.is_ascii_digit())
-                        || time::parse(&Type::TimestampTz.into(), it, &self.environment).is_ok())
-        };
+        // Beside a field of times, a string is meant as one. If it cannot be read as one, that is an error.
+        let means_time =
+            |it: &str| is_times || time::text_instant(it, self.environment.zone).is_some();
         let are_times = is_order
             && values.iter().all(|it| {
                 it.sql_type == Type::TimestampText

@@ -1,6 +1,6 @@
 //! Binds expressions. Most syntax is a call of a declared function.
 
-use datafusion::logical_expr::{Case, Expr, Operator, not};
+use datafusion::logical_expr::{BinaryExpr, Case, Expr, Operator, not};
 use pyralog_tensor::{Element, TensorType};
 use pyralog_values::cast::Context;
 use pyralog_values::{Error, Result, Type, text};
@@ -513,7 +513,13 @@ impl Binder<'_> {
         );
         let mut results = self.common(results, "CASE")?;
         results.rotate_left(1);
-        Ok(branches_of(conditions, results))
+        let mut choice = branches_of(conditions, results);
+        if let (Expr::Case(case), true) =
+            (&mut choice.expr, operand.is_some_and(|it| it.expr.is_volatile()))
+        {
+            evaluate_once(case)?;
+        }
+        Ok(choice)
     }
 
     /// Returns `CASE WHEN condition THEN then ELSE otherwise END`.
@@ -540,6 +546,26 @@ pub(super) fn branches_of(conditions: Vec<Expr>, mut results: Vec<Typed>) -> Typ
     Typed::new(Expr::Case(Case::new(None, branches.collect(), otherwise)), sql_type)
 }
 
+/// Moves the value that all conditions compare out of them, because a call such as `random()` must be made only once.
+fn evaluate_once(case: &mut Case) -> Result<()> {
+    for (condition, _) in &mut case.when_then_expr {
+        match std::mem::take(&mut **condition) {
+            Expr::BinaryExpr(BinaryExpr { left, op: Operator::Eq, right })
+                if *case.expr.get_or_insert_with(|| left.clone()) == left =>
+            {
+                *condition = right;
+            }
+            _ => {
+                return Err(Error::unsupported(
+                    "a CASE that compares a volatile value with several types",
+                )
+                .hint("cast the values after WHEN to one type"));
+            }
+        }
+    }
+    Ok(())
+}
+
 /// Negates a test. The optimizer turns only those subqueries into joins that carry their own negation.
 fn negate(mut test: Expr) -> Expr {
     match &mut test {
@@ -557,7 +583,7 @@ fn operands<'e>(expr: &'e Sql, operator: &BinaryOperator) -> Vec<&'e Sql> {
     while let Some(expr) = pending.pop() {
         match expr {
             Sql::BinaryOp { left, op, right } if op == operator => {
-                pending.extend([&**right, &**left])
+                pending.extend([&**right, &**left]);
             }
             Sql::Nested(inner) => pending.push(inner),
             other => all.push(other),

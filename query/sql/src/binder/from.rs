@@ -290,10 +290,10 @@ impl Binder<'_> {
                 });
             match &item.value.sql_type {
                 Type::Json | Type::Jsonb if function(written).contains("_to_record") => {
-                    items.extend(self.declared_fields(&item.value, alias)?)
+                    items.extend(self.declared_fields(&item.value, alias)?);
                 }
                 Type::Record(_) if !is_whole => {
-                    items.extend(self.fields_of(&Item { is_foreign: true, ..item })?)
+                    items.extend(self.fields_of(&Item { is_foreign: true, ..item })?);
                 }
                 _ => items.push(item),
             }

@@ -1,5 +1,6 @@
 //! Binds the constructors of arrays and records, and the calls whose types no signature can state.
 
+use datafusion::functions::core::expr_fn::nullif;
 use datafusion::logical_expr::Operator;
 use pyralog_values::cast::Context;
 use pyralog_values::key::{self, Purpose};
@@ -50,6 +51,16 @@ impl Binder<'_> {
         }
     }
 
+    /// Binds `nullif` for a value that must be computed only once.
+    fn volatile_nullif(&mut self, value: Typed, other: Typed) -> Result<Typed> {
+        let other = self.unify(other, &value.sql_type)?;
+        if self.key(&value, Purpose::Equality)? != value {
+            let what = format!("nullif of a volatile value of type {}", value.sql_type);
+            return Err(Error::unsupported(what).hint("compute the value in a subquery"));
+        }
+        Ok(Typed::new(nullif(value.expr, other.expr), value.sql_type))
+    }
+
     pub(super) fn record(&mut self, fields: Vec<(String, Typed)>, is_row: bool) -> Result<Typed> {
         if fields.is_empty() {
             return Err(Error::unsupported("a row without fields"));
@@ -76,7 +87,7 @@ impl Binder<'_> {
                 for argument in &list.args {
                     match argument {
                         FunctionArg::Unnamed(FunctionArgExpr::Expr(it)) => {
-                            fields.push(self.expression(it)?)
+                            fields.push(self.expression(it)?);
                         }
                         FunctionArg::Unnamed(FunctionArgExpr::QualifiedWildcard(range)) => {
                             fields.extend(
@@ -162,6 +173,9 @@ impl Binder<'_> {
                         _ => value.sql_type.clone(),
                     };
                     value = self.coerce(value, &wider.into(), Context::Implicit)?;
+                }
+                if value.expr.is_volatile() {
+                    return self.volatile_nullif(value, other).map(Ok);
                 }
                 let compared = self.repeated(&value)?;
                 branches_of(

@@ -169,7 +169,7 @@ impl<'a> Candidate<'a> {
                 argument.expr.as_literal().is_some_and(datafusion::common::ScalarValue::is_null);
             match (signature.parameter(*position), own) {
                 (Pattern::Element, _) | (Pattern::Array, Type::Unknown | Type::Mixed) => {
-                    elements.push((*own, is_null))
+                    elements.push((*own, is_null));
                 }
                 (Pattern::Array, Type::Array(element) | Type::CatalogVector(element))
                 | (Pattern::Map, Type::Map(element)) => elements.push((element, false)),

@@ -86,7 +86,7 @@ pub(super) fn rewrite(mut tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
             (Keyword::FROM | Keyword::JOIN | Keyword::UPDATE, Keyword::ONLY)
                 if tokens.get(at + 1).is_some_and(super::is_name) =>
             {
-                drop(tokens.remove(at))
+                drop(tokens.remove(at));
             }
             (Keyword::USING, _) if matches!(tokens[at].token, Token::Lt | Token::Gt) => {
                 let direction = if tokens.remove(at).token == Token::Lt { "ASC" } else { "DESC" };

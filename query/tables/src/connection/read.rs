@@ -11,9 +11,10 @@ use pyralog_client::Rights;
 use pyralog_engine::failure::Failure;
 use pyralog_engine::moment::Moment;
 use pyralog_engine::session::{Description, Session, Sink, created_table};
-use pyralog_sql::ast::{Expr, visit_expressions};
+use pyralog_sql::ast::Expr;
 use pyralog_sql::functions::built_in;
 use pyralog_sql::limits::PARAMETERS_MAX;
+use pyralog_sql::walk::visit_expressions;
 use pyralog_values::Type;
 
 use super::attach::{Attached, calls, lists_tables, query_statement};

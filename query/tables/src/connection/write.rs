@@ -1,11 +1,10 @@
 //! Runs the statements that change tables or their definitions.
 
-use datafusion::arrow::datatypes::Field;
 use std::io::Read as _;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::column_type::ColumnType;
+use datafusion::arrow::datatypes::Field;
 use datafusion::sql::parser::Statement as EngineStatement;
 use datafusion::sql::sqlparser::ast::{
     CreateTable, CreateView, Ident, ObjectName, Statement as Sql,
@@ -24,10 +23,11 @@ use super::locks::is_locking;
 use super::{Connection, Interface, State, View};
 use crate::catalog::{Fill, Model, Privilege, Table};
 use crate::change::{Action, Change, listed_slots};
+use crate::column_type::ColumnType;
 use crate::copy::{CopyFrom, CopyParser};
 use crate::databases::{DEFAULT_DATABASE, DatabaseOptions, OpenDatabase};
 use crate::ddl::Ddl;
-use crate::dialect::{last_name, name, table_name};
+use crate::dialect::{last_name, name, table_name, unquoted_outputs};
 use crate::error::{Result, fail};
 use crate::execution::{Execution, Outcome};
 use crate::expression::Planner;
@@ -324,9 +324,12 @@ impl Connection {
                 database.require(rights, Permission::Manage)?;
                 let attached = self.attach(session, &query_statement(query), view, None).await?;
                 let schema = session.describe(&attached.statement).await?.schema;
+                let unquoted = unquoted_outputs(&query.body);
                 let columns = schema.fields().iter().map(|it| {
+                    // An unquoted name finds a field of a log in any case, and must then find the column too.
+                    let folded = it.name().to_lowercase();
                     Ok((
-                        it.name().clone(),
+                        if unquoted.contains(&folded) { folded } else { it.name().clone() },
                         view.queried_type(it, &query.to_string(), attached.definitions.keys())?,
                     ))
                 });

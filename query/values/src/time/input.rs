@@ -122,7 +122,7 @@ impl Written {
                 Token::Word => written.word(text, is_time, environment)?,
                 Token::Clock => set(&mut written.time_us, tokens::clock(text, false)?)?,
                 Token::Signed => {
-                    set(&mut written.zone, Zone::of_offset(text).ok_or(Problem::Offset)?)?
+                    set(&mut written.zone, Zone::of_offset(text).ok_or(Problem::Offset)?)?;
                 }
                 Token::Joined if is_past_date && starts_with_digit => {
                     let (time, offset) = text.split_at(text.find('-').ok_or(Problem::Syntax)?);
@@ -140,10 +140,10 @@ impl Written {
                 Token::Joined => written.date(text)?,
                 Token::Number if is_time || prefix == "t" => written.joined_time(text)?,
                 Token::Number if text.contains('.') && written.lacks_date() => {
-                    written.date(text)?
+                    written.date(text)?;
                 }
                 Token::Number if text.contains('.') || written.has_date() => {
-                    written.joined_time(text)?
+                    written.joined_time(text)?;
                 }
                 Token::Number if text.len() >= 6 && written.lacks_date() => {
                     let (year, rest) = text.split_at(text.len() - 4);
@@ -262,7 +262,7 @@ impl Written {
         let (value, is_long) = (Some(integer(digits)?), digits.len() > 2);
         match (self.year, self.month, self.day) {
             (Some(_), None, None) if digits.len() == 3 && matches!(value, Some(1..=366)) => {
-                (self.ordinal, self.month, self.day) = (value, Some(1), Some(1))
+                (self.ordinal, self.month, self.day) = (value, Some(1), Some(1));
             }
             (None, None, None) if is_long => self.year = value,
             (None, Some(_), None) if is_long && self.has_named_month => self.year = value,

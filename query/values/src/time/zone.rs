@@ -143,7 +143,7 @@ impl Zone {
         match self.0 {
             Rules::Fixed(0) => text.push_str("UTC"),
             Rules::Named(zone) if let Some(name) = listed(zone, instant).abbreviation() => {
-                text.push_str(name)
+                text.push_str(name);
             }
             Rules::Named(zone) => text = listed(zone, instant).to_string(),
             _ => output::offset(self.offset_us(instant), false, &mut text),

@@ -37,7 +37,7 @@ impl Options {
             'c' | 'i' => self.ignores_case = flag == 'i',
             'm' | 'n' | 'p' | 's' | 'w' => {
                 (self.stops_at_lines, self.anchors_lines) =
-                    (!"sw".contains(flag), !"ps".contains(flag))
+                    (!"sw".contains(flag), !"ps".contains(flag));
             }
             'q' => self.is_literal = true,
             't' | 'x' => self.is_expanded = flag == 'x',
@@ -125,7 +125,7 @@ fn escape(rest: &mut &str, out: &mut String) -> Result<()> {
     };
     match next(rest).ok_or_else(bad)? {
         letter @ ('a' | 'f' | 'n' | 'r' | 't' | 'v' | 's' | 'S' | 'w' | 'W' | 'A') => {
-            out.extend(['\\', letter])
+            out.extend(['\\', letter]);
         }
         'd' => out.push_str("[0-9]"),
         'D' => out.push_str("[^0-9]"),
@@ -175,7 +175,7 @@ fn class(rest: &mut &str, stops_at_lines: bool, out: &mut String) -> Result<()> 
                     "print" => out.push_str(r"\P{Cc}"),
                     "graph" => out.push_str(r"[^\p{Cc}\s]"),
                     "ascii" | "blank" | "cntrl" | "digit" | "punct" | "xdigit" => {
-                        out.extend(["[:", name, ":]"])
+                        out.extend(["[:", name, ":]"]);
                     }
                     _ => return Err(invalid("invalid character class")),
                 }

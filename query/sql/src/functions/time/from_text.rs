@@ -182,9 +182,9 @@ impl Fields {
                     if !is_exact && letter.is_ascii() && !letter.is_alphanumeric() =>
                 {
                     if next.is_ascii() && !next.is_alphanumeric() {
-                        rest = letters.as_str()
+                        rest = letters.as_str();
                     } else {
-                        blanks = blanks.saturating_sub(1)
+                        blanks = blanks.saturating_sub(1);
                     }
                 }
                 _ if blanks > 0 => blanks -= 1,

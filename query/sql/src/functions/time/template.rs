@@ -74,7 +74,7 @@ pub(super) fn parse(mut rest: &str) -> Vec<Item> {
                 }
             }
             Some('\\') if rest[1..].starts_with('"') => {
-                items.extend(letters.next().map(Item::Plain))
+                items.extend(letters.next().map(Item::Plain));
             }
             letter => items.extend(letter.map(Item::Plain)),
         }

@@ -67,7 +67,7 @@ fn to_char<'a>(row: &Arguments<'a>) -> Result<Datum<'a>> {
         match item {
             Item::Plain(letter) | Item::Quoted(letter) => text.push(*letter),
             Item::Field(field) => {
-                text.push_str(&moment.word(field)?.map_or_else(|| moment.digits(field), Ok)?)
+                text.push_str(&moment.word(field)?.map_or_else(|| moment.digits(field), Ok)?);
             }
         }
     }
