@@ -6,7 +6,7 @@ pub(crate) mod hidden_values;
 pub(crate) mod simplifier;
 
 mod facts;
-mod helpers;
+mod functions;
 mod keys;
 mod optimized;
 mod optimizer;
@@ -16,7 +16,7 @@ mod sort_keys;
 mod time_limit;
 
 pub(crate) use facts::{OpaqueExec, join_type};
-pub(crate) use helpers::Helper;
+pub(crate) use functions::Helper;
 pub(crate) use keys::{ForgetKeys, Keyless};
 pub(crate) use optimized::{correct_list, correct_optimized};
 pub(crate) use optimizer::optimizer_rules;

@@ -28,7 +28,7 @@ pub(crate) const STRING_HINT: &str =
 /// The places of a statement's parameters, by index.
 #[derive(Default)]
 pub(crate) struct Places {
-    /// Those that are assigned to JSON, or compared with it.
+    /// The parameters that are assigned to JSON, or compared with it.
     documents: BTreeSet<usize>,
     /// The operands of casts, operators and functions, which read a string as it is.
     operands: BTreeSet<usize>,

@@ -4,6 +4,7 @@
 //! such a qualifier. The names that users write exist only in the [scopes](scope), so no later step can confuse two columns.
 
 mod call;
+mod choice;
 mod column_name;
 mod comparison;
 mod conversion;

@@ -9,7 +9,7 @@ from random import Random
 
 ROWS = 24
 COLUMNS = {"id": "int8", "a": "int8", "b": "int8", "x": "float8", "s": "text", "ok": "boolean", "at": "timestamptz"}
-WORDS = ["", "a", "ab", "Ab ", "b%", "kettle", "tea pot", "naïve", "10", "9"]
+WORDS = ["", "a", "ab", "Ab ", "b%", "kettle", "tea pot", "€ 5", "10", "9"]
 START = datetime(2026, 2, 27, tzinfo=UTC)
 
 LEAVES = {

@@ -44,7 +44,7 @@ pub(crate) struct Scope<'a> {
     pub(crate) planner: &'a Planner,
     /// The tables with their aliases. [`Inputs::rows`] has their rows in the same order.
     pub(crate) tables: &'a [(&'a str, &'a Table)],
-    /// Those that have a value become constants.
+    /// Parameters with a value become constants.
     pub(crate) parameters: &'a [Parameter],
 }
 

@@ -1,4 +1,4 @@
-//! Casts: the table that says where each is allowed, and their application to columns.
+//! Casts: the table of the contexts that allow each, and their application to columns.
 
 mod values;
 

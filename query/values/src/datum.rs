@@ -1,4 +1,4 @@
-//! A single value. Its [`Type`](crate::Type) is known to the code that holds it, and says which variant it has.
+//! A single value. Its [`Type`](crate::Type) is known to the code that holds it, and determines its variant.
 
 use std::borrow::Cow;
 

@@ -7,11 +7,11 @@ use crate::{Datum, Environment, Type, mixed, text, time};
 /// The conventions of the JSON text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Style {
-    /// Those of `to_json` in `PostgreSQL`.
+    /// The forms of `to_json` in `PostgreSQL`.
     Function,
-    /// Those of a file or a record: one line without blanks, no null fields, `bytea` as hexadecimal digits and UTC as `Z`.
+    /// The forms of a file or a record: one line without blanks, no null fields, `bytea` as hexadecimal digits and UTC as `Z`.
     Export,
-    /// Those of [`Self::Export`], but with null fields.
+    /// The forms of [`Self::Export`], but with null fields.
     Result,
 }
 

@@ -26,7 +26,7 @@ use crate::insert::write_count;
 use crate::session::{Session, Sink, parse};
 use crate::tensors::Budget;
 
-/// Where and how rows are written.
+/// The destination and the format of rows.
 pub(crate) struct TableFiles {
     pub(crate) directory: ListingTableUrl,
     /// The name of the files of an external table, in which `*` stands for a unique part.

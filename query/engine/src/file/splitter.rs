@@ -12,7 +12,7 @@ use super::text::Window;
 use crate::failure::{Failure, Status};
 use crate::limits::READ_BYTES;
 
-/// What a statement says about a CSV file.
+/// The options that a statement specifies for a CSV file.
 #[derive(Clone, Debug)]
 pub struct CsvRules {
     /// The delimiter. Without it, it is detected if the first row has no comma.
@@ -42,7 +42,7 @@ impl CellSplitter {
     }
 
     /// Passes the cells of each complete row to `take`, and returns the number of bytes consumed. The next call must start with the
-    /// other bytes. `is_last` tells whether the file ends with `text`.
+    /// other bytes. `is_last` specifies whether the file ends with `text`.
     ///
     /// # Errors
     /// Fails if a quote is not closed, or if `take` fails.

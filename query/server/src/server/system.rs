@@ -4,13 +4,13 @@
 //! and `information_schema` are ordinary tables, which are filled from a [snapshot](Snapshot) for each statement that names them.
 
 mod functions;
+mod modifiers;
 mod names;
 mod objects;
 mod privileges;
 mod relations;
 mod rows;
 mod snapshot;
-mod types;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow::{self, Continue};

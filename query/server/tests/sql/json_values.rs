@@ -237,7 +237,7 @@ fn a_placeholder_among_timestamps_sorts_as_its_text_does() {
     let times = ["2026-03-01 23:30:00 -0800 PST", "", "-", "2026-03-02T07:00:00Z"];
     local.write("t.jsonl", times.map(|it| format!("{{\"t\":\"{it}\"}}\n")).concat());
     let found = local.csv("SELECT max(t)::TIMESTAMPTZ AS a, min(t) = '' AS b FROM '@/t.jsonl'");
-    assert_eq!(found, "a,b\n2026-03-02T07:30:00,true\n");
+    assert_eq!(found, "a,b\n2026-03-02T07:30:00Z,true\n");
 }
 
 #[test]

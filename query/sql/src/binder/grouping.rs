@@ -12,7 +12,7 @@ use datafusion::logical_expr::{Distinct, Expr, GroupingSet, LogicalPlan, lit};
 use pyralog_values::key::{self, Purpose};
 use pyralog_values::{Error, Result};
 
-use super::expression::branches_of;
+use super::choice::branches_of;
 use super::scope::{Items, Rows};
 use super::{Binder, Typed, nodes};
 use crate::ast::{self, GroupByExpr, GroupByWithModifier};

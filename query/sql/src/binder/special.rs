@@ -6,7 +6,7 @@ use pyralog_values::cast::Context;
 use pyralog_values::key::{self, Purpose};
 use pyralog_values::{Datum, Declared, Error, Result, Type};
 
-use super::expression::branches_of;
+use super::choice::branches_of;
 use super::names::idents;
 use super::{Binder, Typed};
 use crate::ast::{Expr as Sql, FunctionArg, FunctionArgExpr, FunctionArguments};

@@ -4,8 +4,8 @@ use datafusion::logical_expr::expr::{Exists, InSubquery, SetComparison, SetQuant
 use datafusion::logical_expr::{Expr, LogicalPlan, Operator, lit};
 use pyralog_values::{Datum, Error, Result, Type};
 
+use super::choice::branches_of;
 use super::comparison::comparison_operator;
-use super::expression::branches_of;
 use super::scope::{Clause, Item, Rows};
 use super::{Binder, Invocation, Typed, nodes};
 use crate::ast;

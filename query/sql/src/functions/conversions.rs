@@ -111,7 +111,7 @@ fn is_true(flag: &ColumnarValue) -> bool {
         || matches!(flag, ColumnarValue::Array(it) if it.as_boolean().true_count() > 0)
 }
 
-/// Returns the keys of numbers. Any other mixed value has no key if the flag asks for an order, and otherwise an empty one.
+/// Returns the keys of numbers. Any other mixed value has no key if the flag requests an order, and otherwise an empty one.
 fn number_keys(call: &Call, values: &[ColumnarValue], rows: usize) -> Result<ArrayRef> {
     let (is_order, column) = (is_true(&values[1]), array(&values[0], rows)?);
     let (reader, mut keys, mut bytes) = (
@@ -134,7 +134,7 @@ fn number_keys(call: &Call, values: &[ColumnarValue], rows: usize) -> Result<Arr
     Ok(Arc::new(keys.finish()))
 }
 
-/// Returns nanoseconds since 1970. Text that is not a time gives null if the flag asks for an order, and otherwise a number that no
+/// Returns nanoseconds since 1970. Text that is not a time gives null if the flag requests an order, and otherwise a number that no
 /// time has.
 fn instants(call: &Call, values: &[ColumnarValue], rows: usize) -> Result<ArrayRef> {
     let (other, column) =

@@ -29,7 +29,7 @@ use crate::space::{self, SpaceScan};
 use crate::view::{SOURCE_SCHEMA, StoredView};
 use crate::{functions, sequence, temporary};
 
-/// What has been added to a session. It is removed when this value is dropped.
+/// The additions to a session, which are removed when this value is dropped.
 pub(super) struct Attached {
     host: Host,
     names: Vec<TableReference>,

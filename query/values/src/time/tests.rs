@@ -1,4 +1,4 @@
-//! Examples whose expectations are the answers of `PostgreSQL` 15 in the zone of New York.
+//! Examples whose expectations are the results of `PostgreSQL` 15 in the zone of New York.
 
 use super::{Unit, Zone, add_interval, age, is_timestamp, parse, text_instant, write};
 use crate::{Datum, Environment, Numeric, Result, Type};

@@ -10,7 +10,7 @@ use pyralog_values::{Datum, Error, Result};
 use super::objects::{procedure, type_entry};
 use super::rows::UTF8;
 use super::snapshot::{Class, Kind, PG_CATALOG, PUBLIC, ROLE, Snapshot};
-use super::{names, privileges, types};
+use super::{modifiers, names, privileges};
 use crate::server::session::ConnectionSession;
 
 /// The functions that return null, because nothing has a comment, all tables of a database share their storage, and the catalog lists
@@ -237,7 +237,7 @@ pub(super) fn of_catalog(snapshot: &Arc<Snapshot>) -> Functions {
     all.row_with_nulls("format_type(oid, int4) text", |it| {
         Ok(it[0]
             .non_null()
-            .map(|oid| types::format(oid.int(), it[1].non_null().map(Datum::int)))
+            .map(|oid| modifiers::format(oid.int(), it[1].non_null().map(Datum::int)))
             .into())
     });
     names::declare(&mut all, snapshot);

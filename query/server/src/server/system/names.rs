@@ -9,9 +9,9 @@ use pyralog_sql::declared_type;
 use pyralog_sql::functions::{Functions, quote_identifier as quote};
 use pyralog_values::{Error, OidKind, Result, Type};
 
+use super::modifiers;
 use super::objects::{TYPES, procedure, procedure_named, type_entry};
 use super::snapshot::{Class, NAMESPACES, Namespace, PG_CATALOG, PUBLIC, ROLE, Snapshot};
-use super::types;
 use crate::limits::TYPE_NAME_BYTES_MAX;
 
 /// The types, each with the word for its objects and the SQLSTATE for a missing one.
@@ -118,7 +118,7 @@ fn declared_oid(text: &str) -> Option<u32> {
     let mut parser = Parser::new(&PostgreSqlDialect {}).try_with_sql(text).ok()?;
     let sql_type = declared_type(&parser.parse_data_type().ok()?).ok()?.sql_type;
     (parser.peek_token().token == Token::EOF)
-        .then(|| sql_type.oid().unwrap_or_else(|| types::entry(&sql_type).oid))
+        .then(|| sql_type.oid().unwrap_or_else(|| modifiers::entry(&sql_type).oid))
 }
 
 /// Splits SQL text such as `public."Orders"` into a schema and a name. Other dots belong to the name, as in that of a log.

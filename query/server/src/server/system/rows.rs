@@ -8,7 +8,7 @@ use super::snapshot::{
     Attribute, Class, Constraint, IndexClass, Key, Kind, NAMESPACES, PG_CATALOG, PUBLIC, ROLE,
     Sequence, Snapshot, action,
 };
-use super::{privileges, types};
+use super::{modifiers, privileges};
 
 /// The access methods, with their OIDs. The first is that of tables.
 const METHODS: [(&str, u32); 4] =
@@ -171,7 +171,7 @@ fn index(class: &Class, index: &IndexClass) -> Row {
 
 fn sequence(oid: u32, sequence: &Sequence) -> Row {
     let Sequence { name, identity, sql_type, owner } = sequence;
-    let ((min, max), type_oid) = (sequence.range(), types::entry(sql_type).oid);
+    let ((min, max), type_oid) = (sequence.range(), modifiers::entry(sql_type).oid);
     row! {
         seqrelid: oid, seqtypid: type_oid, seqstart: identity.start, seqincrement: identity.increment, seqmin: min, seqmax: max,
         seqcache: 1, sequencename: name, data_type: type_oid, start_value: identity.start, min_value: min, max_value: max,
@@ -187,19 +187,19 @@ fn serial(class: &Class) -> Option<Row> {
         sequence_name: class.name, start_value: "1", minimum_value: "1", maximum_value: sequence.range().1.to_string(),
         increment: "1", cycle_option: "NO",
     };
-    row.extend(types::information(&sequence.sql_type.clone().into()));
+    row.extend(modifiers::information(&sequence.sql_type.clone().into()));
     sequence.is_serial().then_some(row)
 }
 
 fn attribute(class: &Class, column: &Attribute, number: usize) -> Row {
-    let entry = types::entry(&column.declared.sql_type);
+    let entry = modifiers::entry(&column.declared.sql_type);
     let (oid, sql) = column.expression.as_ref().map(|it| (it.0, &it.1)).unzip();
     let identity = column.sequence.as_ref().filter(|it| !it.is_serial());
     let generation = identity
         .map(|it| if it.identity.is_always { ("a", "ALWAYS") } else { ("d", "BY DEFAULT") });
     let mut row = row! {
         attrelid: class.oid, attname: column.name, atttypid: entry.oid, attstattarget: -1, attlen: entry.length, attnum: number,
-        attndims: i32::from(entry.name.starts_with('_')), attcacheoff: -1, atttypmod: types::modifier(&column.declared),
+        attndims: i32::from(entry.name.starts_with('_')), attcacheoff: -1, atttypmod: modifiers::modifier(&column.declared),
         attalign: "i", attstorage: entry.storage(), attnotnull: column.is_required, atthasdef: sql.is_some(), attislocal: true,
         attidentity: generation.map_or("", |it| it.0), attgenerated: if column.is_generated { "s" } else { "" },
         attcollation: entry.collation(), oid: oid, adrelid: class.oid, adnum: number, adbin: sql,
@@ -211,7 +211,7 @@ fn attribute(class: &Class, column: &Attribute, number: usize) -> Row {
         is_generated: if column.is_generated { "ALWAYS" } else { "NEVER" }, generation_expression: sql.filter(|_| column.is_generated),
         is_updatable: yes_or_no(matches!(class.kind, Kind::Table(_))),
     };
-    row.extend(types::information(&column.declared));
+    row.extend(modifiers::information(&column.declared));
     row
 }
 

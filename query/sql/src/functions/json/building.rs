@@ -43,7 +43,7 @@ pub(super) fn declare(all: &mut Functions) {
             })
             .partial();
         }
-        // The text of a literal tells how many dimensions it has.
+        // The text of a literal determines its dimensions.
         all.rewrite(&format!("{name}(text) {own}"), move |binder, mut it| {
 let is_nested = matches!(it[0].literal(), Some(Datum::Text(text)) if text.trim_start().strip_prefix('{').is_some_and(|it| it.trim_start().starts_with('{')));
 let array = binder.cast(it.remove(0), &if is_nested { Type::Text.array() } else { Type::Text }.array())?;
