@@ -42,7 +42,9 @@ def with_parameters(query: str, table: str) -> Statement:
 
 def as_text(query: str) -> str:
     """Return a query with one column, whose text is the same in all output formats."""
-    return f"SELECT concat(quote_nullable(c), quote_nullable(d)) AS row FROM ({query}) AS result"
+    # Pyralog has no negative zero.
+    row = "replace(concat(quote_nullable(c), quote_nullable(d)), $$'-0'$$, $$'0'$$)"
+    return f"SELECT {row} AS row FROM ({query}) AS result"
 
 
 def agree(found: Result, expected: Result) -> bool:
