@@ -51,9 +51,7 @@ fn a_server_replaces_a_local_copy_that_has_failed() {
     let mut rpc = Rpc::on_shop(&program);
     assert_eq!(rpc.sql("INSERT INTO t VALUES (-1, '')"), json!([[1]]));
     assert!(corrupt(shop.cache.path(), |it| it.parent().unwrap().ends_with("tables")) > 0);
-    // Work in the background can find the damage before the query does.
-    let found = rpc.sql("SELECT count(s) FROM t");
-    assert!([json!("58030"), json!([[9001]])].contains(&found), "{found}");
+    assert_eq!(rpc.sql("SELECT count(s) FROM t"), json!("58030"));
     assert_eq!(rpc.sql("INSERT INTO t VALUES (-2, '')"), json!([[1]]));
     assert_eq!(rpc.sql("SELECT count(s) FROM t"), json!([[9002]]));
 }
