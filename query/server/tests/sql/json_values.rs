@@ -277,3 +277,11 @@ fn only_the_name_of_a_zone_may_follow_an_offset() {
         assert_eq!(Local::new().csv(&sql), format!("x\n{expected}\n"), "{text}");
     }
 }
+
+#[test]
+fn a_mixed_value_is_ordered_as_its_other_operand() {
+    let mut local = Local::new();
+    local.write("t.jsonl", "{\"m\":1000}\n{\"m\":\"timeout\"}\n");
+    let found = local.csv("SELECT m > '300'::text AS a, m > ANY('{300}') AS b FROM '@/t.jsonl'");
+    assert_eq!(found, "a,b\nfalse,true\ntrue,\n");
+}

@@ -228,13 +228,15 @@ fn an_untyped_parameter_is_compared_with_a_mixed_column_as_a_number() {
             ("st = $1", "200", "200"),
             ("st IN ($1, 7)", "1000", "1000"),
             ("st = $1 OR st = 1000", "0200", "1000"),
+            ("st > $1::text", "300", "timeout"),
         ] {
             let sql = format!("SELECT st FROM access WHERE {condition}");
             let row = client.query_one(&sql, &[&value]).await.unwrap();
             assert_eq!(row.get::<_, &str>(0), expected, "{condition}");
         }
         for (condition, values, expected) in [
-            ("st < ALL($1)", &["300", "2000.5"][..], "200"),
+            ("st > ANY($1)", &["300", "2000.5"][..], "1000"),
+            ("st < ALL($1)", &["300", "2000.5"], "200"),
             ("st = ANY($1)", &["200", "7"], "200"),
             ("st = ANY($1)", &["timeout", "7"], "timeout"),
             ("st = ANY($1) OR st = 200", &[], "200"),

@@ -244,6 +244,7 @@ impl Binder<'_> {
             {
                 Type::Double
             }
+            Type::Mixed if is_order && has(|it| *it == Type::Text) => Type::Text,
             _ if is_times && !is_mixed => Type::TimestampText,
             Type::Text | Type::Varchar(_) | Type::Char(_) | Type::Bpchar
                 if has(|it| it.general() == Type::Bpchar) && !has(|it| *it == Type::Text) =>
@@ -265,7 +266,12 @@ impl Binder<'_> {
         array: Typed,
         is_all: bool,
     ) -> Result<Expr> {
+        // Beside a mixed value, each element of a literal acts like a string literal.
+        let has_literals = value.sql_type == Type::Mixed
+            && array.sql_type == Type::Unknown
+            && array.literal_text().is_some();
         let array = match (&array.sql_type, &value.sql_type) {
+            _ if has_literals => self.cast(array, &Type::Text.array())?,
             (Type::Unknown, Type::Unknown) => self.cast(array, &Type::Text.array())?,
             (Type::Unknown, own) => self.cast(array, &own.general().array())?,
             (Type::Mixed, _) => self.cast(array, &Type::Mixed.array())?,
@@ -277,7 +283,9 @@ impl Binder<'_> {
             .ok_or_else(|| Error::new("42809", "ANY and ALL need an array or a subquery"))?
             .clone();
         let operator = comparison_operator(symbol);
-        if let Some(elements) = known_elements(&array, &element)? {
+        if let Some(elements) =
+            known_elements(&array, if has_literals { &Type::Unknown } else { &element })?
+        {
             if let (Some(Operator::Eq), false) | (Some(Operator::NotEq), true) = (operator, is_all)
             {
                 return self.is_in(&value, elements).map(|it| if is_all { not(it) } else { it });
