@@ -13,7 +13,8 @@ use crate::rpc::Rpc;
 fn corrupt(cache: &Path, is_chosen: impl Fn(&Path) -> bool) -> usize {
     let files: Vec<_> = derived_files(cache).into_iter().filter(|it| is_chosen(it)).collect();
     for path in &files {
-        let mut bytes = fs::read(path).unwrap();
+        // A compaction can have removed it.
+        let Ok(mut bytes) = fs::read(path) else { continue };
         let half = bytes.len() / 2;
         bytes[..half].iter_mut().skip(100).step_by(3000).for_each(|it| *it ^= 4);
         fs::write(path, bytes).unwrap();
@@ -44,6 +45,11 @@ fn a_corrupt_columnar_file_is_noticed_and_written_again() {
 
 #[test]
 fn a_server_replaces_a_local_copy_that_has_failed() {
+    assert!((0..8).any(|_| fails_once_after_corruption()));
+}
+
+/// Returns `false` if a compaction has replaced the files before a query could read their damage.
+fn fails_once_after_corruption() -> bool {
     let shop = Shop::new(
         "CREATE TABLE t (id INT PRIMARY KEY, s TEXT); INSERT INTO t SELECT value, repeat(md5(value::TEXT), 30) FROM range(9000)",
     );
@@ -51,7 +57,12 @@ fn a_server_replaces_a_local_copy_that_has_failed() {
     let mut rpc = Rpc::on_shop(&program);
     assert_eq!(rpc.sql("INSERT INTO t VALUES (-1, '')"), json!([[1]]));
     assert!(corrupt(shop.cache.path(), |it| it.parent().unwrap().ends_with("tables")) > 0);
-    assert_eq!(rpc.sql("SELECT count(s) FROM t"), json!("58030"));
+    let found = rpc.sql("SELECT count(s) FROM t");
+    if found == json!([[9001]]) {
+        return false;
+    }
+    assert_eq!(found, json!("58030"));
     assert_eq!(rpc.sql("INSERT INTO t VALUES (-2, '')"), json!([[1]]));
     assert_eq!(rpc.sql("SELECT count(s) FROM t"), json!([[9002]]));
+    true
 }
