@@ -19,6 +19,7 @@ mod spelling;
 mod splitter;
 mod statistics;
 mod text;
+mod totals;
 mod values;
 pub(crate) mod zarr;
 

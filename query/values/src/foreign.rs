@@ -13,7 +13,7 @@ use arrow_schema::{DataType, Field, TimeUnit};
 
 use crate::cast::{self, Context};
 use crate::limits::DECIMAL_DIGITS_MAX;
-use crate::{Category, Environment, Error, Result, Type, column, mixed, text};
+use crate::{Category, Environment, Error, Result, Type, column, text};
 pub use export::{export, export_field};
 
 const EXTENSION_KEY: &str = "ARROW:extension:name";
@@ -111,7 +111,7 @@ pub fn import(values: &ArrayRef, to: &Type) -> Result<ArrayRef> {
                     .collect::<StringViewArray>(),
             )
         }
-        (_, Type::Mixed) => mark_strings(convert(values, &target)?),
+
         _ if *from == target => Arc::clone(values),
         (_, Type::Numeric | Type::Jsonb | Type::Uuid | Type::Char(_)) => {
             let own = natural_type(from);
@@ -271,19 +271,4 @@ fn rescale(values: &ArrayRef, from: i64, to: i64, sql_type: &Type) -> Result<Arr
             .as_primitive::<Int64Type>()
             .try_unary::<_, Int64Type, _>(|it| exact(it).ok_or_else(inexact))?,
     ))
-}
-
-/// Restores the marks of the exported strings that would otherwise be invalid JSON.
-fn mark_strings(values: ArrayRef) -> ArrayRef {
-    let is_invalid = |it: &str| {
-        it.starts_with(['[', '{']) && serde_json::from_str::<serde::de::IgnoredAny>(it).is_err()
-    };
-    if !values.as_string_view().iter().flatten().any(is_invalid) {
-        return values;
-    }
-    let marked = values
-        .as_string_view()
-        .iter()
-        .map(|it| it.map(|it| if is_invalid(it) { mixed::of_string(it) } else { it.into() }));
-    Arc::new(marked.collect::<StringViewArray>())
 }

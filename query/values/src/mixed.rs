@@ -9,8 +9,8 @@ use std::sync::Arc;
 use arrow_array::cast::AsArray as _;
 use arrow_array::{ArrayRef, StringViewArray};
 
-use crate::Numeric;
 use crate::numeric::Digits;
+use crate::{Numeric, Type};
 
 /// The character that precedes a string which would otherwise be misread.
 pub const MARK: char = '\0';
@@ -84,6 +84,20 @@ pub fn number(value: &str) -> Option<Numeric> {
 /// Appends the [key](crate::key::write) of the [`number`]. Appends nothing and returns `false` if there is none.
 pub fn number_key(value: &str, out: &mut Vec<u8>) -> bool {
     Digits::write_key(text(value), out)
+}
+
+/// Returns a type with `text` in place of `mixed`, also in its elements and fields.
+#[must_use]
+pub fn as_text(sql_type: &Type) -> Type {
+    match sql_type {
+        Type::Mixed => Type::Text,
+        Type::Array(element) => as_text(element).array(),
+        Type::Map(value) => Type::Map(Arc::new(as_text(value))),
+        Type::Record(fields) => {
+            Type::Record(fields.iter().map(|(name, it)| (name.clone(), as_text(it))).collect())
+        }
+        other => other.clone(),
+    }
 }
 
 /// Applies [`text`] to a column. Without marks, that is the same array.

@@ -93,8 +93,9 @@ fn text_and_binary_forms_round_trip_and_keys_ascend() {
 
 #[test]
 fn exported_columns_are_imported_unchanged() {
-    for (name, texts) in
-        ASCENDING.into_iter().filter(|it| !it.0.starts_with("numeric") && it.0 != "vector")
+    for (name, texts) in ASCENDING
+        .into_iter()
+        .filter(|it| !it.0.starts_with("numeric") && !["vector", "mixed"].contains(&it.0))
     {
         let sql_type = named(name);
         let schema = Arc::new(Environment::default().schema(vec![sql_type.field("a")]));

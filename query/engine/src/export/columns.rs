@@ -19,7 +19,7 @@ use datafusion::logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder};
 use pyralog_sql::Bound;
 use pyralog_values::column::Reader;
 use pyralog_values::json::{self, Style};
-use pyralog_values::{Category, Datum, Environment, Type, foreign, text, time};
+use pyralog_values::{Category, Datum, Environment, Type, foreign, mixed, text, time};
 
 use super::quoting::Quoting;
 use crate::failure::{Failure, Status};
@@ -296,7 +296,10 @@ fn exported(
     if is_uuid {
         field.set_metadata([("ARROW:extension:name".to_owned(), "arrow.uuid".to_owned())].into());
     }
-    let to = field.data_type().clone();
+    let (to, has_mixed) = (field.data_type().clone(), mixed::as_text(&own) != own);
+    if has_mixed {
+        field = own.tag(field);
+    }
     let convert = computed(format!("export {name}"), field, move |values| {
         let values = if matches!(to, DataType::Duration(_)) {
             intervals_as_durations(&values[0])?
@@ -309,11 +312,22 @@ fn exported(
             let uuids = values[0].as_string_view().iter().map(|it| it.map(bytes));
             Arc::new(FixedSizeBinaryArray::try_from_sparse_iter_with_size(uuids, 16)?)
         } else {
-            export(&values[0], &own, environment)?
+            let exported = export(&values[0], &own, environment)?;
+            if has_mixed && *foreign::import(&exported, &own)? != *values[0] {
+                return Err(ambiguous_string());
+            }
+            exported
         };
         Ok(cast_with_options(&values, &to, &DEFAULT_CAST_OPTIONS)?)
     });
     Ok(convert.call(vec![value]).alias(name))
+}
+
+/// Returns the failure for a string such as `"12"`, which a file of mixed values cannot distinguish from the number.
+pub(super) fn ambiguous_string() -> Failure {
+    Failure::new(Status::Failure, "a string in a mixed column would be read back as another type")
+        .with_sqlstate("22000")
+        .hint("declare the column as TEXT or JSON")
 }
 
 /// Converts intervals for Parquet, whose own type for them would lose microseconds.

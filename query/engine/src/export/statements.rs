@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use async_recursion::async_recursion as boxed;
 use datafusion::arrow::array::{AsArray as _, RecordBatch};
 use datafusion::arrow::compute::cast;
 use datafusion::arrow::datatypes::{DataType, Schema, SchemaRef, UInt64Type};
@@ -13,8 +14,9 @@ use datafusion::logical_expr::LogicalPlanBuilder;
 use datafusion::sql::parser::{CopyToSource, CopyToStatement, Statement};
 use pyralog_sql::syntax::SAFETENSORS;
 use pyralog_sql::{Bound, ast};
-use pyralog_values::Type;
+use pyralog_values::{Declared, Type, mixed};
 
+use super::columns::ambiguous_string;
 use super::format::ExportFormat;
 use super::zarr::StoreSink;
 use super::{Encoding, Export, Target, option_map};
@@ -73,12 +75,33 @@ pub(crate) fn copied_query(copy: &CopyToStatement) -> Result<ast::Query, Failure
 }
 
 impl Session {
-    /// Runs `COPY … TO`.
+    /// Runs `COPY … TO`. If the format cannot keep the types of some mixed values, they all become text.
     pub(crate) async fn copy_to(
         &mut self,
         copy: &CopyToStatement,
         sink: &mut dyn Sink,
     ) -> Result<(), Failure> {
+        let query = copied_query(copy)?;
+        let written = match self.copy_rows(copy, &query, &[]).await {
+            Err(failure) if failure.message() == ambiguous_string().message() => {
+                let (rows, _) = self.bind_query(&query, &[]).await?;
+                let texts: Vec<_> =
+                    rows.columns.iter().map(|it| Some(mixed::as_text(&it.1).into())).collect();
+                self.copy_rows(copy, &query, &texts).await
+            }
+            done => done,
+        };
+        write_count(sink, written?)
+    }
+
+    /// Writes the rows of a query with these types, and returns their number.
+    #[boxed(?Send)]
+    async fn copy_rows(
+        &mut self,
+        copy: &CopyToStatement,
+        query: &ast::Query,
+        types: &[Option<Declared>],
+    ) -> Result<u64, Failure> {
         let (mut copy, state) = (copy.clone(), self.context().state());
         let (format, location) =
             (ExportFormat::prepare(&mut copy)?, ListingTableUrl::parse(&copy.target)?);
@@ -101,7 +124,7 @@ impl Session {
                 "COPY writes Safetensors to one file and Zarr to one store, without PARTITIONED BY",
             ));
         }
-        let (rows, tables) = self.bind_query(&copied_query(&copy)?, &[]).await?;
+        let (rows, tables) = self.bind_query(query, types).await?;
         let (name, options) = (copy.stored_as.unwrap_or_default(), option_map(&copy.options)?);
         let mut own = options.clone();
         own.retain(|key, _| key.starts_with("format."));
@@ -128,7 +151,7 @@ impl Session {
             Box::pin(self.write_files(rows, &tables, files)).await
         };
         Box::pin(export.finish(written.is_ok(), self)).await?;
-        write_count(sink, written?)
+        written
     }
 
     /// Adds files to the directory of an external table.

@@ -127,7 +127,7 @@ pub(super) fn stored_type(field: &Field) -> Type {
         .filter(|_| field.data_type().is_string())
         .map(String::as_str)
     {
-        Some("mixed" | "ambiguous") => Type::Mixed,
+        Some("mixed") => Type::Mixed,
         Some("times") => Type::TimestampText,
         _ => Type::of_field(field),
     }

@@ -7,28 +7,15 @@ use pyralog_formats::text::str_without_bom;
 use pyralog_values::time::is_timestamp;
 
 use super::cells::{NO_DELIMITER, Row, is_code, is_plain_number, lenient_number, quote_error};
-use super::dialect::{Dialect, has_number};
+use super::dialect::Dialect;
 use super::notation::{ColumnFormat, Notation, is_number};
 use super::options::{Needs, ReadOptions};
 use super::spelling::Spelling;
 use super::text::{SyntaxError, Window, write_string};
+use super::totals::Totals;
 use crate::json::{Digits, Kind, free_name};
 use crate::limits::READ_BYTES;
 use crate::records::Lines;
-
-/// The labels with which spreadsheets begin a row of totals.
-const TOTALS: [&str; 10] = [
-    "total",
-    "totals",
-    "grand total",
-    "sum",
-    "summe",
-    "gesamt",
-    "totale",
-    "totaal",
-    "итого",
-    "合計",
-];
 
 const TWO_BACKSLASHES: &str = "\\\\";
 
@@ -38,8 +25,7 @@ pub(super) struct RowParser {
     options: ReadOptions,
     columns: Vec<Column>,
     taken_names: HashSet<String>,
-    /// The label of the last row with numbers, if that row looks like a total.
-    total: Option<String>,
+    totals: Totals,
     /// The number of empty rows since the last row with a value. They are emitted only if such a row follows, because
     /// spreadsheets pad the end of a file with empty rows.
     empty_rows: usize,
@@ -68,13 +54,13 @@ impl RowParser {
     pub(super) fn new(dialect: Dialect, options: ReadOptions) -> Self {
         let mut header = dialect.header.clone();
         header.pop_if(|_| dialect.has_trailing_delimiter);
-        let (columns, taken_names, total) = Default::default();
+        let (columns, taken_names, totals) = Default::default();
         let mut parser = Self {
             dialect,
             options,
             columns,
             taken_names,
-            total,
+            totals,
             empty_rows: 0,
             has_records: false,
             has_repeated_header: false,
@@ -97,10 +83,11 @@ impl RowParser {
         let columns = columns.filter_map(|Column { name, format, .. }| {
             Some(format!("column `{name}` {}", format.warning.as_ref()?))
         });
-        let total = self.total.as_ref().map(|label| format!("the last row begins with {label:?} and is read as data; if it has totals, exclude it with WHERE"));
-        let repeated = self
-            .has_repeated_header
-            .then_some("a later row repeats the header and is read as data; exclude it with WHERE");
+        let repeated = self.has_repeated_header.then_some(if self.dialect.has_numbers {
+            "a later row that repeats the header is skipped"
+        } else {
+            "a later row repeats the header and is read as data; exclude it with WHERE"
+        });
         let layout = self.dialect.doubts.iter().copied().chain(repeated);
         let empty = (self.empty_rows > 0).then(|| {
             format!(
@@ -108,7 +95,11 @@ impl RowParser {
                 self.empty_rows
             )
         });
-        columns.chain(total).chain(empty).chain(layout.map(str::to_owned)).collect()
+        columns
+            .chain(self.totals.warnings())
+            .chain(empty)
+            .chain(layout.map(str::to_owned))
+            .collect()
     }
 
     /// Appends complete rows in the window to `records`. Returns the number of bytes consumed.
@@ -136,17 +127,18 @@ impl RowParser {
                 if self.empty_rows > 0 {
                     break;
                 }
-                self.check_header(&row, at)?;
-                if let Some(rules) = &self.dialect.rules {
-                    rules.apply(&mut row).map_err(|message| SyntaxError { at, message })?;
-                }
-                self.write(&row, records);
-                if window.is_last && has_number(&row) {
-                    let label =
-                        row.cells.iter().map(|cell| cell.trim()).find(|cell| !cell.is_empty());
-                    let is_total =
-                        |label: &&str| TOTALS.contains(&label.to_lowercase().trim_end_matches(':'));
-                    self.total = label.filter(is_total).map(str::to_owned);
+                if !self.is_header(&row, at)? {
+                    if let Some(rules) = &self.dialect.rules {
+                        rules.apply(&mut row).map_err(|message| SyntaxError { at, message })?;
+                    }
+                    let numbers = self
+                        .columns
+                        .iter()
+                        .zip(&row.cells)
+                        .map(|(column, cell)| column.number(cell));
+                    if !self.totals.is_total(&row, numbers) {
+                        self.write(&row, records);
+                    }
                 }
             } else if row.cells.len() > 1 || self.has_one_column() {
                 self.empty_rows += 1;
@@ -182,8 +174,8 @@ impl RowParser {
         syntax.delimiter == NO_DELIMITER || rules.is_some() && header.len() == 1
     }
 
-    /// Notes a row that has the names of the header, as that of an appended file has. Fails if their order differs.
-    fn check_header(&mut self, row: &Row<'_>, at: usize) -> Result<(), SyntaxError> {
+    /// Returns whether a row repeats the header, as that of an appended file does. Fails if the order of the names differs.
+    fn is_header(&mut self, row: &Row<'_>, at: usize) -> Result<bool, SyntaxError> {
         let cells = || row.cells.iter().map(|it| str_without_bom(it).trim());
         let names = || self.dialect.header.iter().filter(|it| !it.is_empty());
         let starts_with_name = cells()
@@ -193,24 +185,23 @@ impl RowParser {
             || names().nth(1).is_none()
             || !names().all(|name| cells().any(|it| it.eq_ignore_ascii_case(name)))
         {
-            return Ok(());
+            return Ok(false);
         }
+        let is_same = self
+            .dialect
+            .header
+            .iter()
+            .zip(cells())
+            .all(|(name, cell)| name.eq_ignore_ascii_case(cell));
         // Without numbers, the first row may not be a header at all.
-        if self.dialect.has_numbers
-            && !self
-                .dialect
-                .header
-                .iter()
-                .zip(cells())
-                .all(|(name, cell)| name.eq_ignore_ascii_case(cell))
-        {
+        if !is_same && self.dialect.has_numbers {
             let message =
                 "a second header has the columns in another order; split the file at this line"
                     .to_owned();
             return Err(SyntaxError { at, message });
         }
         self.has_repeated_header = true;
-        Ok(())
+        Ok(is_same && self.dialect.has_numbers)
     }
 
     fn add_column(&mut self, name: &str) {
@@ -306,6 +297,12 @@ impl Column {
     fn is_null(&self, cell: &str) -> bool {
         let ColumnFormat { is_numeric, notation, .. } = self.format;
         cell.is_empty() || (is_numeric || notation.is_some()) && cell.trim().is_empty()
+    }
+
+    /// Returns the number in a cell.
+    fn number(&self, cell: &str) -> Option<f64> {
+        let formatted = self.format.notation.and_then(|it| it.token(cell));
+        formatted.as_deref().unwrap_or(cell).trim().parse().ok()
     }
 
     /// Returns the JSON token for a cell, or `None` if the cell is a string.

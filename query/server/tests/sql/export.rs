@@ -433,6 +433,18 @@ fn mixed_values_keep_their_order_in_every_format() {
 }
 
 #[test]
+fn a_string_that_looks_like_a_number_stays_a_string_in_a_columnar_file() {
+    let mut local = Local::new();
+    local.write("a.jsonl", "{\"v\":9}\n{\"v\":\"12\"}\n");
+    for target in ["b.parquet", "b.arrow"] {
+        local.csv(&format!("COPY (SELECT v FROM '@/a.jsonl') TO '@/{target}'"));
+        local.csv(&format!("COPY (SELECT v FROM '@/{target}') TO '@/out.jsonl'"));
+        let written = fs::read_to_string(local.path("out.jsonl")).unwrap();
+        assert_eq!(written, "{\"v\":\"9\"}\n{\"v\":\"12\"}\n", "{target}");
+    }
+}
+
+#[test]
 fn a_null_struct_in_a_file_has_null_fields() {
     let fields = [("required", false), ("optional", true)];
     let fields = fields.map(|(name, is_nullable)| Field::new(name, DataType::Float64, is_nullable));

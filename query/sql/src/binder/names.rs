@@ -343,16 +343,23 @@ impl Binder<'_> {
                     })?,
                 );
             }
-            (own, _) => {
-                let mut index = self.expression(index)?;
-                if own.element().is_some() {
+            _ => {
+                let (mut value, mut index) = (item.value.clone(), self.expression(index)?);
+                // A field of lists becomes mixed by a single other value, which must not move the positions.
+                if value.sql_type == Type::Mixed
+                    && index.sql_type.is_number()
+                    && !is_in_document(&value.expr)
+                {
+                    value = self.cast(value, &Type::Mixed.array())?;
+                }
+                if value.sql_type.element().is_some() {
                     index = self.convert(
                         index,
                         &Type::BigInt.into(),
                         pyralog_values::cast::Context::Assignment,
                     )?;
                 }
-                self.call("$element", vec![item.value, index])?
+                self.call("$element", vec![value, index])?
             }
         };
         Ok(Item { value, ..item })
@@ -424,6 +431,15 @@ impl Binder<'_> {
         )
         .at(place(wanted.span))
     }
+}
+
+/// Returns whether an expression is a path into JSON text, such as `value.items`.
+fn is_in_document(expr: &Expr) -> bool {
+    Call::of(expr).is_some_and(|(call, arguments)| {
+        matches!(&*call.declaration.signature.name, "$field" | "$element")
+            && (matches!(call.types[0], Type::Text | Type::Json | Type::Jsonb)
+                || call.types[0] == Type::Mixed && is_in_document(&arguments[0]))
+    })
 }
 
 fn suggest(error: Error, wanted: &str, names: &[&str], kind: &str) -> Error {

@@ -76,7 +76,8 @@ fn export_column(
     let (values, restored): (ArrayRef, _) = match sql_type {
         Type::Numeric => (cast(Type::Decimal(DECIMAL_DIGITS_MAX, EXPORTED_SCALE))?, None),
         Type::Char(_) => (convert(&cast(Type::Bpchar)?, &DataType::Utf8)?, None),
-        Type::Mixed | Type::TimestampText | Type::Json | Type::Jsonb | Type::Uuid => {
+        Type::Mixed => (convert(&cast(Type::Text)?, &DataType::Utf8)?, None),
+        Type::TimestampText | Type::Json | Type::Jsonb | Type::Uuid => {
             (convert(&cast(Type::Text)?, &DataType::Utf8)?, Some(sql_type.clone()))
         }
         Type::TimestampTz => (zoned(TimeUnit::Microsecond)?, None),
