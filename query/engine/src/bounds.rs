@@ -7,11 +7,13 @@ use datafusion::arrow::datatypes::DataType;
 use datafusion::common::ScalarValue;
 use datafusion::logical_expr::{Between, BinaryExpr, Expr, Operator};
 use pyralog_sql::functions::Call;
+use pyralog_values::time::{DAY_US, Zone};
 use pyralog_values::{Type, mixed};
 use serde::{Deserialize, Serialize};
 
+use crate::log::PartitionRange;
 use crate::records::Record;
-use crate::schema::SYSTEM;
+use crate::schema::{SYSTEM, Source, TableColumn};
 
 /// The ranges that a scan reads. They are half-open.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -24,17 +26,43 @@ pub(crate) struct ScanBounds {
     pub(crate) words: Vec<String>,
     /// The key that every matching record has.
     pub(crate) key: Option<Vec<u8>>,
+    /// The ranges in which fields of every matching record are.
+    pub(crate) fields: Vec<FieldTimes>,
+}
+
+/// A range of the times in a field of timestamps.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct FieldTimes {
+    pub(crate) path: Vec<String>,
+    /// Microseconds since the Unix epoch, rounded down.
+    pub(crate) times: Range<i64>,
+    /// The greatest difference from UTC of the zone in which a time without an offset is read.
+    pub(crate) offset_us_max: i64,
 }
 
 const ALL: Range<i64> = i64::MIN..i64::MAX;
 
 impl Default for ScanBounds {
     fn default() -> Self {
-        Self { partitions: ALL, offsets: ALL, times: ALL, words: Vec::new(), key: None }
+        Self {
+            partitions: ALL,
+            offsets: ALL,
+            times: ALL,
+            words: Vec::new(),
+            key: None,
+            fields: Vec::new(),
+        }
     }
 }
 
 impl ScanBounds {
+    /// Returns the bounds of exactly one range.
+    pub(crate) fn of(range: &PartitionRange) -> Self {
+        let (partition, Range { start, end }) = range.numbers();
+        let (partition, offsets) = (i64::from(partition), start.cast_signed()..end.cast_signed());
+        Self { partitions: partition..partition + 1, offsets, ..Self::default() }
+    }
+
     /// Narrows the bounds by a condition. Returns `false` if the bounds cannot express the condition, in which case the
     /// caller must evaluate it.
     pub(crate) fn narrow(&mut self, condition: &Expr) -> bool {
@@ -64,6 +92,11 @@ impl ScanBounds {
         if is_field(column) && !text.contains(char::REPLACEMENT_CHARACTER) {
             self.words.push(mixed::text(text).to_owned());
         }
+    }
+
+    /// Records the times that a condition requires of a field. The caller must still evaluate the condition.
+    pub(crate) fn note_times(&mut self, condition: &Expr, columns: &[TableColumn]) {
+        self.fields.extend(times_of(condition, columns));
     }
 
     /// Returns whether a record is within the bounds. The caller has already checked its partition.
@@ -118,13 +151,47 @@ fn pattern_of(condition: &Expr) -> Option<(&Expr, &str)> {
 
 /// Returns whether an expression is a top-level or nested JSON field.
 fn is_field(field: &Expr) -> bool {
+    path_of(field).is_some()
+}
+
+fn path_of(field: &Expr) -> Option<Vec<String>> {
     match field {
-        Expr::Column(column) => !SYSTEM.contains(&&*column.name),
-        Expr::ScalarFunction(call) => {
-            call.name() == "get_field" && call.args.first().is_some_and(is_field)
+        Expr::Column(column) if !SYSTEM.contains(&&*column.name) => Some(vec![column.name.clone()]),
+        Expr::ScalarFunction(call) if call.name() == "get_field" => {
+            let (object, names) = call.args.split_first()?;
+            let names = names.iter().map(|it| Some(it.as_literal()?.try_as_str()??.to_owned()));
+            path_of(object)?.into_iter().map(Some).chain(names).collect()
         }
-        _ => false,
+        _ => None,
     }
+}
+
+/// Returns the range that a comparison with a constant requires of a field of timestamps.
+fn times_of(condition: &Expr, columns: &[TableColumn]) -> Option<FieldTimes> {
+    let Expr::BinaryExpr(BinaryExpr { left, op, right }) = condition else { return None };
+    let (time, op, constant) = match left.as_literal() {
+        Some(constant) => (right, op.swap()?, constant),
+        None => (left, *op, right.as_literal()?),
+    };
+    let (call, arguments) = Call::of(time)?;
+    let us = match (&*call.declaration.signature.name, &call.types[..], constant) {
+        ("$instant", [Type::TimestampText, _], ScalarValue::Decimal128(ns, ..)) => {
+            i64::try_from((*ns)?.div_euclid(1000)).ok()?
+        }
+        _ => return None,
+    };
+    let op = match op {
+        Operator::Lt => Operator::LtEq,
+        Operator::Gt => Operator::GtEq,
+        other => other,
+    };
+    let names = path_of(&arguments[0])?;
+    let column = columns.iter().find(|it| *it.field.name() == names[0])?;
+    let Source::Field(path, _) = &column.source else { return None };
+    // No zone has changed its offset by more than a day.
+    let zone = Some(call.environment.zone).filter(|it| *it != Zone::UTC);
+    let offset_us_max = zone.map_or(0, |it| it.offset_us(us).abs() + 2 * DAY_US);
+    Some(FieldTimes { path: [path, &names[1..]].concat(), times: holds(op, us)?, offset_us_max })
 }
 
 /// Returns the column that a condition compares, and the range of values that satisfy the condition.

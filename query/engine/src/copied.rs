@@ -4,6 +4,7 @@
 //! cannot supply a column in that type, the scan reads the chunk from the log.
 
 mod decoded;
+mod instants;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -33,6 +34,7 @@ use crate::log::PartitionRange;
 use crate::scan::Output;
 use crate::schema::{RecordSchema, Source, TableColumn};
 use decoded::{ColumnCache, ColumnReader, FileVersion};
+pub(crate) use instants::{INSTANTS_KEY, Instants};
 use pyralog_values::mixed;
 
 /// The footers and the decoded columns of copies. Clones share their content.
@@ -49,6 +51,7 @@ struct Footer {
     /// The schema of the records in the copy.
     schema: RecordSchema,
     columns: Vec<TableColumn>,
+    instants: Instants,
 }
 
 impl CopyCache {
@@ -67,10 +70,11 @@ impl CopyCache {
         }
         let metadata = ArrowReaderMetadata::load(file, ArrowReaderOptions::default()).ok()?;
         let entries = metadata.metadata().file_metadata().key_value_metadata()?;
-        let schema = entries.iter().find(|entry| entry.key == SCHEMA_KEY)?.value.as_ref()?;
-        let schema = serde_json::from_str(schema).ok()?;
-        let footer =
-            Arc::new(Footer { file: now, metadata, columns: copy_columns(&schema), schema });
+        let entry = |key| entries.iter().find(|entry| entry.key == key)?.value.as_deref();
+        let schema = serde_json::from_str(entry(SCHEMA_KEY)?).ok()?;
+        let instants = entry(INSTANTS_KEY).and_then(|it| serde_json::from_str(it).ok());
+        let (columns, instants) = (copy_columns(&schema), instants.unwrap_or_default());
+        let footer = Arc::new(Footer { file: now, metadata, schema, columns, instants });
         self.footers.change(|known| {
             if known.len() >= FOOTERS_MAX {
                 known.clear();
@@ -201,7 +205,11 @@ impl CopyReader {
         let builder =
             ParquetRecordBatchReaderBuilder::new_with_metadata(file, footer.metadata.clone());
         let rows = usize::try_from(builder.metadata().file_metadata().num_rows()).ok()?;
-        let groups = groups(&builder, schema, conditions);
+        let is_excluded = bounds.fields.iter().any(|wanted| {
+            let column = locate(&Source::Field(wanted.path.clone(), Kind::Time), schema);
+            matches!(column, Some(CopySource::Column(it)) if footer.instants.exclude(&it, wanted))
+        });
+        let groups = if is_excluded { Vec::new() } else { groups(&builder, schema, conditions) };
         let reader =
             ColumnReader::new(&copy.cache.columns, (&footer.file, builder), groups, &paths)?;
         Some(Self {

@@ -29,7 +29,7 @@ use std::future::ready;
 use std::pin::pin;
 
 use crate::bridge::detach;
-use crate::copied::{Copy, CopyCache};
+use crate::copied::{Copy, CopyCache, INSTANTS_KEY, Instants};
 use crate::derived::{
     DerivedFile, DerivedFiles, DerivedRoot, DerivedSource, Span, lock, remove_folders,
 };
@@ -325,8 +325,10 @@ async fn copy_chunk(
     let mut batches = table.scan(state, None, &[], None).await?.execute(0, state.task_ctx())?;
     let (mut records, properties) = (0, properties(&table.schema()));
     let mut writer = ArrowWriter::try_new(file.create()?, table.schema(), Some(properties))?;
+    let mut instants = Instants::default();
     while let Some(rows) = batches.next().await {
         let rows = rows?;
+        instants.extend(&rows);
         records += rows.num_rows() as u64;
         writer.write(&rows)?;
         if writer.in_progress_size() > COPY_GROUP_BYTES {
@@ -335,6 +337,8 @@ async fn copy_chunk(
     }
     let json = serde_json::to_string(&schema).map_err(external)?;
     writer.append_key_value_metadata(KeyValue::new(SCHEMA_KEY.to_owned(), json));
+    let json = serde_json::to_string(&instants).map_err(external)?;
+    writer.append_key_value_metadata(KeyValue::new(INSTANTS_KEY.to_owned(), json));
     writer.into_inner()?.commit()?;
     Box::pin(file.upload()).await;
     Ok(records)

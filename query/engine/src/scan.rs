@@ -1,5 +1,6 @@
 //! The plan node that reads records and produces the columns that a query needs.
 
+mod newest;
 mod portable;
 
 use std::collections::HashSet;
@@ -44,6 +45,8 @@ use crate::log::{Log, LogScanTask};
 use crate::operators::BatchSize;
 use crate::records::{Batch, Part, ScanTask};
 use crate::schema::{Source, TableColumn};
+pub(crate) use newest::read_newest_first;
+use newest::{Backwards, Newest};
 
 /// The output columns of a scan.
 #[derive(Clone, Debug)]
@@ -66,6 +69,7 @@ pub(crate) struct Scan {
     tasks: Vec<Arc<dyn ScanTask>>,
     /// The log, if the tasks read whole ranges of it.
     log: Option<Arc<Log>>,
+    newest: Option<Newest>,
     properties: Arc<PlanProperties>,
     metrics: ExecutionPlanMetricsSet,
 }
@@ -80,7 +84,8 @@ impl Scan {
     ) -> Self {
         let properties = properties(&output.schema, tasks.len());
         let metrics = ExecutionPlanMetricsSet::new();
-        Self { name, output, bounds, conditions, fetch, tasks, log: None, properties, metrics }
+        let (log, newest) = (None, None);
+        Self { name, output, bounds, conditions, fetch, tasks, log, newest, properties, metrics }
     }
 
     /// Reads columns of the records of one task, outside a plan.
@@ -100,6 +105,9 @@ impl Scan {
         let scan_stream = ScanStream::new(self, stream, batch_bytes);
         let batches = stream::try_unfold(scan_stream, async |mut scan_stream| {
             let batch = scan_stream.next().await?;
+            if let (Some(backwards), Some(rows)) = (&mut scan_stream.backwards, &batch) {
+                backwards.observe(rows)?;
+            }
             give_way().await;
             Ok::<_, DataFusionError>(batch.map(|batch| (batch, scan_stream)))
         });
@@ -168,6 +176,9 @@ impl DisplayAs for Scan {
         let times = &self.bounds.times;
         if *times != ScanBounds::default().times {
             write!(f, ", times={}..{}", format_bound(times.start), format_bound(times.end))?;
+        }
+        if let Some(newest) = &self.newest {
+            write!(f, ", newest={}", newest.count)?;
         }
         self.fetch.map_or(Ok(()), |fetch| write!(f, ", limit={fetch}"))
     }
@@ -274,7 +285,7 @@ impl ExecutionPlan for Scan {
         let Some(columns) = picked.collect::<Option<Vec<_>>>() else { return Ok(None) };
         let output = Output { columns, schema: fields };
         let properties = properties(&output.schema, self.tasks.len());
-        Ok(Some(Arc::new(Self { output, properties, ..self.clone() })))
+        Ok(Some(Arc::new(Self { output, properties, newest: None, ..self.clone() })))
     }
 }
 
@@ -308,6 +319,8 @@ struct ScanStream {
     output: Output,
     /// The parts to read after the current records or copy.
     parts: Fuse<BoxStream<'static, Part>>,
+    /// The source of further parts, if the newest records are read first.
+    backwards: Option<Backwards>,
     records: BoxStream<'static, Result<Batch>>,
     /// The copy that is being read.
     copy: Option<CopyReader>,
@@ -356,23 +369,31 @@ impl ScanStream {
             copied: MetricBuilder::new(&scan.metrics).counter("rows_copied", stream),
             skipped: MetricBuilder::new(&scan.metrics).counter("rows_skipped", stream),
         };
-        let (parts, records) = match scan.tasks[stream].part_stream() {
-            Some(parts) => (parts, stream::empty().boxed()),
-            None => (stream::empty().boxed(), scan.tasks[stream].start()),
-        };
-        Self {
+        let mut new = Self {
             name: scan.name.clone(),
             bounds: scan.bounds.clone(),
             conditions: Arc::clone(&scan.conditions),
             words: scan.bounds.words.iter().map(|word| Finder::new(word).into_owned()).collect(),
             output: scan.output.clone(),
-            parts: parts.fuse(),
-            records,
+            parts: stream::empty().boxed().fuse(),
+            backwards: Backwards::new(scan, stream),
+            records: stream::empty().boxed(),
             copy: None,
             gather: BatchBuilder::new(Arc::clone(schema), columns),
             batch_bytes,
             left: scan.fetch.unwrap_or(usize::MAX),
             metrics,
+        };
+        if new.backwards.is_none() {
+            new.start(&*scan.tasks[stream]);
+        }
+        new
+    }
+
+    fn start(&mut self, task: &dyn ScanTask) {
+        match task.part_stream() {
+            Some(parts) => self.parts = parts.fuse(),
+            None => self.records = task.start(),
         }
     }
 
@@ -395,7 +416,12 @@ impl ScanStream {
                 self.metrics.baseline.record_output(batch.num_rows());
                 return Ok(Some(batch));
             }
-            let Some(part) = self.parts.next().await else { break };
+            let Some(part) = self.parts.next().await else {
+                let Some(backwards) = &mut self.backwards else { break };
+                let Some(slice) = Box::pin(backwards.next_slice()).await? else { break };
+                self.start(&slice);
+                continue;
+            };
             if let Some(copy) = &part.copy {
                 let Self { output, bounds, conditions, .. } = self;
                 let request = ScanRequest { output, bounds, conditions };
@@ -415,7 +441,10 @@ impl ScanStream {
             && self.gather.rows() < BATCH_ROWS
             && self.gather.bytes() < self.batch_bytes
         {
-            let Some(batch) = self.records.next().await.transpose()? else { break };
+            let Some(batch) = self.records.next().await.transpose()? else {
+                self.records = stream::empty().boxed();
+                break;
+            };
             self.metrics.records.add(batch.len());
             self.metrics.bytes.add(batch.bytes());
             if self.output.columns.iter().any(|it| matches!(it.source, Source::Field(..))) {

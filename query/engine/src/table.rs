@@ -93,10 +93,10 @@ impl TableProvider for RecordTable {
         let (mut bounds, mut conditions) = (ScanBounds::default(), Vec::new());
         let columns = DFSchema::try_from(Arc::clone(&self.schema))?;
         for filter in filters {
-            if self.origin.as_log().is_some() && bounds.narrow(filter) {
-                continue;
+            if !(self.is_log() && bounds.narrow(filter)) {
+                bounds.note(filter, self.is_log());
+                bounds.note_times(filter, &self.columns);
             }
-            bounds.note(filter, self.origin.as_log().is_some());
             let condition = state.create_physical_expr(filter.clone(), &columns);
             // An invalid condition is ignored here, and fails in the filter that evaluates it.
             conditions.extend(

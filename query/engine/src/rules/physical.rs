@@ -51,6 +51,7 @@ pub(crate) fn physical_rules() -> Vec<Arc<dyn PhysicalOptimizerRule + Send + Syn
     rules.insert(0, Arc::new(crate::file::RemoveUnreliableFacts));
     rules.push(Arc::new(KeepSortedRowsTogether));
     rules.push(Arc::new(Rule("remove_unusable_limit", remove_unusable_limit)));
+    rules.push(Arc::new(Rule("read_newest_first", crate::scan::read_newest_first)));
     rules.into_iter().map(|it| Arc::new(TimeLimited(it)) as _).collect()
 }
 

@@ -204,3 +204,44 @@ fn derived_files_never_return_what_compaction_has_removed() {
     assert_eq!(derived_files(&folder.path().join("copies")).len(), 3);
     agree();
 }
+
+#[test]
+fn a_range_of_times_and_the_newest_records_read_little() {
+    let folder = tempfile::tempdir().unwrap();
+    let served = Served::start_with(DataConfig::Dir(folder.path().join("data")));
+    let records = (0..RECORDS).map(|n| {
+        let [day, hour, minute] = [n / 14_400 + 1, n / 600 % 24, n / 10 % 60];
+        let time = format!("2026-03-{day:02}T{hour:02}:{minute:02}");
+        format!(r#"{{"n":{n},"at":"{time}+02:00","o":{{"local":"{time}"}}}}"#)
+    });
+    served.fill("a", 1, records.collect::<Vec<_>>().iter().map(String::as_str));
+    let (mut session, _) = served.session_in(Some(folder.path().to_owned()));
+    let mut query = |sql: &str| served.ask_in(&mut session, sql, Format::Csv).unwrap();
+    for has_copies in [false, true] {
+        for (rest, expected) in [
+            ("ORDER BY _time DESC LIMIT 2", "132071\n132070"),
+            ("WHERE n % 500 = 0 ORDER BY _offset DESC, n LIMIT 2 OFFSET 1", "131500\n131000"),
+            ("WHERE n IN (7, 70000) ORDER BY _time DESC LIMIT 3", "70000\n7"),
+        ] {
+            assert_eq!(query(&format!("SELECT n FROM a {rest}")), format!("n\n{expected}\n"));
+        }
+        let plan = query("EXPLAIN ANALYZE SELECT value FROM a ORDER BY _time DESC LIMIT 100");
+        let read = plan.split("records_read=").nth(1).unwrap();
+        assert!(read.find('.') == Some(1), "under 10 K with copies {has_copies}: {plan}");
+        query("ANALYZE a");
+    }
+    // The second copy starts at 2026-03-05T13:13.
+    for (zone, condition, count, skipped) in [
+        ("UTC", "at < '2026-03-05T11:12:59Z'", 65_530, "65.54 K"),
+        ("UTC", "at <= '2026-03-05T11:13Z'", 65_540, "0"),
+        ("UTC", "o.local BETWEEN '2026-03-05T13:14' AND '2026-03-05T13:15'", 20, "65.54 K"),
+        ("Asia/Tokyo", "o.local < '2026-03-05T04:15Z'", 65_550, "0"),
+        ("Asia/Tokyo", "o.local < '2026-03-02'", 14_400, "65.54 K"),
+    ] {
+        query(&format!("SET TIME ZONE '{zone}'"));
+        let sql = format!("SELECT count(*) FROM a WHERE {condition}");
+        assert_eq!(query(&sql), format!("count\n{count}\n"), "{sql}");
+        let plan = query(&format!("EXPLAIN ANALYZE {sql}"));
+        assert!(plan.contains(&format!("rows_skipped={skipped}")), "{plan}");
+    }
+}
