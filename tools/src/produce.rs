@@ -73,6 +73,9 @@ pub(crate) fn run(session: &Session, args: &ProduceArgs) -> Result<(), Failure> 
     if args.format == InputFormat::Lines && args.key_field.is_some() {
         return Err(Failure::usage("--key-field requires --format ndjson"));
     }
+    if args.format != InputFormat::Ndjson && args.time_field.is_some() {
+        return Err(Failure::usage("--time-field requires --format ndjson"));
+    }
     let fence = crate::lease::fence_for_produce(args)?;
     let sources = InputSource::all(&args.files)?;
     let mut layout = LineFormat::of(args);

@@ -105,6 +105,34 @@ pub fn write_rfc3339(time_us: i64, out: &mut Vec<u8>) {
     out.extend_from_slice(&text);
 }
 
+/// Works like [`write_rfc3339`] for nanoseconds.
+pub fn write_rfc3339_ns(time_ns: u64, out: &mut Vec<u8>) {
+    write_rfc3339((time_ns / 1000).cast_signed(), out);
+    out.pop(); // The `Z` follows the nanoseconds.
+    out.extend([100, 10, 1].map(|unit| b'0' + (time_ns / unit % 10) as u8));
+    out.push(b'Z');
+}
+
+/// Parses the time of an event: a date with an optional time and offset, or a number since 1970 whose magnitude gives its unit.
+#[must_use]
+pub fn event_time(text: &str) -> Option<i64> {
+    let (whole, fraction) = text.split_once('.').unwrap_or((text, ""));
+    if !whole.bytes().chain(fraction.bytes()).all(|it| it.is_ascii_digit()) {
+        return text
+            .parse::<DateTime<chrono::Utc>>()
+            .ok()
+            .map(|it| it.timestamp_micros())
+            .or_else(|| date_time(text));
+    }
+    // The whole part has 15 or 16 digits as microseconds, and the fraction supplies those that it lacks.
+    let places = 16_usize.saturating_sub(whole.len()) / 3 * 3;
+    let digits = fraction.bytes().chain(std::iter::repeat(b'0')).take(places);
+    Some(
+        parse_unix_timestamp(whole).filter(|it| *it > 0)?
+            + digits.fold(0, |sum, it| sum * 10 + i64::from(it - b'0')),
+    )
+}
+
 /// Parses the output of [`rfc3339`].
 #[must_use]
 pub fn from_rfc3339(text: &str) -> Option<i64> {
@@ -141,6 +169,22 @@ fn date_time(text: &str) -> Option<i64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_event_time_has_any_usual_unit_or_form() {
+        for text in [
+            "1700000000.25",
+            "1700000000250",
+            "1700000000250.0001",
+            "1700000000250000",
+            "1700000000250000999",
+            "2023-11-14T23:13:20.25+01:00",
+            "2023-11-14 22:13:20.25",
+        ] {
+            assert_eq!(event_time(text), Some(1_700_000_000_250_000), "{text}");
+        }
+        assert_eq!(["", "0", "20231114", "1h ago", "-5", "14/11/2023"].map(event_time), [None; 6]);
+    }
 
     fn read(text: &str) -> Option<i64> {
         match text.parse() {

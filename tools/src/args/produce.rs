@@ -75,6 +75,9 @@ pub(crate) struct ProduceArgs {
     /// Take the key from this field of each JSON document, for example user.id; numbers are used exactly as written
     #[arg(long, value_name = "PATH", conflicts_with = "key_separator")]
     pub(crate) key_field: Option<KeyPath>,
+    /// Take the record's time from this field of each JSON document: ISO 8601, or seconds to nanoseconds since 1970
+    #[arg(long, value_name = "PATH")]
+    pub(crate) time_field: Option<KeyPath>,
     /// Take the key from the start of each line, up to this separator; \t is a tab, and \x1f is the character with that
     /// hexadecimal code. Blank lines are skipped
     #[arg(long, value_name = "TEXT", value_parser = separator)]

@@ -25,6 +25,7 @@ pub(super) const UTF16_HINT: &str =
 pub(super) struct LineFormat {
     format: InputFormat,
     key_field: Option<KeyPath>,
+    time_field: Option<KeyPath>,
     key_separator: Option<String>,
     tombstones: bool,
     text: bool,
@@ -54,6 +55,7 @@ impl LineFormat {
         Self {
             format: args.format,
             key_field: args.key_field.clone(),
+            time_field: args.time_field.clone(),
             key_separator: args.key_separator.clone(),
             tombstones: args.tombstones,
             text: args.text || matches!(args.encoding, Some(Charset::Named(_))),
@@ -101,9 +103,18 @@ impl LineFormat {
                     "the record has no key in the field {path}, and the log is compacted or has a key index"
                 ));
             }
-            return Ok(record.map_or(ParsedLine::Blank, |JsonRecord { key, value }| {
-                ParsedLine::Record { key, value: Some(value) }
-            }));
+            let Some(JsonRecord { key, value }) = record else { return Ok(ParsedLine::Blank) };
+            return Ok(
+                match self.time_field.as_ref().map_or(Ok(None), |field| field.time(value))? {
+                    None => ParsedLine::Record { key, value: Some(value) },
+                    Some(time) => ParsedLine::Whole(InRecord {
+                        time_us: Some(time.get()),
+                        key: key.map(Cow::into_owned),
+                        value: Some(value.to_vec()),
+                        headers: Vec::new(),
+                    }),
+                },
+            );
         }
         // Any line may start with a byte order mark, because the input may be a concatenation of files that each start
         // with one.

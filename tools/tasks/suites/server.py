@@ -140,7 +140,8 @@ def redis_suite(checkout: str = "", *units: str) -> None:
 @cache
 def http_tools() -> Python:
     telemetry = "opentelemetry-sdk==1.46.2 opentelemetry-exporter-otlp-proto-http==1.46.2"
-    tools = python("http", f"cramjam==2.16.0 msgpack==1.2.4 {telemetry} types-protobuf==7.37.0.20261227")
+    formats = "cramjam==2.16.0 elasticsearch==9.6.2 msgpack==1.2.4"
+    tools = python("http", f"{formats} {telemetry} types-protobuf==7.37.0.20261227")
     tools.check_types("wire/http/test")
     return tools
 
@@ -154,9 +155,11 @@ http.add("public", "Writes to a public log with the manual's client, and overloa
 
 @task("http.shippers")
 def http_shippers() -> None:
-    """Runs the manual's recipes with syslog-ng, rsyslog and collectd."""
-    groups = "syslog-ng-core syslog-ng-mod-http", "rsyslog rsyslog-kafka", "collectd-core"
-    http_tools().run("wire/http/test/shippers.py", debug_program(), unpacked(TOOLS / "shippers", *groups))
+    """Runs the manual's recipes with syslog-ng, rsyslog and collectd, and clients of Loki and Elasticsearch."""
+    groups = "syslog-ng-core syslog-ng-mod-http", "rsyslog rsyslog-kafka rsyslog-elasticsearch", "collectd-core"
+    root = unpacked(TOOLS / "shippers", *groups)
+    run("npm", "install", "--silent", "--ignore-scripts", "--prefix", root, "winston@3.19.0", "winston-loki@6.1.7")
+    http_tools().run("wire/http/test/shippers.py", debug_program(), root)
 
 
 @cache

@@ -351,3 +351,44 @@ fn other_machines_get_records_only_if_that_is_wanted() {
     let open = RunningTestServer::start(place.path(), &[&flags[..], &["--insecure"]].concat());
     assert_eq!((&open.ready["http_records"], get(&open, "/logs").status), (&json!(true), 200));
 }
+
+#[test]
+fn a_field_gives_the_time_of_a_record_and_a_bad_line_costs_only_itself() {
+    let served = RunningTestServer::fresh();
+    let body = b"{\"at\":\"2020-03-01T10:00:00+01:00\"}\n{\"at\":1583053201.5}\n";
+    for log in ["posted", "produced"] {
+        served.run(&["log", "create", log, "-p", "1"]).text();
+    }
+    served.run_with(&["produce", "produced", "--format=ndjson", "--time-field=at"], body).text();
+    served
+        .run_with(
+            &["produce", "produced", "--format=ndjson", "--time-field=at"],
+            b"{\"at\":true}\n",
+        )
+        .failed(1);
+    let body = [b"{\"at\":\"soon\"}\n", &body[..], b"{\n"].concat();
+    assert_eq!(post(&served, "/logs/posted/records?time=at", &body).json()["error"]["line"], 1);
+    let found = post(&served, "/logs/posted/records?time=at&invalid=skip", &body).json();
+    assert_eq!((&found["records"], &found["invalid_lines"]), (&json!(2), &json!(2)), "{found}");
+    assert!(found["problems"][1].as_str().unwrap().contains("line 4"), "{found}");
+    for log in ["posted", "produced"] {
+        let records = served.run(&["consume", log, "--format", "json"]).text();
+        let [first, second] = records.lines().collect::<Vec<_>>()[..] else { panic!("{records}") };
+        assert!(first.contains("2020-03-01T09:00:00.0"), "{first}");
+        assert!(second.contains("2020-03-01T09:00:01.5"), "{second}");
+    }
+}
+
+#[test]
+fn shippers_for_loki_and_elasticsearch_get_a_log_of_their_own() {
+    let served = RunningTestServer::fresh();
+    let push = br#"{"streams":[{"stream":{"job":"a"},"values":[["1583053200000000000","up"],["x","y"]]}]}"#;
+    let head = "POST /loki/api/v1/push HTTP/1.1\r\nContent-Type: application/json";
+    assert_eq!(request(&served, head, push).status, 400);
+    let expected = r#"{"time":"2020-03-01T09:00:00.000000000Z","labels":{"job":"a"},"line":"up"}"#;
+    assert_eq!(served.run(&["consume", "loki"]).text().trim(), expected);
+    let bulk = b"{\"index\":{}}\n{\"n\":1}\n";
+    assert_eq!(post(&served, "/elasticsearch/web/_bulk", bulk).json()["errors"], false);
+    assert_eq!(served.run(&["consume", "elasticsearch"]).text(), "{\"_index\":\"web\",\"n\":1}\n");
+    assert_eq!(post(&served, "/logs/missing/elasticsearch/_bulk", bulk).status, 404);
+}

@@ -53,6 +53,14 @@ impl ApiError {
         self
     }
 
+    /// Gives a transient error one of the two statuses after which all shippers retry. After others, some discard their data.
+    pub(crate) fn for_shipper(mut self) -> Self {
+        if self.is_transient() && self.status != StatusCode::TOO_MANY_REQUESTS {
+            self.status = StatusCode::SERVICE_UNAVAILABLE;
+        }
+        self
+    }
+
     /// Returns whether the same request may succeed later.
     pub(crate) fn is_transient(&self) -> bool {
         matches!(self.status.as_u16(), 408 | 421 | 429 | 500..)

@@ -8,7 +8,9 @@ use std::borrow::Cow;
 use std::fmt;
 use std::str::FromStr;
 
+use pyralog_formats::ids::Timestamp;
 use pyralog_formats::text::without_bom;
+use pyralog_formats::time_spec::event_time;
 use serde::de::{Deserializer, IgnoredAny};
 
 use crate::limits::KEY_PATH_DEPTH_MAX;
@@ -121,6 +123,26 @@ impl KeyPath {
             Some([b'{' | b'[', ..]) => Err(KeyError::NotScalar(self.clone())),
             Some(written) => Ok(Some(Cow::Borrowed(written))),
         }
+    }
+
+    /// Returns the time in the field of a valid document, or `None` if the field is missing or null.
+    ///
+    /// # Errors
+    /// Fails with a message if the field has another value.
+    pub fn time(&self, document: &[u8]) -> Result<Option<Timestamp>, String> {
+        let Some(value) = find_field_value(document, self.0.as_bytes()).filter(|it| *it != b"null")
+        else {
+            return Ok(None);
+        };
+        let text = if value.starts_with(b"\"") {
+            unquoted(value).unwrap_or_default()
+        } else {
+            value.into()
+        };
+        let time = str::from_utf8(&text).ok().and_then(event_time).ok_or_else(|| {
+            format!("the field {self} is neither in the form of ISO 8601 nor a number of seconds to nanoseconds since 1970")
+        });
+        time.map(|it| Some(Timestamp::new(it)))
     }
 }
 

@@ -15,6 +15,7 @@
 //! | `/logs`, `/logs/{log}/records` | records as JSON lines, for clients that [`HttpConfig`] admits |
 //! | `/public/{log}` | appends by writers without an account, with a proof of work |
 //! | `/v1/logs`, `/v1/traces`, `/v1/metrics` | OTLP exports from OpenTelemetry, with the same access checks |
+//! | `/loki/api/v1/push`, `/elasticsearch/_bulk` | appends by shippers for Loki and Elasticsearch, with the same access checks |
 //! | `/subjects`, `/schemas`, `/compatibility`, `/config`, `/mode` | the schema registry for Kafka clients, with the same access checks |
 //!
 //! The text formats of records and start positions are public, because the command line uses them too.
@@ -25,6 +26,7 @@ mod access;
 mod admission;
 mod api_error;
 mod body;
+mod bulk;
 mod capacity;
 mod exposition;
 mod guard;
@@ -32,6 +34,7 @@ pub mod json_line;
 pub mod json_record;
 pub mod limits;
 pub mod lines;
+mod loki;
 mod otlp;
 mod records;
 mod registry;

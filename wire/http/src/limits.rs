@@ -82,6 +82,15 @@ declare_limits! {
     /// oversized record counts as 4 MiB. It allows for 100,000 Protobuf records with 30 attributes each.
     pub const OTLP_WORK_BYTES_MAX: usize = 12 * BODY_BYTES_MAX, "bytes";
 
+    /// Maximum number of actions in a bulk request. Shippers send up to a few thousand, and each needs an item in the response.
+    pub const BULK_ACTIONS_MAX: usize = 1 << 18, "actions";
+
+    /// Maximum length of an action in a bulk request. An index has at most 255 bytes in its name, and an id 512.
+    pub const BULK_ACTION_BYTES_MAX: usize = 16 << 10, "bytes";
+
+    /// Maximum number of skipped lines whose problems a response lists. It always counts all of them.
+    pub const SKIPPED_LINES_LISTED_MAX: usize = 10, "lines";
+
     /// Maximum nesting depth of an OTLP or `MessagePack` value. It equals the depth to which SQL infers columns.
     pub const VALUE_DEPTH_MAX: usize = 32, "levels";
 

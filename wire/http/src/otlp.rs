@@ -23,7 +23,8 @@ use crate::api_error::ApiError;
 use crate::body::check_converted_size;
 use crate::limits::OTLP_WORK_BYTES_MAX;
 use columns::Columns;
-use message::{DecodeResult, Encoded, Message, WORK_BYTES};
+use message::{DecodeResult, Message, WORK_BYTES};
+pub(crate) use message::{Encoded, read_field};
 
 /// The kind of telemetry in a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

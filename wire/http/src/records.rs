@@ -5,14 +5,19 @@
 //! | `GET /logs` | lists the log names |
 //! | `POST /logs/{log}/records` | appends the records of the body, see [`append`] |
 //! | `POST /v1/{signal}`, `POST /logs/{log}/v1/{signal}` | appends OpenTelemetry data, see [`export`] |
+//! | `POST /loki/api/v1/push`, `POST /elasticsearch/_bulk` | appends the batch of a shipper, see [`push`] |
 //! | `GET /logs/{log}/records` | reads records as lines, see [`read`] |
 //! | `POST`, `DELETE /logs/{log}/groups/{group}` | reads records as a member of a consumer group, see [`read::group`] |
 
 mod append;
+mod destination;
 mod export;
 mod idempotency;
+mod options;
 pub(crate) mod public;
+mod push;
 mod read;
+mod retry;
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -128,6 +133,7 @@ pub(crate) fn router(own: Arc<RecordsContext>) -> Router {
         .route("/logs/{log}/records", get(read::read).post(append::append))
         .route("/logs/{log}/groups/{group}", post(read::group::read).delete(read::group::read))
         .merge(export::router())
+        .merge(push::router())
         .merge(registry::router(own))
 }
 

@@ -73,6 +73,7 @@ async fn index(headers: HeaderMap) -> Response {
     plain(
         StatusCode::OK,
         "pyralog: /metrics /healthz /readyz /status\nrecords: /logs /logs/{log}/records\nOTLP: /v1/logs /v1/traces /v1/metrics\n\
+         shippers: /loki/api/v1/push /elasticsearch/_bulk\n\
          schemas: /subjects /schemas\n\
          console: http://127.0.0.1:7490/ once `pyralog sql --serve` runs\n"
             .into(),

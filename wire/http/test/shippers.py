@@ -16,6 +16,7 @@ from pathlib import Path
 
 import cramjam
 import msgpack  # type: ignore[import-untyped,unused-ignore]
+from elasticsearch import Elasticsearch, helpers
 from server import DEADLINE, Server, standalone, wait
 
 MESSAGES = [f'message {number} with "quotes", [brackets] and \u00e4' for number in range(2500)]
@@ -59,8 +60,10 @@ def rsyslog(server: Server, root: Path, scratch: Path) -> None:
     """)
     [modules] = root.glob("usr/lib/*/rsyslog")
     command = ["rsyslogd", "-n", f"-M{modules}/", f"-f{scratch}/rsyslog.conf", "-iNONE"]
-    ship(root, command, lambda: len(server.values("rsyslog")) >= len(MESSAGES))
-    assert [record["message"] for record in server.records("rsyslog")] == MESSAGES
+    logs = "rsyslog", "elasticsearch"
+    ship(root, command, lambda: all(len(server.values(log)) >= len(MESSAGES) for log in logs))
+    for log in logs:
+        assert [record["message"] for record in server.records(log)] == MESSAGES
 
 
 def collectd(server: Server, root: Path, scratch: Path) -> None:
@@ -73,6 +76,40 @@ def collectd(server: Server, root: Path, scratch: Path) -> None:
         {server.recipe("collectd", "text")}""")
     ship(root, ["collectd", "-f", "-C", f"{scratch}/collectd.conf"], lambda: len(server.values("collectd")) > 10)
     assert {(record["host"], record["plugin"]) for record in server.records("collectd")} == {("test", "memory")}
+
+
+def winston_loki(server: Server, root: Path, scratch: Path) -> None:
+    script = """
+        const [host, json, input] = process.argv.slice(1), Loki = require("winston-loki");
+        const transport = new Loki({ host, json: json === "True", labels: { job: "web" }, interval: 0.1 });
+        const logger = require("winston").createLogger({ transports: [transport] });
+        require("fs").readFileSync(input, "utf8").trimEnd().split("\\n").forEach((line) => logger.info(line));
+        setInterval(() => {}, 1000);
+    """
+
+    def send(log: str, is_json: bool) -> None:
+        host = f"http://{server.addresses['http']}/logs/{log}"
+        modules = f"module.paths.push({json.dumps(str(root / 'node_modules'))});"
+        command = [str(shutil.which("node")), "-e", modules + script, host, str(is_json), f"{scratch}/input"]
+        server.run("log", "create", log)
+        ship(root, command, lambda: len(server.values(log)) >= len(MESSAGES))
+        records = server.records(log)
+        assert sorted(record["line"].strip() for record in records) == sorted(MESSAGES), records[0]
+        assert {record["labels"]["level"] for record in records} == {"info"}
+
+    send("loki_protobuf", is_json=False)
+    send("loki_json", is_json=True)
+
+
+def elasticsearch_client(server: Server) -> None:
+    server.run("log", "create", "bulk")
+    client = Elasticsearch(f"http://{server.addresses['http']}/logs/bulk/elasticsearch", http_compress=True)
+    assert client.info()["name"] == "pyralog"
+    documents = [{"_index": "web", "@timestamp": "2026-03-01T10:00:00Z", "message": it} for it in MESSAGES]
+    refused = [{"_index": "web", "@timestamp": "soon"}, {"_index": "web", "_op_type": "delete", "_id": "7"}]
+    counts = helpers.bulk(client, [*refused, *documents], raise_on_error=False, stats_only=True)
+    assert counts == (len(MESSAGES), len(refused)), counts
+    assert server.records("bulk") == documents
 
 
 def telegraf(program: str, server: Server, scratch: Path) -> None:
@@ -133,10 +170,11 @@ def formats_of_other_shippers(server: Server) -> None:
 if __name__ == "__main__":
     with standalone(sys.argv[1]) as running, tempfile.TemporaryDirectory() as directory:
         (Path(directory) / "input").write_text("\n".join(MESSAGES) + "\n")
-        for log in ("syslog", "plain", "rsyslog", "collectd", "other", "telegraf", "influx", "fluent"):
+        for log in ("syslog", "plain", "rsyslog", "collectd", "other", "telegraf", "influx", "fluent", "elasticsearch"):
             running.run("log", "create", log)
         formats_of_other_shippers(running)
-        for shipper in (syslog_ng, rsyslog, collectd):
+        elasticsearch_client(running)
+        for shipper in (syslog_ng, rsyslog, collectd, winston_loki):
             shipper(running, Path(sys.argv[2]), Path(directory))
         for name, recipe in [("telegraf", telegraf), ("fluent-bit", fluent_bit)]:
             if found := shutil.which(name):

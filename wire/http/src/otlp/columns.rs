@@ -8,7 +8,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD};
 use pyralog_formats::hex::to_hex;
 use pyralog_formats::limits::VALUE_BYTES_MAX;
-use pyralog_formats::time_spec::write_rfc3339;
+use pyralog_formats::time_spec::write_rfc3339_ns;
 
 use super::message::{DecodeResult, Encoded, Message};
 use super::schema::{self, ColumnRule, Field, FieldType};
@@ -291,10 +291,8 @@ impl Columns {
             return self.write_null();
         }
         self.text.push(b'"');
-        write_rfc3339((time_ns / 1000).cast_signed(), &mut self.text);
-        self.text.pop(); // The `Z` follows the nanoseconds.
-        self.text.extend([100, 10, 1].map(|unit| b'0' + (time_ns / unit % 10) as u8));
-        self.text.extend_from_slice(b"Z\"");
+        write_rfc3339_ns(time_ns, &mut self.text);
+        self.text.push(b'"');
     }
 
     fn write_name(&mut self, column: &str) {

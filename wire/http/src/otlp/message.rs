@@ -26,7 +26,7 @@ pub(super) type DecodeResult<T = ()> = Result<T, String>;
 
 /// A value that has not been decoded yet.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Encoded<'a> {
+pub(crate) enum Encoded<'a> {
     /// A Protobuf varint or 32-bit value.
     Integer(u64),
     /// A Protobuf 64-bit value.
@@ -230,7 +230,7 @@ fn unpack<'a>(
 }
 
 /// Consumes one Protobuf field, and returns its number and value.
-fn read_field<'a>(rest: &mut &'a [u8]) -> DecodeResult<(u64, Encoded<'a>)> {
+pub(crate) fn read_field<'a>(rest: &mut &'a [u8]) -> DecodeResult<(u64, Encoded<'a>)> {
     let tag = read_varint(rest).filter(|tag| tag >> 3 != 0);
     let field = tag.and_then(|tag| Some((tag >> 3, read_value(tag & 7, rest)?)));
     field.ok_or_else(|| "truncated or malformed Protobuf".to_owned())

@@ -19,26 +19,27 @@ use axum::http::request::Parts;
 use axum::response::{IntoResponse, Response};
 use futures_util::future::{join, join_all};
 use pyralog_formats::batch::{BuilderConfig, PushError, Record, RowsBuilder, Session};
-use pyralog_formats::ids::{LogId, Offset, PartitionId, Timestamp};
+use pyralog_formats::ids::{Offset, Timestamp};
 use pyralog_formats::limits::{BATCH_BYTES_DEFAULT, BATCH_BYTES_MAX, RECORD_BYTES_MAX};
 use pyralog_formats::partitioner::KeyPartitioner;
-use pyralog_wire::message::{
-    Acks, Append, AppendIf, Appended, DescribeProperties, LogProperty, LogRoute,
-};
+use pyralog_wire::message::{Appended, DescribeProperties, LogProperty, LogRoute};
 use pyralog_wire::rights::{Permission, Scope};
-use pyralog_wire::{ErrorCode, ErrorDetail, ErrorReply, LogStorage, Retry};
+use pyralog_wire::{ErrorCode, ErrorReply, LogStorage, Retry};
 use serde_json::{Map, Value, json};
 use tokio::task::yield_now;
-use tokio::time::{Duration, Instant, sleep, timeout_at};
+use tokio::time::{Instant, timeout_at};
 
 use super::idempotency::{RequestDigest, batch_session};
-use super::{NodeClock, RecordsContext, ask, no_partition, number, parameters, unknown_parameter};
+use super::options::AppendOptions;
+use super::retry::append_with_retry;
+use super::{NodeClock, RecordsContext, ask, no_partition};
 use crate::api_error::{ApiError, answer, json_line};
 use crate::body::{BodyFormat, ContentEncoding, RequestBody};
 use crate::capacity::{BodyBuffer, RequestSlot};
 use crate::json_line::{self, JsonRecord, KeyPath};
 use crate::limits::{
-    APPEND_LINES_MAX, APPEND_LINGER, BUSY_MAX, INLINE_BODY_BYTES_MAX, PAUSED_LINE_BYTES_MAX,
+    APPEND_LINES_MAX, APPEND_LINGER, INLINE_BODY_BYTES_MAX, PAUSED_LINE_BYTES_MAX,
+    SKIPPED_LINES_LISTED_MAX,
 };
 use crate::lines::Lines;
 
@@ -71,7 +72,9 @@ async fn append_body(
     let options = AppendOptions::of(head)?;
     let may_stream = encoding == ContentEncoding::Identity && options.digest.is_none();
     let content = match format {
-        BodyFormat::Text | BodyFormat::Undeclared => LineContent::Text,
+        BodyFormat::Text | BodyFormat::Undeclared if options.time_field.is_none() => {
+            LineContent::Text
+        }
         _ => LineContent::Json,
     };
     let mut upload = Upload::start(records, records.log(log), options, content).await?;
@@ -82,44 +85,11 @@ async fn append_body(
         }
         body.read_to_end(&mut buffer, &mut slot).await?;
         let convert = move |body| Ok((format.convert(body)?, ()));
-        upload.append_converted(buffer, encoding, &mut slot, convert).await
+        upload.append_converted(buffer, (encoding, false), &mut slot, convert).await
     };
     match appended.await {
         Ok(()) => Ok(upload.summary()),
         Err(refusal) => Err(upload.add_progress_to_error(refusal)),
-    }
-}
-
-/// The query parameters and the idempotency key of an append request.
-#[derive(Default)]
-pub(super) struct AppendOptions {
-    key_field: Option<KeyPath>,
-    partition: Option<u32>,
-    expected_end: Option<Offset>,
-    digest: Option<RequestDigest>,
-}
-
-impl AppendOptions {
-    pub(super) fn of(request: &Parts) -> Result<Self, ApiError> {
-        let mut options = Self { digest: RequestDigest::of(&request.headers)?, ..Self::default() };
-        for (name, value) in parameters(&request.uri) {
-            // Three parameters are known, so this loop ends after at most four rounds.
-            if parameters(&request.uri).filter(|(other, _)| *other == name).count() > 1 {
-                return Err(ApiError::invalid(format!("the parameter {name:?} is repeated")));
-            }
-            match &*name {
-                "key" => {
-                    let path = value
-                        .parse()
-                        .map_err(|error| ApiError::invalid(format!("key={value}: {error}")))?;
-                    options.key_field = Some(path);
-                }
-                "partition" => options.partition = Some(number(&name, &value)?),
-                "if_end" => options.expected_end = Some(Offset::new(number(&name, &value)?)),
-                _ => return Err(unknown_parameter(&name, "key, partition or if_end")),
-            }
-        }
-        Ok(options)
     }
 }
 
@@ -153,6 +123,9 @@ pub(super) struct Upload<'r> {
 
     content: LineContent,
     key_field: Option<KeyPath>,
+    time_field: Option<KeyPath>,
+    /// The number of invalid lines and the first problems, if such lines are skipped.
+    skipped: Option<(u64, Vec<String>)>,
     partitioner: KeyPartitioner,
     /// The digest of the request, if it has an idempotency key.
     digest: Option<RequestDigest>,
@@ -162,7 +135,7 @@ pub(super) struct Upload<'r> {
     /// The offset at which the partition must end, if the append is conditional.
     expected_end: Option<Offset>,
     batches: BTreeMap<u32, RowsBuilder>,
-    /// The partition of each line buffered since the last append. `None` marks a blank line.
+    /// The partition of each line buffered since the last append. `None` marks a blank or skipped line.
     buffered: Vec<Option<u32>>,
     /// The deadline for appending the buffered lines.
     due: Instant,
@@ -187,7 +160,8 @@ impl<'r> Upload<'r> {
         options: AppendOptions,
         content: LineContent,
     ) -> Result<Self, ApiError> {
-        let AppendOptions { key_field, partition, expected_end, digest } = options;
+        let AppendOptions { key_field, time_field, partition, expected_end, skips_invalid, digest } =
+            options;
         // Each request to a core costs two thread switches, so these share them.
         let (log, clock) = join(log, NodeClock::from_service(&*records.service)).await;
         let (log, clock) = (log?, clock?);
@@ -237,6 +211,8 @@ impl<'r> Upload<'r> {
             received: clock.now(),
             content: if key_field.is_some() { LineContent::Json } else { content },
             key_field,
+            time_field,
+            skipped: skips_invalid.then(Default::default),
             digest,
             partition: partition.unwrap_or_else(turn),
             is_fixed: partition.is_some(),
@@ -303,7 +279,7 @@ impl<'r> Upload<'r> {
     pub(super) async fn append_converted<T: Send + 'static>(
         &mut self,
         body: BodyBuffer,
-        encoding: ContentEncoding,
+        (encoding, is_compressed_inside): (ContentEncoding, bool),
         slot: &mut RequestSlot<'_>,
         convert: impl FnOnce(Vec<u8>) -> Result<(Vec<u8>, T), ApiError> + Send + 'static,
     ) -> Result<T, ApiError> {
@@ -313,8 +289,9 @@ impl<'r> Upload<'r> {
             let digest = digest.map(|digest| digest.with(&text));
             Ok((text, (summary, digest)))
         };
-        let is_small =
-            encoding == ContentEncoding::Identity && body.bytes().len() <= INLINE_BODY_BYTES_MAX;
+        let is_small = encoding == ContentEncoding::Identity
+            && !is_compressed_inside
+            && body.bytes().len() <= INLINE_BODY_BYTES_MAX;
         let (text, (summary, digest)) = if is_small {
             let (text, rest) = convert(body.bytes().to_vec())?;
             (self.records.capacity.buffer(text)?, rest)
@@ -369,18 +346,31 @@ impl<'r> Upload<'r> {
         if self.buffered.is_empty() {
             self.due = Instant::now() + APPEND_LINGER;
         }
-        let Some(JsonRecord { key, value }) = self.parse_line(line)? else {
-            self.blank += 1;
-            self.buffered.push(None);
-            return Ok(());
-        };
+        let (JsonRecord { key, value }, create_time) =
+            match (self.parse_line(line), &mut self.skipped) {
+                (Ok(Some(record)), _) => record,
+                (Err(error), None) => return Err(error),
+                (Err(error), Some((count, problems))) => {
+                    *count += 1;
+                    problems.extend(
+                        (problems.len() < SKIPPED_LINES_LISTED_MAX).then(|| error.into_parts().1),
+                    );
+                    self.buffered.push(None);
+                    return Ok(());
+                }
+                (Ok(None), _) => {
+                    self.blank += 1;
+                    self.buffered.push(None);
+                    return Ok(());
+                }
+            };
         let partition = match &key {
             Some(key) if !self.is_fixed => {
                 self.partitioner.partition_of(key, self.log.config.partitions).get()
             }
             _ => self.partition,
         };
-        let create_time = self.received;
+
         let record = Record { key: key.as_deref(), value: Some(value), create_time, headers: &[] };
         loop {
             let new = || RowsBuilder::new(self.builder);
@@ -395,8 +385,20 @@ impl<'r> Upload<'r> {
         Ok(())
     }
 
-    /// Returns the record on a line, or `None` if the line is blank.
-    fn parse_line<'l>(&self, line: &'l [u8]) -> Result<Option<JsonRecord<'l>>, ApiError> {
+    /// Returns the record on a line with its create time, or `None` if the line is blank.
+    fn parse_line<'l>(
+        &self,
+        line: &'l [u8],
+    ) -> Result<Option<(JsonRecord<'l>, Timestamp)>, ApiError> {
+        let Some(record) = self.parse_record(line)? else { return Ok(None) };
+        let time = self.time_field.as_ref().map_or(Ok(None), |field| field.time(record.value));
+        Ok(Some((
+            record,
+            time.map_err(|problem| self.bad_line(&problem))?.unwrap_or(self.received),
+        )))
+    }
+
+    fn parse_record<'l>(&self, line: &'l [u8]) -> Result<Option<JsonRecord<'l>>, ApiError> {
         if self.content == LineContent::Text {
             let value = line.strip_suffix(b"\r").unwrap_or(line);
             return Ok((!value.trim_ascii().is_empty()).then_some(JsonRecord { key: None, value }));
@@ -505,6 +507,10 @@ impl<'r> Upload<'r> {
         summary.insert("log".to_owned(), (&*self.log.name).into());
         summary.insert("records".to_owned(), records.into());
         summary.insert("blank_lines".to_owned(), self.blank.into());
+        if let Some((count, problems)) = &self.skipped {
+            summary.insert("invalid_lines".to_owned(), (*count).into());
+            summary.insert("problems".to_owned(), problems.as_slice().into());
+        }
         if self.digest.is_some() {
             summary.insert("duplicates".to_owned(), self.duplicates.into());
         }
@@ -561,35 +567,5 @@ fn extend(ranges: &mut LineRanges, line: u64) {
     match ranges.last_mut() {
         Some([_, last]) if *last + 1 == line => *last = line,
         _ => ranges.push([line, line]),
-    }
-}
-
-/// Appends a batch. Retries for up to `BUSY_MAX` while the server is busy.
-pub(super) async fn append_with_retry(
-    records: &RecordsContext,
-    (log, partition): (LogId, u32),
-    expected_end: Option<Offset>,
-    batch: Vec<u8>,
-) -> Result<Appended, ErrorReply> {
-    let partition = PartitionId::new(partition);
-    let deadline = Instant::now() + BUSY_MAX;
-    loop {
-        let outcome = if let Some(expected_end) = expected_end {
-            let append = AppendIf { log, partition, expected_end, waits_for_all: false };
-            ask!(records.service, AppendIf, append, batch.clone())
-        } else {
-            let append = Append { log, partition, durability: None, acks: Acks::Quorum };
-            ask!(records.service, Append, append, batch.clone())
-        };
-        match outcome {
-            Err(error) if error.is(ErrorCode::Busy) && Instant::now() < deadline => {
-                let ms = match error.detail {
-                    ErrorDetail::RetryAfter { ms } => ms,
-                    _ => 0,
-                };
-                sleep(Duration::from_millis(ms).max(APPEND_LINGER)).await;
-            }
-            outcome => return outcome.map(|(appended, _)| appended),
-        }
     }
 }

@@ -23,7 +23,7 @@ use tokio::sync::{Semaphore, watch};
 use tokio::time::{Duration, Instant, sleep, timeout};
 
 use self::throttle::{Throttle, Ticket, Turn};
-use super::append::append_with_retry;
+use super::retry::append_with_retry;
 use super::{NodeClock, RecordsContext, ask, number, parameters, unknown_parameter};
 use crate::api_error::{ApiError, answer, json_line};
 use crate::limits::{
