@@ -28,6 +28,7 @@ pub mod tier;
 mod golden_tests;
 mod manifest_file;
 mod segment_file;
+mod stored;
 mod tail;
 #[cfg(test)]
 mod testing;

@@ -43,7 +43,7 @@ pub(crate) mod walk;
 mod write;
 mod write_queue;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 use std::time::Duration;
 
@@ -116,7 +116,7 @@ pub(crate) struct ClosedSegment {
     pub(crate) generation: u64,
     /// The offset after the last record.
     pub(crate) end: Offset,
-    /// The file position at which the segment's stream ends.
+    /// The file position at which the segment's stream ends. If only an object is known, this is its size.
     pub(crate) end_position: FilePosition,
     /// Largest create time.
     pub(crate) time_max: Timestamp,
@@ -177,6 +177,8 @@ pub(crate) struct RecoveredPartitionState {
     /// The bytes from the start of the current block to the write position.
     pub(crate) partial_block: Vec<u8>,
     pub(crate) closed: Vec<ClosedSegment>,
+    /// The sizes of the compressed segments, by generation.
+    pub(crate) file_bytes: BTreeMap<u64, u64>,
     pub(crate) corrupt_ranges: Vec<CorruptRange>,
     pub(crate) sessions: Sessions,
     pub(crate) transactions: Transactions,
@@ -273,6 +275,8 @@ pub(crate) struct PartitionStateMachine {
     /// Every record below this offset has been hashed for the Merkle tree, if there is one.
     hashed: Offset,
     closed: Vec<ClosedSegment>,
+    /// By generation, the sizes of the closed segments that are compressed, or that would not shrink.
+    file_bytes: BTreeMap<u64, u64>,
     corrupt_ranges: Vec<CorruptRange>,
     stats: PartitionStats,
 }
@@ -299,6 +303,7 @@ impl PartitionStateMachine {
         assert_eq!(head.index.base(), head.segment, "the index belongs to another segment");
         let machine = Self {
             settings,
+            file_bytes: recovered.file_bytes,
             phase: PartitionPhase::Open,
             role: Role::Standalone,
             leader_commit: Offset::MAX,
@@ -348,6 +353,7 @@ impl PartitionStateMachine {
     pub(crate) fn in_memory(settings: PartitionSettings, key: StampKey) -> Self {
         assert!(settings.memory.is_some(), "an in-memory log must have a memory budget");
         let recovered = RecoveredPartitionState {
+            file_bytes: BTreeMap::new(),
             head: SegmentWriteHead::new(Offset::ZERO),
             generation: 0,
             key,
@@ -546,7 +552,7 @@ impl PartitionStateMachine {
     /// Returns the partition's counters and current usage.
     pub(crate) fn stats(&self) -> PartitionStats {
         let gathered: usize = self.queue.iter().map(WriteGroup::capacity).sum();
-        let closed: u64 = self.closed.iter().map(|closed| closed.end_position.get()).sum();
+        let closed: u64 = self.closed.iter().map(|closed| self.file_bytes(closed)).sum();
         let head = if self.is_memory() { 0 } else { self.head.position.get() };
         PartitionStats {
             memory_bytes: self.tail.held_bytes() + gathered as u64,

@@ -9,6 +9,7 @@
 
 mod background;
 mod compaction;
+mod compression;
 mod journaling;
 mod keys;
 mod manifest;
@@ -170,7 +171,7 @@ struct PartitionShell {
     /// The key index, if it is enabled.
     keys: RefCell<Option<Rc<keys::PartitionKeyIndex>>>,
     compaction: RefCell<compaction::CompactionState>,
-    /// Held during compaction.
+    /// Held while a closed segment is rewritten.
     compacting: FairLock,
 }
 

@@ -13,6 +13,8 @@
 
 mod advisory;
 mod clean;
+mod expansion;
+mod newest;
 mod opening;
 mod quarantine;
 mod resync;
@@ -20,13 +22,13 @@ mod settle;
 mod space;
 mod truncation;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::path::Path;
 
 use pyralog_runtime::file::{self, DirectFile, Entry, Sync};
 use pyralog_runtime::time;
 
-use crate::batch::{ALIGNMENT, BatchHeader, HEADER_BYTES, MARK_BYTES, verify_header};
+use crate::batch::{ALIGNMENT, BatchHeader, HEADER_BYTES, verify_header};
 use crate::checkpoint::{CORRUPT_RANGES_NAME, Checkpoint};
 use crate::compaction::PROGRESS_NAME;
 use crate::ids::{Offset, Timestamp};
@@ -41,11 +43,13 @@ use crate::recovery::{
     CorruptRange, RecoveryExtent, RecoveryReport, SegmentFileAction, SegmentHeaderState,
     TailTruncation, decide_file,
 };
+use crate::segment::compressed::FRONT_BYTES;
 use crate::segment::{
     FilePosition, SEGMENT_HEADER_BYTES, SegmentHeader, parse_segment_name, segment_name,
 };
 use crate::segment_file::{self, NEXT_NAME, SegmentFile, header_block};
 use crate::sessions::Sessions;
+use crate::stored::{PlainBytes, StoredFile};
 use crate::transactions::Transactions;
 pub(crate) use advisory::{Window, read_checkpoint, read_index};
 use advisory::{read_damages, remove_temporary};
@@ -90,6 +94,8 @@ struct Recovery<'a> {
     checkpoint: Option<Checkpoint>,
     segments: VecDeque<ListedSegment>,
     closed: Vec<ClosedSegment>,
+    /// The sizes of the compressed segments, by generation.
+    file_bytes: BTreeMap<u64, u64>,
     corrupt_ranges: Vec<CorruptRange>,
     known_corrupt_ranges: usize,
     sessions: Sessions,
@@ -192,6 +198,7 @@ impl<'a> Recovery<'a> {
             checkpoint,
             segments: segments.into(),
             closed: Vec::new(),
+            file_bytes: BTreeMap::new(),
             corrupt_ranges,
             end: Offset::ZERO,
             scanned_bytes: 0,
@@ -274,35 +281,37 @@ impl<'a> Recovery<'a> {
         let next = self.segments.front().map_or(found.base, |next| next.base);
         self.missing_until(found.base);
         let known = self.checkpoint.as_ref().and_then(|known| known.closed_at(found.base)).copied();
-        if let Some(known) = known
-            && self.config.extent == RecoveryExtent::AfterCheckpoint
-            && known.end_position.get() <= found.len
-            && known.end <= next
-        {
-            self.closed.push(known);
-            self.end = known.end;
-            self.missing_until(next);
+        let known = known
+            .filter(|it| self.config.extent == RecoveryExtent::AfterCheckpoint && it.end <= next);
+        if let Some(known) = known.filter(|it| it.end_position.get() <= found.len) {
+            self.keep_closed(known, next);
             return Ok(());
         }
-        let Some((file, header)) = self.open_segment(found).await? else {
+        let Some((stored, header)) = self.open_segment(found).await? else {
             self.missing_until(next);
             return Ok(());
         };
-        let scanned = self
-            .scan(
-                &file,
-                &header,
-                ScanInput {
-                    durable_offset: next,
-                    last: false,
-                    ..self.full_scan_input(found, &header)
-                },
-            )
-            .await?;
-        self.close_segment(found.base, header.generation, &scanned).await?;
-        file.close().await?;
+        let table = stored.table.as_ref().filter(|it| it.generation() == header.generation);
+        self.file_bytes.extend(table.map(|_| (header.generation, found.len)));
+        if let Some(known) = known.filter(|_| table.is_some_and(|it| it.file_len() == found.len)) {
+            self.keep_closed(known, next);
+        } else {
+            let whole =
+                self.full_scan_input(ListedSegment { len: stored.plain_len()?, ..found }, &header);
+            let scanned = self
+                .scan(&stored, &header, ScanInput { durable_offset: next, last: false, ..whole })
+                .await?;
+            self.close_segment(found.base, header.generation, &scanned).await?;
+            self.missing_until(next);
+        }
+        Ok(stored.file.close().await?)
+    }
+
+    /// Accepts a segment as the checkpoint describes it. The next segment starts at `next`.
+    fn keep_closed(&mut self, known: ClosedSegment, next: Offset) {
+        self.closed.push(known);
+        self.end = known.end;
         self.missing_until(next);
-        Ok(())
     }
 
     /// Records a scanned segment as closed, and writes its index.
@@ -328,30 +337,31 @@ impl<'a> Recovery<'a> {
     async fn open_segment(
         &mut self,
         found: ListedSegment,
-    ) -> Result<Option<(DirectFile, SegmentHeader)>, OpenError> {
+    ) -> Result<Option<(StoredFile, SegmentHeader)>, OpenError> {
         let path = self.dir.join(segment_name(found.base));
         let file = DirectFile::open(&path).await?;
-        self.front = file.read(0, 2 * SEGMENT_HEADER_BYTES).await?.to_vec();
+        self.front = file.read(0, FRONT_BYTES).await?.to_vec();
         let header =
             SegmentHeader::decode(&self.front[..self.front.len().min(SEGMENT_HEADER_BYTES)]);
         let state = self.classify_header(header.as_ref(), found.base);
         let generation = self.checkpoint.as_ref().and_then(|known| known.generation_of(found.base));
         let row = decide_file(state, generation.is_some());
         let known = generation.or(header.map(|header| header.generation));
-        match (row, header, known) {
+        let header = match (row, header, known) {
             (SegmentFileAction::Scan, Some(header), Some(generation))
                 if state == SegmentHeaderState::Replaced =>
             {
                 tracing::error!(path = %path.display(), "this segment file is an older copy, not the segment that was last written \
                      here");
-                Ok(Some((file, SegmentHeader { generation, ..header })))
+                SegmentHeader { generation, ..header }
             }
-            (SegmentFileAction::Scan, Some(header), _) => Ok(Some((file, header))),
+            (SegmentFileAction::Scan, Some(header), _) => header,
             (SegmentFileAction::RepairHeader, _, Some(generation)) => {
                 let header = self.new_header(generation, Some(found.base));
                 tracing::warn!(path = %path.display(), ?state, "segment header repaired");
                 file.write(0, &header_block(&header), Sync::Data).await?;
-                Ok(Some((file, header)))
+                self.front.splice(..SEGMENT_HEADER_BYTES.min(self.front.len()), header.encode());
+                header
             }
             _ => {
                 let newest = self.segments.is_empty();
@@ -360,9 +370,10 @@ impl<'a> Recovery<'a> {
                 tracing::error!(path = %path.display(), ?state, "segment moved to quarantine");
                 self.quarantine_file(found.base).await?;
                 self.missing_until(end);
-                Ok(None)
+                return Ok(None);
             }
-        }
+        };
+        Ok(Some((StoredFile::new(file, &self.front).await?, header)))
     }
 
     /// Classifies the header of the segment file at `base`. `header` is `None` if both of its copies are corrupt.
@@ -419,7 +430,7 @@ impl<'a> Recovery<'a> {
     /// Scans a segment: restores the producer sessions, builds the index, and records corruption and truncation.
     async fn scan(
         &mut self,
-        file: &DirectFile,
+        file: &impl PlainBytes,
         header: &SegmentHeader,
         subject: ScanInput,
     ) -> Result<ScannedSegment, OpenError> {
@@ -492,81 +503,6 @@ impl<'a> Recovery<'a> {
             }
             ScanEvent::Corrupt(damage) => self.damaged(damage),
             ScanEvent::Truncated(cut) => self.truncation = Some(cut),
-        }
-    }
-
-    /// Recovers the newest segment, and starts the new incarnation in that segment or in a new one.
-    async fn newest_segment(mut self) -> Result<RecoveredPartition, OpenError> {
-        let Some(found) = self.segments.pop_front() else {
-            return self.continue_in_new_segment(true).await;
-        };
-        self.missing_until(found.base);
-        let Some((file, header)) = self.open_segment(found).await? else {
-            return self.continue_in_new_segment(false).await;
-        };
-        let mut subject = self.newest_scan_input(found, &header);
-        if !subject.last {
-            subject = self.start_near_truncation(&file, &header, subject).await?;
-        }
-        let clean = self.clean_end(&file, &header, &subject).await?;
-        let is_clean = clean.is_some();
-        let scanned = match clean {
-            Some((scanned, block)) if self.may_stay_dormant() => {
-                return self.open_dormant(file, header, scanned, block);
-            }
-            Some((scanned, _)) => scanned,
-            None => self.scan(&file, &header, subject).await?,
-        };
-        if scanned.end.lost {
-            let end = ScanEnd { offset: scanned.index.end_offset(), ..scanned.end };
-            assert!(end.offset <= self.end, "the end of the log moved backwards");
-            file.close().await?;
-            if end.offset == found.base {
-                // A segment without records cannot be rewritten, but a missing one can be restored from a replica.
-                self.quarantine_file(found.base).await?;
-            } else {
-                let scanned = ScannedSegment { end, ..scanned };
-                self.close_segment(found.base, header.generation, &scanned).await?;
-            }
-            return self.continue_in_new_segment(false).await;
-        }
-        self.sessions.roll_back(self.end);
-        self.transactions.roll_back(self.end);
-        self.save_damages().await?;
-        let mark_end = scanned.end.position.plus(MARK_BYTES as u64);
-        let head = SegmentFile::new(file, header, mark_end.block_end().get())?;
-        if let Some(mark) = &scanned.end.shortened {
-            truncation::replace_mark(&head, mark).await?;
-        }
-        self.rewrite_unsynced_end(&head, subject, &scanned.end).await?;
-        self.open_incarnation(head, scanned, is_clean).await
-    }
-
-    /// Returns the input for scanning the newest segment. The scan starts at the checkpoint's position if the
-    /// checkpoint refers to this segment.
-    fn newest_scan_input(&self, found: ListedSegment, header: &SegmentHeader) -> ScanInput {
-        let mut whole = self.full_scan_input(found, header);
-        if let Some(cut) = self.manifest.cut() {
-            // Scan the segment as if another segment started at the truncation point. All records before that point
-            // were synced.
-            (whole.last, whole.durable_offset) = (false, cut.at);
-        }
-        match &self.checkpoint {
-            Some(checkpoint)
-                if self.config.extent == RecoveryExtent::AfterCheckpoint
-                    && checkpoint.start.segment == found.base
-                    && (whole.last || checkpoint.start.offset <= whole.durable_offset)
-                    && checkpoint.generation == header.generation
-                    && checkpoint.start.position.get() <= found.len =>
-            {
-                ScanInput {
-                    start: checkpoint.start.position,
-                    start_offset: checkpoint.start.offset,
-                    incarnation: checkpoint.incarnation,
-                    ..whole
-                }
-            }
-            _ => whole,
         }
     }
 }

@@ -288,6 +288,21 @@ pub(crate) fn zeros(len: usize) -> Buffer {
     zeros.freeze()
 }
 
+/// Writes bytes at the start of a disk block, and fills their last block with zeros.
+pub(crate) async fn write_padded(
+    file: &DirectFile,
+    position: u64,
+    bytes: &[u8],
+) -> Result<(), IoError> {
+    if bytes.is_empty() {
+        return Ok(());
+    }
+    let mut buffer = BufferMut::with_capacity(bytes.len());
+    buffer.extend_from_slice(bytes);
+    buffer.pad_to(BLOCK_BYTES);
+    file.write(position, &buffer.freeze(), Sync::No).await
+}
+
 /// Encodes the header into a buffer for direct I/O.
 pub(crate) fn header_block(header: &SegmentHeader) -> Buffer {
     let mut block = BufferMut::with_capacity(BLOCK_BYTES);

@@ -6,7 +6,7 @@
 //! include the segment's generation, so such writes go to different objects.
 
 mod agreed;
-mod cache;
+pub(crate) mod cache;
 mod name;
 mod object;
 

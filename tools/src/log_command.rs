@@ -125,6 +125,9 @@ fn describe(session: &Session, name: &str, client: &ClientArgs) -> Result<(), Fa
         if LogProperty::allow_large_records(&properties) {
             document["large_records"] = true.into();
         }
+        if let Some(codec) = LogProperty::codec(&properties) {
+            document["compression"] = codec.name().into();
+        }
         if let Some(rate) = LogProperty::public_rate(&properties) {
             document["public_rate"] = rate.into();
         }
@@ -315,6 +318,9 @@ fn print(
     }
     if LogProperty::allow_large_records(properties) {
         output.line("accepts large records")?;
+    }
+    if let Some(codec) = LogProperty::codec(properties) {
+        output.line(&format!("compression: {}", codec.name()))?;
     }
     if let Some(rate) = LogProperty::public_rate(properties) {
         output.line(&format!(

@@ -136,6 +136,16 @@ fn log_defaults(layers: &Layers) -> LogConfig {
         partitions: layers.number("logs.partitions"),
         durability: durability.expect("the setting accepts only valid durability names"),
         segment_bytes: layers.size("logs.segment_bytes"),
+        retention: pyralog_wire::Retention {
+            age_ms: layers
+                .duration("logs.retention")
+                .as_nanos()
+                .div_ceil(1_000_000)
+                .try_into()
+                .unwrap_or(u64::MAX),
+            bytes: layers.size("logs.retention_bytes"),
+            ..pyralog_wire::Retention::default()
+        },
         ..LogConfig::default()
     }
 }
@@ -260,6 +270,7 @@ fn server(layers: &Layers) -> ServerConfig {
             compaction_memory_bytes: layers.size("compaction.memory_bytes"),
             compaction_dirty_percent: u32::try_from(layers.integer("compaction.dirty_percent"))
                 .unwrap_or(u32::MAX),
+            compression_delay: layers.duration("housekeeping.compression_delay"),
         },
         cluster: cluster(layers),
         tier: tier(layers),

@@ -21,6 +21,7 @@ def script(name: str, path: str, summary: str) -> None:
 
 script("startup", "perf/startup/measure.sh", "[THOUSANDS] The time to start and to stop with many idle partitions.")
 script("memory", "perf/memory/measure.py", "[MIB] The start and the peak memory of a memory-only server. Needs kcat.")
+script("disk", "perf/disk/measure.py", "[FILE] The disk space of a log of text against zstd. Needs kcat.")
 script("quota", "perf/quota/measure.sh", "[DURATION] The latency of an account beside one that exceeds its quota.")
 script("encryption", "perf/encryption/measure.sh", "[ROUNDS [SECONDS]] The cost of encryption at rest.")
 script("modes", "perf/replicas/modes.py", "[NODES] The replication modes and quorums. Needs ss.")

@@ -49,7 +49,7 @@ def lint() -> None:
     """Runs Clippy and Ruff, and mypy on the task runner. Each suite lints the rest of its own code."""
     run(linters().home / "bin/ruff", "check", "--quiet", "--no-cache", ".", "tools/task")
     # Scripts in different directories have equal names, so each directory is checked alone.
-    scripts = "batuta", "encryption", "memory", "network", "replicas"
+    scripts = "batuta", "disk", "encryption", "memory", "network", "replicas"
     for directory in ("tools/tasks", *(f"perf/{name}" for name in scripts)):
         linters().check_types(directory)
     run("cargo", "clippy", "--locked", "--workspace", "--all-targets", "--", "-D", "warnings", env=cargo())

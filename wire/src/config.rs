@@ -217,6 +217,7 @@ impl LogOptions {
             Some(LogStorage::Memory) if defaults.storage != LogStorage::Memory => {
                 LogConfig { partitions: defaults.partitions, ..LogConfig::memory() }
             }
+            _ if self.keeps_history() => LogConfig { retention: Retention::default(), ..defaults },
             _ => defaults,
         };
         LogConfig {
@@ -224,6 +225,13 @@ impl LogOptions {
             integrity: self.integrity.unwrap_or(base.integrity),
             ..base.with(&self.changeable)
         }
+    }
+
+    /// Returns whether the log has state or proofs, from which a default retention must not delete records.
+    #[must_use]
+    pub fn keeps_history(&self) -> bool {
+        self.changeable.compaction == Some(true)
+            || self.integrity.is_some_and(|it| it != Integrity::None)
     }
 }
 

@@ -32,12 +32,13 @@
 mod arrow_rows;
 mod builder;
 mod cipher;
-mod codec;
+pub(crate) mod codec;
 mod columns;
 mod compactor;
+mod compression;
 mod directory;
 mod error;
-mod header;
+pub(crate) mod header;
 #[cfg(feature = "kafka")]
 pub mod kafka;
 mod kinds;
@@ -57,6 +58,7 @@ pub use builder::{ArrowBody, BuilderConfig, PushError, Record, RowsBuilder};
 pub use cipher::{ENCRYPTION_BYTES, Salt, SecretKey};
 pub use codec::Decoder;
 pub use compactor::BatchCompactor;
+pub use compression::compress;
 pub use error::{BatchError, ColumnFault};
 pub use header::{
     Batch, BatchHeader, Owner, Session, has_large_records, record_count, seal, seal_after_gap,

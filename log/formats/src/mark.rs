@@ -26,16 +26,16 @@ use crate::ids::{LogId, Offset, PartitionId, Timestamp};
 use crate::layout::{i64_at, put, u32_at, u64_at};
 use crate::segment::FilePosition;
 
-const CRC: usize = 4;
-const STAMP: usize = 8;
-const POSITION: usize = 16;
-const GROUP_LEN: usize = 24;
-const BATCHES_CRC: usize = 28;
-const BASE_OFFSET: usize = 32;
-const SYNCED_OFFSET: usize = 40;
-const INCARNATION: usize = 48;
+pub(crate) const CRC: usize = 4;
+pub(crate) const STAMP: usize = 8;
+pub(crate) const POSITION: usize = 16;
+pub(crate) const GROUP_LEN: usize = 24;
+pub(crate) const BATCHES_CRC: usize = 28;
+pub(crate) const BASE_OFFSET: usize = 32;
+pub(crate) const SYNCED_OFFSET: usize = 40;
+pub(crate) const INCARNATION: usize = 48;
 const FLAGS: usize = 52;
-const TIME: usize = 56;
+pub(crate) const TIME: usize = 56;
 
 /// The number of one run of a partition, from one recovery to the next. If recovery truncates the log, it writes a new
 /// commit mark at the truncation point. Stale marks after that point are recognized by their lower incarnation.
@@ -134,7 +134,7 @@ impl StampKey {
     }
 
     /// Computes the stamp of a mark.
-    fn stamp(self, position: FilePosition, incarnation: Incarnation) -> u64 {
+    pub(crate) fn stamp(self, position: FilePosition, incarnation: Incarnation) -> u64 {
         sip_2_4([self.generation, self.owner], position.get(), u64::from(incarnation.get()))
     }
 }

@@ -5,6 +5,8 @@
 //! an earlier use of the file. A file that is prepared in advance has no base offset. It gets its base offset and its
 //! name when the partition rolls to it.
 
+pub mod compressed;
+
 use std::fmt;
 
 use crate::ids::{Epoch, LogId, Offset, PartitionId, Timestamp};

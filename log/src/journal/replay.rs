@@ -18,10 +18,9 @@ use crate::ids::{LogId, PartitionId};
 use crate::limits::{JOURNAL_FILES_IN_FLIGHT, JOURNAL_FRAME_BYTES_MAX, READ_BYTES_MAX};
 use crate::mark::{Incarnation, Mark, StampKey};
 use crate::recovery_file::{Window, read_checkpoint};
-use crate::segment::{
-    BLOCK_BYTES, FilePosition, SEGMENT_HEADER_BYTES, SegmentHeader, segment_name,
-};
+use crate::segment::{BLOCK_BYTES, FilePosition, segment_name};
 use crate::segment_file::lacks_space;
+use crate::stored::StoredFile;
 
 /// The partitions whose segments lack records of a journal, each with the cause.
 pub type Incomplete = BTreeMap<(LogId, PartitionId), String>;
@@ -76,13 +75,16 @@ async fn read_extents(path: &Path, id: u64) -> Result<Vec<Extent>, IoError> {
 /// Writes the extents of one segment that are not obsolete, and syncs the file.
 pub(super) async fn complete_segment(dir: &Path, mut extents: Vec<Extent>) -> Result<(), IoError> {
     let Extent { log, partition, segment, generation, .. } = extents[0];
-    let Some(file) = if_found(DirectFile::open(dir.join(segment_name(segment))).await)? else {
+    let Some(StoredFile { file, header, table }) =
+        if_found(StoredFile::open(&dir.join(segment_name(segment))).await)?
+    else {
         return Ok(());
     };
     let checkpoint = read_checkpoint(dir).await?;
-    let header = SegmentHeader::decode(&file.read(0, SEGMENT_HEADER_BYTES).await?);
+
     let known = checkpoint.as_ref().and_then(|it| it.generation_of(segment));
-    if header.map(|it| it.generation).or(known) == Some(generation) {
+    // A segment is complete before it is compressed.
+    if table.is_none() && header.map(|it| it.generation).or(known) == Some(generation) {
         let current = match checkpoint {
             Some(checkpoint) => checkpoint.incarnation,
             None => last_incarnation(&file, StampKey::new(generation, log, partition)).await?,

@@ -103,6 +103,21 @@ declare_limits! {
     /// write group after losing its position.
     pub const SEGMENT_WRITER_GROUP_BYTES: usize = 1 << 20, "bytes";
 
+    /// The number of blocks that are compressed on trial to decide whether a closed segment is compressed.
+    ///
+    /// An incompressible segment of 1 GiB then costs 0.4 % of its size in reads.
+    pub const COMPRESSION_SAMPLE_BLOCKS: usize = 8, "blocks";
+
+    /// The decoded blocks of compressed segments that each core keeps, at 512 KiB each.
+    ///
+    /// A sequential reader needs one, in which its next read starts.
+    pub const DECODED_BLOCKS_MAX: usize = 32, "blocks";
+
+    /// The size from which the active segment of an idle partition is closed, so that it can be compressed.
+    ///
+    /// Smaller segments would save little, and every checkpoint lists them.
+    pub const IDLE_SEGMENT_BYTES_MIN: u64 = 16 << 20, "bytes";
+
     /// Maximum size of a single read from a file.
     ///
     /// A direct I/O read of 1 MiB reaches the disk's full speed. A request for fewer bytes causes a smaller read.

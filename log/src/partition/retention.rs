@@ -51,11 +51,37 @@ impl PartitionStateMachine {
     pub(crate) fn retention_low_watermark(&self, until: Offset, now: Timestamp) -> Option<Offset> {
         let closed = self.closed.iter().map(|closed| RetainedSegment {
             end: closed.end,
-            bytes: closed.end_position.get(),
+            bytes: self.file_bytes(closed),
             append_max: closed.append_max,
         });
         let head = self.head.position.get();
         self.settings.lifecycle.retention.required_low_watermark(closed, head, until, now)
+    }
+
+    /// Returns the size of a closed segment after compression, without the space that is reserved after its end.
+    pub(crate) fn file_bytes(&self, closed: &ClosedSegment) -> u64 {
+        self.file_bytes.get(&closed.generation).copied().unwrap_or(closed.end_position.get())
+    }
+
+    /// Records the final size of a closed segment.
+    pub(crate) fn note_file_bytes(&mut self, closed: &ClosedSegment, bytes: u64) {
+        self.file_bytes.insert(closed.generation, bytes);
+        if self.file_bytes.len() > 2 * self.closed.len() {
+            let known =
+                self.closed.iter().filter_map(|it| self.file_bytes.get_key_value(&it.generation));
+            self.file_bytes = known.map(|(generation, bytes)| (*generation, *bytes)).collect();
+        }
+    }
+
+    /// Returns the intact, committed segments whose last append precedes `time` and whose size is not final.
+    pub(crate) fn uncompressed(&self, time: Timestamp) -> Vec<ClosedSegment> {
+        let is_due = |closed: &&ClosedSegment| {
+            !self.file_bytes.contains_key(&closed.generation)
+                && closed.end <= self.settled()
+                && closed.append_max < time
+                && self.corrupt_ranges.iter().all(|it| it.segment != closed.base)
+        };
+        self.closed.iter().filter(is_due).copied().collect()
     }
 
     /// Returns whether a closed segment is entirely below the low watermark. This happens if the low watermark was
@@ -88,8 +114,7 @@ impl PartitionStateMachine {
         self.corrupt_ranges.retain(|damage| first <= damage.segment || start < damage.offsets.end);
         self.stats.removed_records += self.low.since(before);
         self.stats.removed_segments += gone.len() as u64;
-        self.stats.removed_bytes +=
-            gone.iter().map(|closed| closed.end_position.get()).sum::<u64>();
+        self.stats.removed_bytes += gone.iter().map(|closed| self.file_bytes(closed)).sum::<u64>();
         gone
     }
 

@@ -306,7 +306,10 @@ impl PartitionShell {
         let mut walk = SegmentWalk::new(&plan, start, target, self.walk_context(files, &plan));
         let mut least = 0;
         loop {
-            let pieces = segment.handle.read(walk.current_start().position, least, most).await?;
+            let pieces = segment
+                .handle
+                .read(walk.current_start().position, (least, most), &self.ahead.decoded)
+                .await?;
             let before = walk.clone();
             let end = match walk.walk_pieces(&pieces) {
                 WalkOutcome::NeedBytes(needed) => {
@@ -399,8 +402,12 @@ fn damaged(offsets: Range<Offset>) -> ReadError {
 
 /// Handles the error that a closed segment's file could not be reopened after being idle, because another file now has
 /// its name. Drops the segment's cached handle, and returns whether it did. The caller then opens the new file by name,
-/// because that file may be a restored copy of the same segment.
+/// because that file may be a compressed or restored copy of the same segment.
 fn drop_stale_handle(files: &PartitionFiles, plan: &FilePlan, error: &ReadError) -> bool {
     let is_lost = matches!(error, ReadError::Io(error) if error.operation() == REOPEN);
-    is_lost && plan.closed.is_some() && files.readers.forget(plan.segment)
+    let is_stale = is_lost && plan.closed.is_some();
+    if is_stale {
+        files.readers.forget(plan.segment);
+    }
+    is_stale
 }

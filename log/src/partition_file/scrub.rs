@@ -4,7 +4,7 @@ mod checksums;
 mod healing;
 
 use pyralog_runtime::buffer::Slice;
-use pyralog_runtime::file::{self, DirectFile};
+use pyralog_runtime::file;
 use pyralog_runtime::yield_if_needed;
 
 use super::tree::roots::{leaf_of, read_root};
@@ -19,6 +19,7 @@ use crate::recovery::CorruptRange;
 use crate::recovery::scan::{Scan, ScanEvent};
 use crate::recovery_file::Window;
 use crate::segment::{FilePosition, segment_name};
+use crate::stored::StoredFile;
 pub use checksums::Checksums;
 pub use healing::ReplicaReadFn;
 
@@ -117,7 +118,7 @@ impl Partition {
         let shell = &*self.shell;
         let (log, partition, segment) = (shell.log, shell.partition, closed.base);
         let _reading = files.readers.reading(closed.base);
-        let file = DirectFile::open(files.dir.join(segment_name(closed.base))).await?;
+        let file = StoredFile::open(&files.dir.join(segment_name(closed.base))).await?;
         let (mut window, mut scan) = (Window::default(), Scan::new(shell.scan_input_for(closed)));
         let (mut events, mut altered) = (Vec::new(), Vec::new());
         while let Ok(need) = scan.need() {

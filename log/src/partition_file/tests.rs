@@ -1,6 +1,7 @@
 //! Tests of a partition with real files on a real core, and with simulated files.
 
 mod compaction;
+mod compression;
 mod config_changes;
 mod crash;
 mod explicit_offsets;

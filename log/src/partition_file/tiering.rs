@@ -168,12 +168,12 @@ impl Partition {
         }
         for closed in machine.closed().iter().filter(|closed| !has_local_file(&manifest, closed)) {
             found.remote_only += 1;
-            found.remote_only_bytes += closed.end_position.get();
+            found.remote_only_bytes += machine.file_bytes(closed);
         }
         if machine.settings().tiering.is_enabled {
             for closed in machine.closed().iter().filter(|closed| !is_stored(&manifest, closed)) {
                 found.waiting += 1;
-                found.waiting_bytes += closed.end_position.get();
+                found.waiting_bytes += machine.file_bytes(closed);
                 let is_hurt = machine.damages().iter().any(|damage| damage.segment == closed.base);
                 found.corrupt_segments += u64::from(is_hurt);
             }
@@ -382,7 +382,7 @@ impl PartitionShell {
         };
         let closed = machine.closed().iter().filter(|closed| has_local_file(&manifest, closed));
         let closed: Vec<&ClosedSegment> = closed.collect();
-        let mut held: u64 = closed.iter().map(|closed| closed.end_position.get()).sum();
+        let mut held: u64 = closed.iter().map(|closed| machine.file_bytes(closed)).sum();
         held += machine.head().position.get();
         let mut chosen = Vec::new();
         for closed in closed {
@@ -391,7 +391,7 @@ impl PartitionShell {
                 break;
             }
             if is_stored(&manifest, closed) {
-                held -= closed.end_position.get();
+                held -= machine.file_bytes(closed);
                 chosen.push(*closed);
             }
         }

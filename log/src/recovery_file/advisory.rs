@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use pyralog_runtime::buffer::Slice;
-use pyralog_runtime::file::{self, DirectFile, Entry};
+use pyralog_runtime::file::{self, Entry};
 use pyralog_runtime::{IoError, IoErrorKind};
 
 use crate::checkpoint::{CHECKPOINT_NAME, CORRUPT_RANGES_NAME, Checkpoint, decode_damages};
@@ -14,12 +14,14 @@ use crate::partition::OpenError;
 use crate::recovery::CorruptRange;
 use crate::segment::{FilePosition, index_name};
 use crate::sessions::{Sessions, sessions_name};
+use crate::stored::{DecodedBlocks, PlainBytes};
 
 /// A read-ahead buffer for a file, which avoids a separate read for each commit mark and small write group.
 #[derive(Debug, Default)]
 pub(crate) struct Window {
     start: FilePosition,
     bytes: Option<Slice>,
+    decoded: DecodedBlocks,
     pub(crate) read_bytes: u64,
 }
 
@@ -27,7 +29,7 @@ impl Window {
     /// Returns `len` bytes at `position`, or fewer at the end of the file.
     pub(crate) async fn fetch(
         &mut self,
-        file: &DirectFile,
+        file: &impl PlainBytes,
         position: FilePosition,
         len: usize,
     ) -> Result<Slice, IoError> {
@@ -38,7 +40,7 @@ impl Window {
         {
             return Ok(bytes.slice(at..at + len));
         }
-        let bytes = file.read(position.get(), len.max(READ_BYTES_MAX)).await?;
+        let bytes = file.read_plain(position.get(), len.max(READ_BYTES_MAX), &self.decoded).await?;
         self.read_bytes += bytes.len() as u64;
         let part = bytes.slice(0..len.min(bytes.len()));
         (self.start, self.bytes) = (position, Some(bytes));

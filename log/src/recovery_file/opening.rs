@@ -190,6 +190,7 @@ impl Recovery<'_> {
             end: self.end,
             partial_block,
             closed: self.closed,
+            file_bytes: self.file_bytes,
             corrupt_ranges: self.corrupt_ranges,
             sessions: self.sessions,
             transactions: self.transactions,

@@ -1,12 +1,13 @@
 //! The quarantine, which keeps corrupt data next to the segments for manual inspection.
 
-use pyralog_runtime::file::{self, DirectFile};
+use pyralog_runtime::file;
 
 use super::Recovery;
 use crate::ids::Offset;
 use crate::limits::READ_BYTES_MAX;
 use crate::partition::OpenError;
 use crate::segment::segment_name;
+use crate::stored::{DecodedBlocks, PlainBytes};
 
 /// The name of the directory, next to the segments, to which corrupt bytes are copied.
 pub const QUARANTINE_NAME: &str = "quarantine";
@@ -26,7 +27,7 @@ impl Recovery<'_> {
     /// Copies the corrupt bytes of a segment to the quarantine directory, unless they have already been copied.
     pub(super) async fn quarantine(
         &self,
-        file: &DirectFile,
+        file: &impl PlainBytes,
         segment: Offset,
     ) -> Result<(), OpenError> {
         let quarantine = self.dir.join(QUARANTINE_NAME);
@@ -46,7 +47,7 @@ impl Recovery<'_> {
             let mut at = start;
             while at < stop {
                 let len = usize::try_from(stop - at).unwrap_or(READ_BYTES_MAX).min(READ_BYTES_MAX);
-                let piece = file.read(at, len).await?;
+                let piece = file.read_plain(at, len, &DecodedBlocks::default()).await?;
                 if piece.is_empty() {
                     break;
                 }

@@ -4,21 +4,21 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 /// The bytes of a block as downloaded. Readers get slices of them, and may hold those after the block is evicted.
-pub(super) type Block = Rc<Vec<u8>>;
+pub(crate) type Block = Rc<Vec<u8>>;
 
 /// The cache key of a block: the segment's generation and a byte range of its object. Blocks with different boundaries
 /// have different keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct BlockKey {
-    pub(super) generation: u64,
-    pub(super) start: u64,
-    pub(super) end: u64,
+pub(crate) struct BlockKey {
+    pub(crate) generation: u64,
+    pub(crate) start: u64,
+    pub(crate) end: u64,
 }
 
 /// The block cache. Invariant: `used_bytes` is the total memory of the blocks, and exceeds `bytes_max` only if there is
 /// a single block.
 #[derive(Debug)]
-pub(super) struct Cache {
+pub(crate) struct Cache {
     blocks: BTreeMap<BlockKey, (Block, u64)>,
     /// The block keys, ordered by last use.
     uses: BTreeMap<u64, BlockKey>,
@@ -28,23 +28,23 @@ pub(super) struct Cache {
 }
 
 impl Cache {
-    pub(super) const fn new(bytes_max: u64) -> Self {
+    pub(crate) const fn new(bytes_max: u64) -> Self {
         Self { blocks: BTreeMap::new(), uses: BTreeMap::new(), clock: 0, used_bytes: 0, bytes_max }
     }
 
-    pub(super) const fn held(&self) -> u64 {
+    pub(crate) const fn held(&self) -> u64 {
         self.used_bytes
     }
 
-    pub(super) const fn most(&self) -> u64 {
+    pub(crate) const fn most(&self) -> u64 {
         self.bytes_max
     }
 
-    pub(super) fn has(&self, key: &BlockKey) -> bool {
+    pub(crate) fn has(&self, key: &BlockKey) -> bool {
         self.blocks.contains_key(key)
     }
 
-    pub(super) fn find(&mut self, key: BlockKey) -> Option<Block> {
+    pub(crate) fn find(&mut self, key: BlockKey) -> Option<Block> {
         let (block, used) = self.blocks.get_mut(&key)?;
         self.clock += 1;
         self.uses.remove(used);
@@ -53,7 +53,7 @@ impl Cache {
         Some(block.clone())
     }
 
-    pub(super) fn keep(&mut self, key: BlockKey, block: Block) {
+    pub(crate) fn keep(&mut self, key: BlockKey, block: Block) {
         self.drop_block(key);
         self.used_bytes += block.capacity() as u64;
         self.clock += 1;
@@ -69,7 +69,7 @@ impl Cache {
 
     /// Evicts blocks to make room for a new block of `bytes`. Returns an evicted block's buffer for reuse if it is
     /// large enough and no reader holds it. Reuse avoids the cost of mapping and unmapping the memory page by page.
-    pub(super) fn make_room(&mut self, bytes: u64) -> Vec<u8> {
+    pub(crate) fn make_room(&mut self, bytes: u64) -> Vec<u8> {
         let mut memory = Vec::new();
         while self.used_bytes + bytes > self.bytes_max
             && let Some((_, oldest)) = self.uses.first_key_value()
@@ -83,7 +83,7 @@ impl Cache {
     }
 
     /// Evicts all blocks of a segment.
-    pub(super) fn forget(&mut self, generation: u64) {
+    pub(crate) fn forget(&mut self, generation: u64) {
         let of = |place| BlockKey { generation, start: place, end: place };
         let keys: Vec<_> = self.blocks.range(of(0)..=of(u64::MAX)).map(|(key, _)| *key).collect();
         for key in keys {

@@ -21,7 +21,8 @@ use crate::batch::{HEADER_BYTES, MARK_BYTES};
 use crate::index::Index;
 use crate::limits::{REMOTE_AHEAD_BLOCKS, REMOTE_BLOCK_BYTES, SMALL_FILE_BYTES_MAX};
 use crate::remote::{Operation, RemoteError};
-use crate::segment::FilePosition;
+use crate::segment::compressed::{BlockTable, FRONT_BYTES};
+use crate::segment::{BLOCK_BYTES, FilePosition};
 
 /// The minimum size of a read that shares a cached block. Smaller reads are copied. A block has up to twice
 /// [`REMOTE_BLOCK_BYTES`], so a reader pins at most four times the bytes that it read.
@@ -117,6 +118,23 @@ impl RemoteFile {
             at = to;
         }
         Ok(pieces)
+    }
+
+    /// Reads `len` bytes at `position` as one slice.
+    pub(crate) async fn read_whole(&self, position: u64, len: usize) -> Result<Slice, RemoteError> {
+        Ok(self.read(position, len, len).await?.swap_remove(0))
+    }
+
+    /// Returns the block table if the object is compressed. The size of such an object is a multiple of the disk block.
+    pub(crate) async fn block_table(&self) -> Result<Option<BlockTable>, RemoteError> {
+        if !self.bytes.is_multiple_of(BLOCK_BYTES as u64) {
+            return Ok(None);
+        }
+        let front = self.read_whole(0, FRONT_BYTES).await?;
+        BlockTable::load(&front, self.bytes, async |position, len| {
+            self.read_whole(position, len).await
+        })
+        .await
     }
 
     /// Copies a byte range of the object into one separate buffer.

@@ -100,6 +100,8 @@ pub struct HousekeepingConfig {
     pub compaction_memory_bytes: u64,
     /// The percentage of a compacted log's bytes that must be new before compaction runs.
     pub compaction_dirty_percent: u32,
+    /// The age of its newest record from which a closed segment is compressed.
+    pub compression_delay: Duration,
 }
 
 /// The settings of the object store and its read cache.
@@ -272,6 +274,7 @@ impl Default for HousekeepingConfig {
             scrub_bytes_per_second: limits::SCRUB_BYTES,
             compaction_memory_bytes: COMPACTION_MEMORY_BYTES_DEFAULT as u64,
             compaction_dirty_percent: COMPACTION_DIRTY_PERCENT_DEFAULT,
+            compression_delay: limits::COMPRESSION_DELAY,
         }
     }
 }

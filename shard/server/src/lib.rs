@@ -24,7 +24,8 @@
 
 pub mod admission;
 pub mod catalog;
-pub mod config;
+pub mod compression;
+mod config;
 pub mod data_dir;
 pub mod limits;
 pub mod metrics;

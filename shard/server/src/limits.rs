@@ -182,6 +182,8 @@ declare_limits! {
     /// The default interval between housekeeping rounds. Time-based limits are enforced with at most this delay. A
     /// round is cheap if nothing is due.
     pub const HOUSEKEEPING_INTERVAL: Duration = Duration::from_mins(1), "ms";
+    /// The default age of its newest record from which a closed segment is compressed. Most readers have passed it by then.
+    pub const COMPRESSION_DELAY: Duration = Duration::from_mins(1), "ms";
     /// The largest forward jump of the wall clock that is trusted when the age of records is computed.
     ///
     /// The limit is one hour, the same as for the id generator. A smaller jump counts as a correction of the clock.

@@ -7,6 +7,7 @@ use pyralog_log::batch::Flags;
 use pyralog_log::checkpoint::{CHECKPOINT_NAME, CORRUPT_RANGES_NAME};
 use pyralog_log::inspect::{PartitionMetadataFiles, SegmentFileInfo, SegmentScanItem};
 use pyralog_log::manifest::MANIFEST_NAME;
+use pyralog_log::segment::compressed::SegmentReader;
 use pyralog_log::segment::{SEGMENT_HEADER_BYTES, parse_segment_name, segment_name};
 use pyralog_runtime::file::blocking;
 
@@ -117,6 +118,17 @@ pub(crate) fn batches(dir: &Path) -> Vec<StoredBatch> {
     batches
 }
 
+/// Returns the plain bytes of a file that starts with `front`, if it is compressed.
+fn expanded(front: &[u8], whole: impl FnOnce() -> Vec<u8>) -> Option<Vec<u8>> {
+    // A plain segment starts with a commit mark, or with zeros.
+    front
+        .get(SEGMENT_HEADER_BYTES..)
+        .filter(|it| !it.starts_with(b"PYM1") && !it.starts_with(&[0; 4]))?;
+    let mut file = SegmentReader::new(std::io::Cursor::new(whole())).ok()?;
+    let mut plain = vec![0; usize::try_from(file.table()?.plain_len()).ok()?];
+    file.read(0, &mut plain).ok().map(|_| plain)
+}
+
 fn read_segment(
     path: &Path,
     found: SegmentFileInfo,
@@ -125,6 +137,13 @@ fn read_segment(
 ) {
     let read = |most| blocking::read_start(path, most).unwrap_or_default();
     let mut bytes = read(FIRST_BYTES);
+    let found = match expanded(&bytes, || read(usize::try_from(found.len).unwrap_or(usize::MAX))) {
+        Some(plain) => {
+            bytes = plain;
+            SegmentFileInfo { len: bytes.len() as u64, ..found }
+        }
+        None => found,
+    };
     let mut scan = facts.scan(found, &bytes[..SEGMENT_HEADER_BYTES.min(bytes.len())], None);
     while let Some(need) = scan.need() {
         let [start, end] = [need.start, need.end.min(found.len)]

@@ -68,6 +68,9 @@ pub(crate) struct CreateArgs {
     /// Accept records over 4 MiB or with more than 64 headers; clients before 0.3 cannot read them
     #[arg(long)]
     pub(crate) large_records: bool,
+    /// When to compress: `auto` compresses closed segments, a codec also each new batch
+    #[arg(long, value_name = "MODE", value_enum)]
+    pub(crate) compression: Option<LogCompression>,
     /// Encrypt the records at rest with this master key of the server; encryption cannot be turned on or off later
     #[arg(long, value_name = "KEY", conflicts_with = "memory")]
     pub(crate) encrypt: Option<String>,
@@ -274,6 +277,9 @@ pub(crate) struct AlterArgs {
     /// Accept or reject new records over 4 MiB or with more than 64 headers
     #[arg(long, value_name = "on|off", value_enum)]
     pub(crate) large_records: Option<Switch>,
+    /// When to compress: `auto` compresses closed segments, a codec also each new batch
+    #[arg(long, value_name = "MODE", value_enum)]
+    pub(crate) compression: Option<LogCompression>,
     /// Let anyone append this many records a second to each node, with a proof of work
     #[arg(long, value_name = "RATE|off", value_parser = parse_public_rate)]
     pub(crate) public: Option<u32>,
@@ -371,5 +377,26 @@ fn parse_public_rate(text: &str) -> Result<u32, &'static str> {
         Ok(0)
     } else {
         text.parse().map_err(|_| "expected a number of records per second, or off")
+    }
+}
+
+/// The compression of a log by the server.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub(crate) enum LogCompression {
+    Auto,
+    Lz4,
+    Zstd,
+    None,
+}
+
+impl LogCompression {
+    /// Returns the value of the property `compression.type`.
+    pub(crate) const fn property(self) -> Option<&'static str> {
+        match self {
+            Self::Auto => None,
+            Self::Lz4 => Some("lz4"),
+            Self::Zstd => Some("zstd"),
+            Self::None => Some("uncompressed"),
+        }
     }
 }

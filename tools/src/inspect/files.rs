@@ -2,9 +2,10 @@
 
 use std::fs::{File, OpenOptions};
 use std::io::ErrorKind;
-use std::os::unix::fs::{FileExt, MetadataExt};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use pyralog_log::segment::compressed::{BlockTable, SegmentReader};
 use pyralog_runtime::file::blocking;
 use pyralog_text::exit::Failure;
 
@@ -14,7 +15,7 @@ use crate::limits::{INSPECT_READ_BYTES, SMALL_FILE_BYTES_MAX};
 #[derive(Debug)]
 pub(super) struct ReadAheadFile {
     path: PathBuf,
-    file: File,
+    file: SegmentReader<File>,
     start: u64,
     bytes: Vec<u8>,
     seen: FileFingerprint,
@@ -34,6 +35,7 @@ impl ReadAheadFile {
         match OpenOptions::new().read(true).open(path) {
             Ok(file) => {
                 let seen = file_fingerprint(&file, path)?;
+                let file = SegmentReader::new(file).map_err(|error| unreadable(path, &error))?;
                 Ok(Some(Self { path: path.to_owned(), file, start: 0, bytes: Vec::new(), seen }))
             }
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
@@ -51,6 +53,16 @@ impl ReadAheadFile {
         self.seen.len
     }
 
+    /// Returns the length of its content, which is greater if the file is compressed.
+    pub(super) fn plain_len(&self) -> u64 {
+        self.file.table().map_or(self.len(), BlockTable::plain_len)
+    }
+
+    /// Reads the header block as it is in the file.
+    pub(super) fn header_block(&mut self) -> Result<Vec<u8>, Failure> {
+        self.file.header_block().map_err(|error| unreadable(&self.path, &error))
+    }
+
     /// Reads `len` bytes at `start`, or fewer if the file ends earlier.
     pub(super) fn read(&mut self, start: u64, len: usize) -> Result<&[u8], Failure> {
         let inside = start.checked_sub(self.start).and_then(|at| usize::try_from(at).ok());
@@ -60,15 +72,10 @@ impl ReadAheadFile {
             return Ok(&self.bytes[at..at + len]);
         }
         self.bytes.resize(len.max(INSPECT_READ_BYTES), 0);
-        let (mut filled, mut at) = (0, start);
-        while filled < self.bytes.len() {
-            match self.file.read_at(&mut self.bytes[filled..], at) {
-                Ok(0) => break,
-                Ok(count) => (filled, at) = (filled + count, at + count as u64),
-                Err(error) if error.kind() == ErrorKind::Interrupted => {}
-                Err(error) => return Err(unreadable(&self.path, &error)),
-            }
-        }
+        let filled = self
+            .file
+            .read(start, &mut self.bytes)
+            .map_err(|error| unreadable(&self.path, &error))?;
         self.bytes.truncate(filled);
         self.start = start;
         Ok(&self.bytes[..len.min(filled)])
@@ -76,7 +83,7 @@ impl ReadAheadFile {
 
     /// Returns whether the file was modified or replaced since it was opened.
     pub(super) fn has_changed_on_disk(&self) -> bool {
-        let now = file_fingerprint(&self.file, &self.path);
+        let now = file_fingerprint(self.file.file(), &self.path);
         let named = OpenOptions::new().read(true).open(&self.path);
         let named = named.map(|file| file_fingerprint(&file, &self.path));
         now.as_ref() != Ok(&self.seen) || !matches!(named, Ok(Ok(named)) if named == self.seen)

@@ -16,8 +16,7 @@ use pyralog_log::partition::PublishedCheckpoint;
 use pyralog_log::recovery::{CorruptRange, SegmentHeaderState};
 use pyralog_log::recovery_file::QUARANTINE_NAME;
 use pyralog_log::segment::{
-    FilePosition, SEGMENT_HEADER_BYTES, SegmentHeader, index_name, keys_name, parse_segment_name,
-    segment_name,
+    FilePosition, SegmentHeader, index_name, keys_name, parse_segment_name, segment_name,
 };
 use pyralog_text::exit::Failure;
 
@@ -204,7 +203,7 @@ fn segment(
         return Ok(None);
     };
     let found = SegmentFileInfo { len: source.len(), ..found };
-    let block = source.read(0, SEGMENT_HEADER_BYTES)?.to_vec();
+    let block = source.header_block()?;
     let header = SegmentHeader::decode(&block);
     let replaced = facts.is_replaced(found.base, &block);
     let index = read_index(dir, found.base, header.as_ref())?;
@@ -251,7 +250,11 @@ fn walk(
     block: &[u8],
     visit: &mut impl FnMut(&SegmentScanItem, &[u8]) -> Result<(), Failure>,
 ) -> Result<SegmentScanReport, Failure> {
-    let mut scan = facts.scan(found, block, owner(source.path()));
+    let mut scan = facts.scan(
+        SegmentFileInfo { len: source.plain_len(), ..found },
+        block,
+        owner(source.path()),
+    );
     let mut outcome = Ok(());
     while let Some(need) = scan.need() {
         let len = usize::try_from(need.end - need.start).unwrap_or(usize::MAX);

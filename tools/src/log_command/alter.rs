@@ -30,6 +30,7 @@ pub(super) fn run(session: &Session, args: &AlterArgs) -> Result<(), Failure> {
         || args.replicas.mode().is_some()
         || args.encrypt.is_some()
         || args.public.is_some()
+        || args.compression.is_some()
         || args.large_records.is_some();
     if !has_changes && !has_others {
         return Err(Failure::usage(format!("no change was specified for {}", args.name))
@@ -74,6 +75,11 @@ pub(super) fn run(session: &Session, args: &AlterArgs) -> Result<(), Failure> {
         let allowed = client.allow_large_records(&args.name, switch == Switch::On);
         allowed.map_err(|it| report(&made, explain(&it)))?;
         made.push("the new record size limit".to_owned());
+    }
+    if let Some(mode) = args.compression {
+        let stored = client.set_log_property(&args.name, LogProperty::COMPRESSION, mode.property());
+        stored.map_err(|it| report(&made, explain(&it)))?;
+        made.push("the new compression".to_owned());
     }
     if let Some(rate) = args.public {
         let rate = (rate > 0).then(|| rate.to_string());

@@ -1,6 +1,6 @@
 //! `pyralog log create`.
 
-use pyralog_client::{ClientError, ErrorCode, LogChanges, LogOptions, LogStorage};
+use pyralog_client::{ClientError, ErrorCode, LogChanges, LogOptions, LogProperty, LogStorage};
 use pyralog_text::exit::Failure;
 
 use super::{
@@ -44,6 +44,15 @@ pub(super) fn run(session: &Session, args: &CreateArgs) -> Result<(), Failure> {
             output.note(&format!("{} was created, but does not accept large records:", args.name));
             explain(&error)
         })?;
+    }
+    if let (Ok(_), Some(mode)) = (&created, args.compression) {
+        client.set_log_property(&args.name, LogProperty::COMPRESSION, mode.property()).map_err(
+            |error| {
+                output
+                    .note(&format!("{} was created, but its compression was not set:", args.name));
+                explain(&error)
+            },
+        )?;
     }
     match created {
         Ok(log) => print_change(output, "created", &log, args.replicas.quorums()),
@@ -93,10 +102,18 @@ fn options(session: &Session, args: &CreateArgs) -> Result<LogOptions, Failure> 
         key_index: args.key_index.then_some(true),
         ..LogChanges::default()
     });
-    Ok(LogOptions {
+    let mut options = LogOptions {
         partitions: args.partitions.or(given("logs.partitions").then_some(defaults.partitions)),
         storage: args.memory.then_some(LogStorage::Memory),
         integrity: Some(args.integrity.into()),
         changeable,
-    })
+    };
+    if !options.keeps_history() {
+        let LogChanges { retention_ms, retention_bytes, .. } = &mut options.changeable;
+        *retention_ms =
+            retention_ms.or(in_files("logs.retention").then_some(defaults.retention.age_ms));
+        *retention_bytes = retention_bytes
+            .or(in_files("logs.retention_bytes").then_some(defaults.retention.bytes));
+    }
+    Ok(options)
 }

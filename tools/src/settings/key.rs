@@ -60,7 +60,7 @@ pub(crate) const SECTIONS: [(&str, &str); 19] = [
     ("memory", "Memory budgets, per shard unless stated otherwise."),
     ("limits", "Connection limits and timeouts."),
     ("cluster", "Communication with the other nodes, if this node belongs to a cluster."),
-    ("housekeeping", "Background work: retention, compaction and uploads."),
+    ("housekeeping", "Background work: retention, compaction, compression and uploads."),
     (
         "scrub",
         "Scrubbing rereads closed segments to detect corruption, see docs/concepts/storage.md.",

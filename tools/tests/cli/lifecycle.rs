@@ -179,7 +179,8 @@ fn a_day_in_the_life_of_a_log() {
         "1MiB",
     ]);
     let ledger = ["log", "create", "ledger", "-p", "1", "--integrity", "signed", "--tiered", "on"];
-    let bounds = ["--segment-size", "1MiB", "--local-retention-size", "3MiB"];
+    let bounds =
+        ["--segment-size", "1MiB", "--local-retention-size", "3MiB", "--compression", "none"];
     day.text_of(&[&ledger[..], &bounds[..]].concat());
     let visits = [
         "log",

@@ -285,3 +285,20 @@ fn status_says_what_is_wrong_and_counts_in_plain_english() {
     assert_eq!(status["problems"], json!([]));
     assert!(matches!(&status["gauges"], Value::Object(gauges) if !gauges.is_empty()), "{status}");
 }
+
+#[test]
+fn the_default_retention_spares_logs_with_state_or_proofs() {
+    let data = tempfile::tempdir().unwrap();
+    let served = RunningTestServer::start(data.path(), &["--set", "logs.retention=7d"]);
+    let logs: [(_, &[_], _); 4] = [
+        ("events", &[], 7 * 86_400_000),
+        ("archive", &["--retention", "none"], 0),
+        ("state", &["--compact", "on"], 0),
+        ("ledger", &["--integrity", "signed"], 0),
+    ];
+    for (log, flags, retention_ms) in logs {
+        served.run(&[&["log", "create", log], flags].concat()).text();
+        let described = served.run(&["log", "describe", log, "--json"]).json();
+        assert_eq!(described["config"]["retention_ms"], retention_ms, "{described}");
+    }
+}

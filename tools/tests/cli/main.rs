@@ -8,6 +8,7 @@ mod backup;
 mod bench;
 mod cluster;
 mod compacted_backup;
+mod compression;
 mod conditional;
 mod encryption;
 mod first_hour;

@@ -41,7 +41,7 @@ fn wait_until(served: &RunningTestServer, done: impl Fn(&Value) -> bool) -> Valu
 
 fn create(served: &RunningTestServer, name: &str) {
     let flags = ["log", "create", name, "-p", "1", "--segment-size", "1MiB"];
-    let tiered = ["--tiered", "on", "--local-retention-size", "2MiB"];
+    let tiered = ["--tiered", "on", "--local-retention-size", "2MiB", "--compression", "none"];
     served.run(&[flags.as_slice(), &tiered].concat()).text();
 }
 

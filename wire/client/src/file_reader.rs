@@ -10,7 +10,7 @@
 
 use std::collections::VecDeque;
 use std::fs::File;
-use std::io::{self, Read as _, Seek as _, SeekFrom};
+use std::io;
 
 use pyralog_formats::batch::{
     ArrowRows, Batch, BatchError, Buffer, Decoder, Flags, HEADER_BYTES, Item, MARK_BYTES,
@@ -18,7 +18,8 @@ use pyralog_formats::batch::{
 };
 use pyralog_formats::ids::{Offset, PartitionId};
 use pyralog_formats::mark::{Mark, StampKey};
-use pyralog_formats::segment::{FilePosition, SEGMENT_HEADER_BYTES, SegmentHeader};
+use pyralog_formats::segment::compressed::SegmentReader;
+use pyralog_formats::segment::{FilePosition, SegmentHeader};
 use pyralog_wire::message::{FileFound, FindFile};
 
 use crate::client::Client;
@@ -54,7 +55,7 @@ impl Client {
 #[derive(Debug)]
 pub struct FileReader {
     partition: PartitionId,
-    file: File,
+    file: SegmentReader<File>,
     key: StampKey,
     position: FilePosition,
     expected: Offset,
@@ -87,8 +88,8 @@ impl FileReader {
 
     #[expect(clippy::disallowed_methods, reason = "this thread is not a server core")]
     fn open(found: &FileFound, partition: PartitionId, from: Offset) -> Option<Self> {
-        let file = File::open(&found.path).ok()?;
-        let key = key_of(&file).filter(|key| key.name() == found.name)?;
+        let mut file = File::open(&found.path).and_then(SegmentReader::new).ok()?;
+        let key = key_of(&mut file).filter(|key| key.name() == found.name)?;
         Some(Self {
             partition,
             file,
@@ -134,7 +135,8 @@ impl FileReader {
     fn read(&mut self) -> Option<()> {
         let (mut bytes, before) = (self.read_bytes, self.position);
         loop {
-            let read = self.load(bytes).ok().filter(|_| key_of(&self.file) == Some(self.key))?;
+            let read =
+                self.load(bytes).ok().filter(|_| key_of(&mut self.file) == Some(self.key))?;
             let stopped = self.parse_items(&read);
             let len = read.len();
             self.spare = read;
@@ -158,7 +160,7 @@ impl FileReader {
         let mut buffer =
             spare.into_mutable().unwrap_or_else(|_shared| MutableBuffer::with_capacity(bytes));
         buffer.resize(bytes, 0);
-        let filled = fill(&self.file, self.position.get(), buffer.as_slice_mut())?;
+        let filled = self.file.read(self.position.get(), buffer.as_slice_mut())?;
         buffer.truncate(filled);
         Ok(buffer.into())
     }
@@ -210,23 +212,6 @@ impl FileReader {
 }
 
 /// Reads the file's current stamp key from its segment header.
-fn key_of(file: &File) -> Option<StampKey> {
-    let mut block = [0; SEGMENT_HEADER_BYTES];
-    fill(file, 0, &mut block).ok()?;
-    SegmentHeader::decode(&block).map(|header| header.key())
-}
-
-/// Reads at `position` until the buffer is full or the file ends. Returns the number of bytes read.
-fn fill(mut file: &File, position: u64, buffer: &mut [u8]) -> io::Result<usize> {
-    file.seek(SeekFrom::Start(position))?;
-    let mut filled = 0;
-    while filled < buffer.len() {
-        match file.read(&mut buffer[filled..]) {
-            Ok(0) => break,
-            Ok(count) => filled += count,
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-            Err(error) => return Err(error),
-        }
-    }
-    Ok(filled)
+fn key_of(file: &mut SegmentReader<File>) -> Option<StampKey> {
+    SegmentHeader::decode(&file.header_block().ok()?).map(|header| header.key())
 }

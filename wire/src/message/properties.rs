@@ -3,6 +3,7 @@
 //! The layout of `LogConfig` is frozen, so further settings are properties. The Kafka listener stores topic configs in
 //! them, under Kafka's names.
 
+use pyralog_formats::batch::Codec;
 use pyralog_formats::ids::LogId;
 use pyralog_formats::limits::VALUE_BYTES_MAX;
 use pyralog_formats::partitioner::KeyPartitioner;
@@ -23,6 +24,9 @@ pub struct LogProperty {
 impl LogProperty {
     /// The name of the property that limits the size of a Kafka batch, in bytes.
     pub const MESSAGE_BYTES: &str = "max.message.bytes";
+
+    /// The name of the property that names the codec with which the server compresses new batches; see [`Self::codec`].
+    pub const COMPRESSION: &str = "compression.type";
 
     /// The name of the property that limits the time for which compaction keeps a superseded record, in milliseconds.
     pub const COMPACTION_LAG_MAX: &str = "max.compaction.lag.ms";
@@ -61,6 +65,17 @@ impl LogProperty {
             let text = format!("this release does not support the partitioner {value:.64}: it has murmur2 and crc32c");
             ErrorReply::new(ErrorCode::InvalidConfig, text)
         })
+    }
+
+    /// Returns the codec that is closest to [`Self::COMPRESSION`], or `None` if the producers choose.
+    #[must_use]
+    pub fn codec(properties: &[Self]) -> Option<Codec> {
+        match &*properties.iter().find(|it| it.name == Self::COMPRESSION)?.value {
+            "uncompressed" => Some(Codec::None),
+            "lz4" | "snappy" => Some(Codec::Lz4),
+            "zstd" | "gzip" => Some(Codec::Zstd),
+            _ => None,
+        }
     }
 
     /// Returns the value of [`Self::PUBLIC`], unless it is missing, invalid or zero.

@@ -15,7 +15,7 @@ const ZSTD_LEVEL: i32 = 3;
 
 /// Compresses batch bodies. Reuses the Zstandard context across batches.
 #[derive(Default)]
-pub(super) struct Compressor {
+pub(crate) struct Compressor {
     #[cfg(feature = "zstd")]
     zstd: Option<zstd::bulk::Compressor<'static>>,
 }
@@ -23,7 +23,7 @@ pub(super) struct Compressor {
 impl Compressor {
     /// Compresses `plain` and appends the result to `out`. Returns false and leaves `out` unchanged if there is no
     /// codec, compression fails, or the result is not smaller.
-    pub(super) fn compress(&mut self, codec: Codec, plain: &[u8], out: &mut Vec<u8>) -> bool {
+    pub(crate) fn compress(&mut self, codec: Codec, plain: &[u8], out: &mut Vec<u8>) -> bool {
         let start = out.len();
         // `out` is sized for the worst case, so neither codec can run out of space. If compression fails anyway, the
         // body is stored uncompressed.
@@ -64,6 +64,12 @@ pub struct Decoder {
     buffer: Vec<u8>,
     /// The key for encrypted bodies, and the decoder that reads them after decryption.
     keyed: Option<Box<(SecretKey, Self)>>,
+    decompressor: Decompressor,
+}
+
+/// Reverses [`Compressor`]. Reuses the Zstandard context.
+#[derive(Default)]
+pub(crate) struct Decompressor {
     #[cfg(feature = "zstd")]
     zstd: Option<zstd::bulk::Decompressor<'static>>,
 }
@@ -99,7 +105,8 @@ impl Decoder {
         }
         let mut buffer = std::mem::take(&mut self.buffer);
         buffer.resize(batch.header().uncompressed_len as usize, 0);
-        let outcome = self.decompress(batch, &mut buffer);
+        let outcome =
+            self.decompressor.decompress(batch.header().codec, batch.stored_body(), &mut buffer);
         self.buffer = buffer;
         outcome.map(|()| self.buffer.as_slice())
     }
@@ -138,13 +145,20 @@ impl Decoder {
             return Ok(bytes.slice_with_length(HEADER_BYTES, header.body_len as usize));
         }
         let mut buffer = MutableBuffer::from_len_zeroed(header.uncompressed_len as usize);
-        self.decompress(batch, buffer.as_slice_mut())?;
+        self.decompressor.decompress(header.codec, batch.stored_body(), buffer.as_slice_mut())?;
         Ok(buffer.into())
     }
+}
 
-    /// Decompresses the body into `out`, whose length must equal the uncompressed length in the header.
-    fn decompress(&mut self, batch: &Batch<'_>, out: &mut [u8]) -> Result<(), BatchError> {
-        let (codec, stored, expected) = (batch.header().codec, batch.stored_body(), out.len());
+impl Decompressor {
+    /// Decompresses `stored` into `out`, whose length must equal the uncompressed length.
+    pub(crate) fn decompress(
+        &mut self,
+        codec: Codec,
+        stored: &[u8],
+        out: &mut [u8],
+    ) -> Result<(), BatchError> {
+        let expected = out.len();
         let failed = BatchError::CodecFailed { codec: codec.name() };
         let found = match codec {
             Codec::None => unreachable!("an uncompressed body is shared, not decompressed"),

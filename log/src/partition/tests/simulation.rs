@@ -93,6 +93,7 @@ impl PartitionSimulation {
         let files = BTreeMap::from([(Offset::ZERO, file)]);
         let header = segment_header(1, Offset::ZERO);
         let recovered = RecoveredPartitionState {
+            file_bytes: std::collections::BTreeMap::new(),
             head: SegmentWriteHead::new(Offset::ZERO),
             generation: 1,
             key: header.key(),

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use std::rc::Rc;
 
 use pyralog_runtime::buffer::Slice;
-use pyralog_runtime::file::{self, DirectFile};
+use pyralog_runtime::file;
 
 use super::damaged;
 use crate::ids::Offset;
@@ -17,8 +17,10 @@ use crate::partition_file::{PartitionFiles, PartitionShell};
 use crate::recovery::CorruptRange;
 use crate::recovery::scan::ScanInput;
 use crate::recovery_file::{Window, read_index};
-use crate::segment::{FilePosition, SEGMENT_HEADER_BYTES, SegmentHeader, index_name, segment_name};
+use crate::segment::compressed::BlockTable;
+use crate::segment::{FilePosition, index_name, segment_name};
 use crate::segment_file::SegmentFile;
+use crate::stored::{DecodedBlocks, PlainBytes as _, StoredFile};
 use crate::tier::RemoteFile;
 
 /// The maximum number of remembered positions at which readers stopped and will probably continue.
@@ -35,11 +37,11 @@ pub(in crate::partition_file) struct OpenSegment {
 #[derive(Debug)]
 pub(super) enum Handle {
     /// A file that was opened for readers.
-    Own(Box<DirectFile>),
+    Own(Box<StoredFile>),
     /// The file that the writer opened.
     Writers(Rc<SegmentFile>),
-    /// A segment in the object store.
-    Remote(RemoteFile),
+    /// A segment in the object store, and its block table if it is compressed.
+    Remote(Box<RemoteFile>, Option<BlockTable>),
 }
 
 impl OpenSegment {
@@ -47,9 +49,9 @@ impl OpenSegment {
     /// `index`.
     fn new(handle: Handle, index: Index) -> Self {
         match &handle {
-            Handle::Remote(remote) => remote.align_blocks_to_index(&index),
-            Handle::Own(file) => file.permit_descriptor_release(),
-            Handle::Writers(_) => {}
+            Handle::Remote(remote, None) => remote.align_blocks_to_index(&index),
+            Handle::Own(stored) => stored.file.permit_descriptor_release(),
+            Handle::Remote(..) | Handle::Writers(_) => {}
         }
         Self { handle, index }
     }
@@ -65,23 +67,25 @@ impl Handle {
     pub(super) async fn read(
         &self,
         position: FilePosition,
-        least: usize,
-        most: usize,
+        (least, most): (usize, usize),
+        decoded: &DecodedBlocks,
     ) -> Result<Vec<Slice>, ReadError> {
-        let file = match self {
-            Self::Own(file) => file,
-            Self::Writers(segment) => {
-                return Ok(vec![segment.read(position, least.max(most)).await?]);
+        let (start, len) = (position.get(), least.max(most));
+        Ok(match self {
+            Self::Own(stored) => vec![stored.read_plain(start, len, decoded).await?],
+            Self::Writers(segment) => vec![segment.read(position, len).await?],
+            Self::Remote(remote, None) => remote.read(start, least, most).await?,
+            Self::Remote(remote, table) => {
+                let stored = async |position, len| remote.read_whole(position, len).await;
+                vec![Box::pin(decoded.read(table.as_ref(), (start, len), stored)).await?]
             }
-            Self::Remote(remote) => return Ok(remote.read(position.get(), least, most).await?),
-        };
-        Ok(vec![file.read(position.get(), least.max(most)).await?])
+        })
     }
 
     /// Returns the object key, if the segment is in the object store.
     pub(super) fn key(&self) -> Option<&str> {
         match self {
-            Self::Remote(remote) => Some(remote.key()),
+            Self::Remote(remote, _) => Some(remote.key()),
             Self::Own(_) | Self::Writers(_) => None,
         }
     }
@@ -90,7 +94,7 @@ impl Handle {
     /// once, after its cached blocks are dropped.
     pub(super) fn should_retry_read(&self, is_again: &mut bool) -> bool {
         match self {
-            Self::Remote(remote) if !std::mem::replace(is_again, true) => {
+            Self::Remote(remote, _) if !std::mem::replace(is_again, true) => {
                 remote.note_corruption();
                 remote.forget();
                 true
@@ -226,7 +230,8 @@ impl PartitionShell {
             return Ok(segment);
         }
         let handle = if let Some(remote) = self.remote_of(files, closed)? {
-            Handle::Remote(remote)
+            let table = Box::pin(remote.block_table()).await?;
+            Handle::Remote(Box::new(remote), table)
         } else {
             match self.open_segment_file(files, closed).await? {
                 Some(file) => Handle::Own(Box::new(file)),
@@ -250,10 +255,11 @@ impl PartitionShell {
         &self,
         files: &PartitionFiles,
         closed: &ClosedSegment,
-    ) -> Result<Option<DirectFile>, ReadError> {
+    ) -> Result<Option<StoredFile>, ReadError> {
         let path = files.dir.join(segment_name(closed.base));
-        let file = DirectFile::open(&path).await?;
-        if is_of_generation(&file, closed).await? {
+        let file = StoredFile::open(&path).await?;
+        // A corrupt header is inconclusive.
+        if file.header.is_none_or(|header| header.generation == closed.generation) {
             return Ok(Some(file));
         }
         // Compaction renames the new file before it updates the state machine, so wait until any swap in progress has
@@ -274,13 +280,19 @@ impl PartitionShell {
         handle: &Handle,
         closed: &ClosedSegment,
     ) -> Result<Index, ReadError> {
+        let closed = &match handle {
+            Handle::Remote(_, Some(table)) => {
+                ClosedSegment { end_position: FilePosition::new(table.plain_len()), ..*closed }
+            }
+            _ => *closed,
+        };
         let fits = |index: &Index| index.end_offset() <= closed.end && covers(index, closed);
         let local = read_index(&files.dir, closed.generation, closed.base).await;
         if let Some(index) = local.filter(fits) {
             return Ok(index);
         }
         let stored = match handle {
-            Handle::Remote(remote) => remote.index().await.filter(fits),
+            Handle::Remote(remote, _) => remote.index().await.filter(fits),
             Handle::Own(_) | Handle::Writers(_) => None,
         };
         let index = match stored {
@@ -301,7 +313,7 @@ impl PartitionShell {
         closed: &ClosedSegment,
     ) -> Result<Index, ReadError> {
         let (mut index, mut damages) = self.scan_handle(handle, closed).await?;
-        if let (Handle::Remote(remote), false) = (handle, damages.is_empty()) {
+        if let (Handle::Remote(remote, _), false) = (handle, damages.is_empty()) {
             remote.note_corruption();
             remote.forget();
             (index, damages) = self.scan_handle(handle, closed).await?;
@@ -321,9 +333,9 @@ impl PartitionShell {
         let mut window = Window::default();
         let fetch = async |position: FilePosition, len: usize| {
             if let Handle::Own(file) = handle {
-                return Ok(window.fetch(file, position, len).await?);
+                return Ok(window.fetch(&**file, position, len).await?);
             }
-            let pieces = handle.read(position, len, len).await?;
+            let pieces = handle.read(position, (len, len), &self.ahead.decoded).await?;
             Ok(pieces.into_iter().next().unwrap_or_else(Slice::empty))
         };
         self.scan_closed(closed, None, fetch).await
@@ -348,17 +360,6 @@ impl PartitionShell {
             opening: None,
         }
     }
-}
-
-/// Returns whether the file has the generation of the expected segment. A corrupt header is inconclusive and counts as
-/// a match.
-async fn is_of_generation(
-    file: &DirectFile,
-    closed: &ClosedSegment,
-) -> Result<bool, pyralog_runtime::IoError> {
-    let block = file.read(0, SEGMENT_HEADER_BYTES).await?;
-    let header = SegmentHeader::decode(&block);
-    Ok(header.is_none_or(|header| header.generation == closed.generation))
 }
 
 /// Returns whether an index reaches the end of its segment. Corrupt batches at the end of a segment are never indexed.

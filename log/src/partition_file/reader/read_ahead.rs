@@ -25,9 +25,12 @@ use pyralog_runtime::time::{self, Monotonic};
 use super::{LoadedBlock, Partition, READ_BYTES_MIN};
 use crate::budget::{Budget, BudgetReservation};
 use crate::ids::{LogId, Offset, PartitionId};
-use crate::limits::{AHEAD_IDLE, AHEAD_SHARE, FETCH_READ_BYTES_MAX, SEQUENTIAL_READERS_MAX};
+use crate::limits::{
+    AHEAD_IDLE, AHEAD_SHARE, DECODED_BLOCKS_MAX, FETCH_READ_BYTES_MAX, SEQUENTIAL_READERS_MAX,
+};
 use crate::partition::walk::ReadTarget;
 use crate::partition::{PartitionPhase, PartitionReadResult, ReadLocation, ReadView};
+use crate::stored::DecodedBlocks;
 
 /// The blocks that a core has read ahead, or is reading ahead.
 #[derive(Debug)]
@@ -38,6 +41,8 @@ pub struct ReadAhead {
     blocks: RefCell<Vec<Block>>,
     /// The offsets at which file reads ended, most recent last. It has at most [`SEQUENTIAL_READERS_MAX`] entries.
     ends: RefCell<VecDeque<ReadAheadKey>>,
+    /// The blocks of compressed segments, whose rest a later read may need.
+    pub(super) decoded: DecodedBlocks,
 }
 
 /// An offset in a specific partition.
@@ -63,7 +68,12 @@ impl ReadAhead {
     /// Creates an empty read-ahead cache whose blocks count against `fetched`. A budget of zero disables read-ahead.
     #[must_use]
     pub fn new(fetched: Budget) -> Self {
-        Self { fetched, blocks: RefCell::default(), ends: RefCell::default() }
+        Self {
+            fetched,
+            blocks: RefCell::default(),
+            ends: RefCell::default(),
+            decoded: DecodedBlocks::new(DECODED_BLOCKS_MAX),
+        }
     }
 
     /// Releases the oldest block to free memory for a fetch. Returns whether there was a block.

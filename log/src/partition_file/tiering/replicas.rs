@@ -235,7 +235,11 @@ impl PartitionShell {
     fn is_known(&self, closed: &ClosedSegment) -> bool {
         let machine = self.machine.borrow();
         let found = machine.closed().binary_search_by_key(&closed.base, |known| known.base);
-        found.is_ok_and(|at| machine.closed()[at] == *closed)
+        // The end position of a compressed object is not known.
+        found.is_ok_and(|at| {
+            machine.closed()[at]
+                == ClosedSegment { end_position: machine.closed()[at].end_position, ..*closed }
+        })
     }
 
     /// Returns the base offset of the oldest closed segment that has a local file.

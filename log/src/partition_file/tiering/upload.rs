@@ -13,7 +13,9 @@ use crate::rate_limit::BackgroundRateLimiter;
 use crate::recovery::CorruptRange;
 use crate::recovery::scan::{Scan, ScanEvent};
 use crate::remote::{Operation, Upload};
+use crate::segment::compressed::BlockTable;
 use crate::segment::{SEGMENT_HEADER_BYTES, SegmentHeader, segment_name};
+use crate::stored::{DecodedBlocks, StoredFile};
 use crate::tier::{ObjectName, Tier};
 
 /// A reader for the verification scan of a segment file. It reads and uploads every byte from start to end, even if the
@@ -57,7 +59,12 @@ impl SegmentUploader<'_> {
     /// Uploads the bytes of the window that have not been uploaded yet.
     async fn send(&mut self) -> Result<(), TierError> {
         let (start, bytes) = self.window.clone();
-        let new = usize::try_from(self.sent - start).expect("the upload skips no bytes");
+        // After a gap, the file is too short, and the upload stays incomplete.
+        let new = self
+            .sent
+            .checked_sub(start)
+            .and_then(|it| usize::try_from(it).ok())
+            .unwrap_or(usize::MAX);
         for part in bytes.get(new..).unwrap_or_default().chunks(READ_BYTES_MAX) {
             self.hasher.update(part);
             let written = self.upload.write(part.to_vec());
@@ -87,7 +94,9 @@ impl PartitionShell {
         let name = ObjectName { base, end, generation, epoch: self.object_epoch() };
         let key = name.segment(&prefix);
         let _reading = files.readers.reading(base);
-        let file = DirectFile::open(files.dir.join(segment_name(base))).await?;
+        let StoredFile { file, table, .. } =
+            StoredFile::open(&files.dir.join(segment_name(base))).await?;
+        let len = table.as_ref().map_or(closed.end_position.get(), BlockTable::file_len);
         let upload = tier.timed_request(Operation::Put, &key, tier.store().put(&key)).await?;
         let mut sending = SegmentUploader {
             file: &file,
@@ -96,14 +105,14 @@ impl PartitionShell {
             limiter,
             upload,
             hasher: blake3::Hasher::new(),
-            end: closed.end_position.get(),
+            end: len,
             sent: 0,
             window: (0, Slice::empty()),
         };
-        let read = self.send_segment(&mut sending, closed).await;
+        let read = self.send_segment(&mut sending, closed, table.as_ref()).await;
         let SegmentUploader { upload, hasher, sent, .. } = sending;
         let index = match read {
-            Ok(Ok(index)) if sent == closed.end_position.get() => index,
+            Ok(Ok(index)) if sent == len => index,
             Ok(sound) => {
                 tier.timed_request(Operation::Abort, &key, upload.abort()).await?;
                 self.block_corrupt_upload(closed, sound.err().unwrap_or_default());
@@ -141,6 +150,7 @@ impl PartitionShell {
         &self,
         sending: &mut SegmentUploader<'_>,
         closed: &ClosedSegment,
+        table: Option<&BlockTable>,
     ) -> Result<Result<Index, Vec<CorruptRange>>, TierError> {
         let block = sending.fetch(0, SEGMENT_HEADER_BYTES).await?;
         let header = SegmentHeader::decode(&block);
@@ -153,9 +163,10 @@ impl PartitionShell {
         let mut scan = Scan::new(self.scan_input_for(closed));
         let mut index = Index::new(closed.base);
         let mut events = Vec::new();
-        let mut damages = Vec::new();
+        let (mut damages, decoded) = (Vec::new(), DecodedBlocks::default());
         while let Ok(need) = scan.need() {
-            let bytes = sending.fetch(need.position.get(), need.len).await?;
+            let stored = async |position, len| sending.fetch(position, len).await;
+            let bytes = decoded.read(table, (need.position.get(), need.len), stored).await?;
             scan.supply(&bytes, &mut events);
             for event in events.drain(..) {
                 match event {
@@ -167,7 +178,9 @@ impl PartitionShell {
             yield_if_needed().await;
         }
         while sending.sent < sending.end && damages.is_empty() {
-            sending.fetch(sending.sent, READ_BYTES_MAX).await?;
+            if sending.fetch(sending.sent, READ_BYTES_MAX).await?.is_empty() {
+                break;
+            }
         }
         let is_whole = damages.is_empty() && index.end_offset() == closed.end;
         Ok(if is_whole { Ok(index) } else { Err(damages) })

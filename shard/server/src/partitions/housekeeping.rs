@@ -1,7 +1,7 @@
-//! Housekeeping: segment rolling, retention and compaction for the partitions of a core.
+//! Housekeeping: segment rolling, retention, compaction and compression for the partitions of a core.
 //!
-//! Each core runs two tasks. One rolls segments and removes the oldest ones, which is quick. The other compacts. They
-//! are separate because a compaction run may take hours, and retention must free disk space meanwhile. Each task
+//! Each core runs three tasks. One rolls segments and removes the oldest ones, which is quick. The others compact and compress. They
+//! are separate because a run of these may take hours, and retention must free disk space meanwhile. Each task
 //! processes one partition at a time, so the background load does not grow with the number of partitions. All record
 //! I/O is throttled by the core's `BackgroundRateLimiter`. After each round the tasks sleep for
 //! `housekeeping.interval`, or until a log is altered.
@@ -23,15 +23,16 @@ use crate::groups::transactions;
 use crate::metrics::Counter;
 use crate::partitions::OwnedPartition;
 use crate::shard::{CoreContext, Phase, Shard};
-use crate::stripes;
+use crate::{compression, stripes};
 
 /// Starts the housekeeping tasks, which run until the core stops serving.
 pub(crate) fn start(shard: &Rc<Shard>) {
     let newest = opened_partitions(shard).filter_map(|(_, it)| it.last_append_time()).max();
     let clock = Rc::new(RefCell::new(AgingClock::new(shard.core.wall(), time::now(), newest)));
-    // Both tasks end when the core is quiesced.
+    // The tasks end when the core is quiesced.
     spawn_into(Class::Background, run_retention(Rc::clone(shard), Rc::clone(&clock))).detach();
     spawn_into(Class::Background, compact_all(Rc::clone(shard), clock)).detach();
+    spawn_into(Class::Background, compress_all(Rc::clone(shard))).detach();
     shard.partitions.start_fitting_memory();
 }
 
@@ -73,6 +74,30 @@ async fn compact_all(shard: Rc<Shard>, clock: Rc<RefCell<AgingClock>>) {
             }
         }
         wait_for_next_round(&shard.core, due).await;
+    }
+}
+
+/// Compresses closed segments, one of each partition in turn.
+async fn compress_all(shard: Rc<Shard>) {
+    let core = &shard.core;
+    let delay_us =
+        i64::try_from(core.config.housekeeping.compression_delay.as_micros()).unwrap_or(i64::MAX);
+    while core.phase() < Phase::Quiesced {
+        let (due, mut has_more) = (shard.partitions.housekeeping_due.listen(), false);
+        for owned in shard.partitions.all() {
+            let Some(partition) = compression::compressible(core, &owned) else { continue };
+            let time = Timestamp::new(core.wall().get().saturating_sub(delay_us));
+            partition.roll_if_idle(time).await;
+            has_more |=
+                compression::compress_segment(&shard.partitions, &owned, &partition, time).await;
+            pyralog_runtime::yield_if_needed().await;
+            if core.phase() >= Phase::Quiesced {
+                return;
+            }
+        }
+        if !has_more {
+            wait_for_next_round(core, due).await;
+        }
     }
 }
 

@@ -6,12 +6,14 @@
 use std::rc::Rc;
 use std::time::Duration;
 
+use pyralog_log::ids::Timestamp;
 use pyralog_log::partition_file::ObjectListProposal;
 use pyralog_log::tier::Tier;
 use pyralog_replication::ids::PartitionKey;
 use pyralog_replication::multiraft::Proposal;
 use pyralog_runtime::{Class, spawn_into, time};
 
+use crate::compression;
 use crate::limits::TIER_ROUNDS_MAX;
 use crate::partitions::{OwnedPartition, Partitions};
 use crate::shard::Phase;
@@ -60,6 +62,10 @@ async fn round(partitions: &Rc<Partitions>) -> bool {
 
 async fn step(partitions: &Partitions, owned: &OwnedPartition) -> bool {
     let Ok(partition) = owned.partition() else { return false };
+    // An object is never rewritten, so a segment is compressed without delay before it is uploaded.
+    if owned.config().is_tiered && compression::compressible(&partitions.core, owned).is_some() {
+        compression::compress_segment(partitions, owned, &partition, Timestamp::MAX).await;
+    }
     match partition.tier(&partitions.limiter).await {
         // An uploaded object enters the manifest once the replicas have agreed on it. Only then does the next upload
         // start.

@@ -17,7 +17,6 @@ use pyralog_wire::{ErrorCode, ErrorReply};
 
 use super::read_level::unconfirmed_leader;
 use super::{large_records, mirror};
-use crate::encryption;
 use crate::partitions::{LeaderEpoch, OwnedPartition};
 use crate::protocols::kafka::conversion;
 use crate::sequencers::ids::IdShortage;
@@ -25,6 +24,7 @@ use crate::service::PendingRequest;
 use crate::shard::in_flight::PendingOperation;
 use crate::shard::{CoreContext, Shard};
 use crate::stripes;
+use crate::{compression, encryption};
 
 /// An append that cannot be accepted at the moment. It has had no effect, and can be retried.
 pub(crate) struct DeferredAppend {
@@ -76,6 +76,12 @@ pub(crate) fn submit_batches(
     let is_made = pending.has_made_batches();
     let replaced =
         conversion::convert_for_append(&owned.config(), payload).transpose().and_then(|columns| {
+            let compressed = compression::compress_for_append(
+                &shard.core,
+                owned,
+                columns.as_deref().unwrap_or(payload),
+            )?;
+            let columns = compressed.or(columns);
             let encrypted = encryption::encrypt_for_append(
                 key.as_ref(),
                 columns.as_deref().unwrap_or(payload),

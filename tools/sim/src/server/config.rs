@@ -46,6 +46,7 @@ impl Server {
             },
             housekeeping: HousekeepingConfig {
                 interval: self.housekeeping,
+                compression_delay: self.housekeeping,
                 ..HousekeepingConfig::default()
             },
             checkpoint_interval: self.checkpoints,

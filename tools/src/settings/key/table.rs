@@ -179,6 +179,8 @@ keys! {
     /// Limit on the bytes per second that background work reads and writes, per core.
     "housekeeping.io_bytes_per_second" = "64MiB",
         Kind::Size { min: 1 << 20, max: wire::MEMORY_BYTES_MAX };
+    /// Time after its last append from which a closed segment is compressed.
+    "housekeeping.compression_delay" = "1min", Kind::Duration { min_ns: 0, max_ns: 3650 * DAY_NS };
     /// Scrubbing read rate in bytes per second, per core. 0 = off.
     "scrub.bytes_per_second" = "8MiB", Kind::Size { min: 0, max: wire::MEMORY_BYTES_MAX };
     /// Object store for closed segments of tiered logs: "file:///path", "s3://bucket/prefix",
@@ -206,6 +208,10 @@ keys! {
     /// Size of a partition's segment files, a multiple of 4KiB.
     "logs.segment_bytes" = "1GiB",
         Kind::Size { min: wire::SEGMENT_BYTES_MIN, max: wire::SEGMENT_BYTES_MAX };
+    /// Time for which a new log without compaction or proofs keeps its records. 0 = forever.
+    "logs.retention" = "0s", Kind::Duration { min_ns: 0, max_ns: 36_500 * DAY_NS };
+    /// Size to which each partition of such a log is limited. 0 = no limit.
+    "logs.retention_bytes" = "0", Kind::Size { min: 0, max: wire::RETENTION_BYTES_MAX };
     /// Lowest severity of log lines that are printed: error, warn, info, debug or trace.
     "observability.log_level" = "info", Kind::Choice(&["error", "warn", "info", "debug", "trace"]);
     /// Log format: "text" (human-readable) or "json" (one object per line, for a log collector).

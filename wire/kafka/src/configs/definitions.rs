@@ -58,14 +58,14 @@ pub(super) const DEFINITIONS: &[(&str, ValueType, &str)] = &[
     ("segment.bytes", Int(1 << 20), ""),
     ("segment.ms", Long(1), ""),
     (UNCLEAN_ELECTION, Boolean, "false"),
-    // The remaining configs are the only ones without an effect. They are tuning hints, and cannot change a result.
-    ("compression.gzip.level", Int(-1), "-1"),
-    ("compression.lz4.level", Int(1), "9"),
     (
         "compression.type",
         Word(&["producer", "uncompressed", "gzip", "snappy", "lz4", "zstd"]),
         "producer",
     ),
+    // The remaining configs are the only ones without an effect. They are tuning hints, and cannot change a result.
+    ("compression.gzip.level", Int(-1), "-1"),
+    ("compression.lz4.level", Int(1), "9"),
     ("compression.zstd.level", Int(-131_072), "3"),
     ("file.delete.delay.ms", Long(0), "60000"),
     ("follower.replication.throttled.replicas", List(&[]), ""),

@@ -146,6 +146,7 @@ impl PartitionSimulation {
         let position = end.position.plus(64);
         let partial_block = block[..position.in_block()].to_vec();
         let recovered = RecoveredPartitionState {
+            file_bytes: std::collections::BTreeMap::new(),
             head: SegmentWriteHead { segment, position, index, opens: false, times: None },
             generation: file.generation,
             key,

@@ -44,11 +44,11 @@ pub(crate) async fn command(shard: &Shard, request: &Request) -> Result<Command,
             create_command(shard, &create.name, create.config, None).await?
         }
         Request::CreateLogWith(create) => {
-            let config = create.options.over(shard.core.config.log_defaults);
+            let config = with_defaults(shard, &create.name, &create.options);
             create_command(shard, &create.name, config, None).await?
         }
         Request::CreateEncryptedLog(create) => {
-            let config = create.options.over(shard.core.config.log_defaults);
+            let config = with_defaults(shard, &create.name, &create.options);
             create_command(shard, &create.name, config, Some(&create.master)).await?
         }
         Request::CreateSpace(create)
@@ -156,6 +156,14 @@ fn entry_of(core: &CoreContext, name: &str) -> Result<LogEntry, ErrorReply> {
     core.catalog.borrow().by_name(name).cloned().ok_or_else(|| unknown_log(name))
 }
 
+/// Completes the options of a new log. The logs of Pyralog's own programs start with `_`, and get no default retention.
+fn with_defaults(shard: &Shard, name: &str, options: &pyralog_wire::LogOptions) -> LogConfig {
+    let defaults = shard.core.config.log_defaults;
+    let retention =
+        if name.starts_with('_') { pyralog_wire::Retention::default() } else { defaults.retention };
+    options.over(LogConfig { retention, ..defaults })
+}
+
 async fn create_command(
     shard: &Shard,
     name: &str,
@@ -229,7 +237,7 @@ async fn configure_command(shard: &Shard, request: &ConfigureLog) -> Result<Comm
         check_replication_property(property)?;
     }
     let Some(previous) = previous else {
-        let config = options.over(shard.core.config.log_defaults);
+        let config = with_defaults(shard, name, options);
         let create = create_command(shard, name, config, master.as_ref()).await?;
         return Ok(create.with_properties(properties));
     };
