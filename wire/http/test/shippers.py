@@ -94,7 +94,8 @@ def winston_loki(server: Server, root: Path, scratch: Path) -> None:
         server.run("log", "create", log)
         ship(root, command, lambda: len(server.values(log)) >= len(MESSAGES))
         records = server.records(log)
-        assert sorted(record["line"].strip() for record in records) == sorted(MESSAGES), records[0]
+        lines = [record["line"].removesuffix(' {"level":"info"}').strip() for record in records]
+        assert sorted(lines) == sorted(MESSAGES), records[0]
         assert {record["labels"]["level"] for record in records} == {"info"}
 
     send("loki_protobuf", is_json=False)
