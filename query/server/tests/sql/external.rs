@@ -149,7 +149,7 @@ fn a_parquet_table_keeps_the_order_of_times_and_mixed_values() {
     );
     let found = local.csv(
         "COPY (SELECT k, t, s, o FROM '@/t.jsonl') TO '@/d/' STORED AS PARQUET PARTITIONED BY (k);
-         CREATE EXTERNAL TABLE t STORED AS PARQUET LOCATION '@/d/'; INSERT INTO t (s, k) VALUES ('100', 'c');
+         CREATE EXTERNAL TABLE t STORED AS PARQUET LOCATION '@/d/'; INSERT INTO t (s, k) VALUES (100, 'c');
          CREATE EXTERNAL TABLE u STORED AS PARQUET LOCATION '@/d/';
          SELECT max(t) AS t, min(s) AS s, min(o['s']) AS o, count(*) FILTER (WHERE s >= 100) AS n FROM u",
     );

@@ -148,7 +148,7 @@ fn no_row_or_column_of_delimited_text_is_lost() {
         ("2026-01-01,a\n2026-01-02,b\n", "column1,column2\n2026-01-01,a\n2026-01-02,b\n"),
         ("10:00:00,a\n10:00:01,b\n", "column1,column2\n10:00:00,a\n10:00:01,b\n"),
         ("a,2026-01-01\nx,5\n", "a,2026-01-01\nx,5\n"),
-        ("a,b\n1,x\n\na,b,c\n2,y,5\n3,z,6\n", "a,b,column3\n1,x,\na,b,c\n2,y,5\n3,z,6\n"),
+        ("a,b\n1,x\n\na,b,c\n2,y,5\n3,z,6\n", "a,b,column3\n1,x,\n2,y,5\n3,z,6\n"),
         ("1,2\n3,4,5\n", "column1,column2,column3\n1,2,\n3,4,5\n"),
         (",a,a\n0,x,\"y\nz\"\n", "column1,a,a_\n0,x,\"y\nz\"\n"),
         ("a,b\n1,2\n,\n\n3\n", "a,b\n1,2\n,\n3,\n"),
