@@ -21,7 +21,7 @@ SINGLE_RECORDS = 20_000
 
 def generated(count: int) -> list[bytes]:
     rng, now, lines = random.Random(1), 1_800_000_000.0, []
-    agents = [f"Mozilla/5.0 ({system}) Firefox/{n}.0" for system in ("X11; Linux", "Macintosh") for n in range(120, 140)]
+    agents = [f"Mozilla/5.0 ({it}) Firefox/{n}.0" for it in ("X11; Linux", "Macintosh") for n in range(120, 140)]
     for _ in range(count):
         now += rng.expovariate(200)
         user = int(rng.paretovariate(0.3)) % 50_000
