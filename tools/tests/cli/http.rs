@@ -367,7 +367,7 @@ fn a_field_gives_the_time_of_a_record_and_a_bad_line_costs_only_itself() {
         )
         .failed(1);
     let body = [b"{\"at\":\"soon\"}\n", &body[..], b"{\n"].concat();
-    assert_eq!(post(&served, "/logs/posted/records?time=at", &body).json()["error"]["line"], 1);
+    assert_eq!(post(&served, "/logs/posted/records?time=at", &body).json()["line"], 1);
     let found = post(&served, "/logs/posted/records?time=at&invalid=skip", &body).json();
     assert_eq!((&found["records"], &found["invalid_lines"]), (&json!(2), &json!(2)), "{found}");
     assert!(found["problems"][1].as_str().unwrap().contains("line 4"), "{found}");
