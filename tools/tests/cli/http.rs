@@ -383,9 +383,10 @@ fn a_field_gives_the_time_of_a_record_and_a_bad_line_costs_only_itself() {
 fn shippers_for_loki_and_elasticsearch_get_a_log_of_their_own() {
     let served = RunningTestServer::fresh();
     let push = br#"{"streams":[{"stream":{"job":"a"},"values":[["1583053200000000000","up"],["x","y"]]}]}"#;
-    let head = "POST /loki/api/v1/push HTTP/1.1\r\nContent-Type: application/json";
+    let head =
+        "POST /loki/api/v1/push HTTP/1.1\r\nX-Scope-OrgID: shop\r\nContent-Type: application/json";
     assert_eq!(request(&served, head, push).status, 400);
-    let expected = r#"{"time":"2020-03-01T09:00:00.000000000Z","labels":{"job":"a"},"line":"up"}"#;
+    let expected = r#"{"time":"2020-03-01T09:00:00.000000000Z","labels":{"job":"a"},"line":"up","tenant":"shop"}"#;
     assert_eq!(served.run(&["consume", "loki"]).text().trim(), expected);
     let bulk = b"{\"index\":{}}\n{\"n\":1}\n";
     assert_eq!(post(&served, "/elasticsearch/web/_bulk", bulk).json()["errors"], false);

@@ -1,4 +1,4 @@
-//! Converts a request of Loki's push API to JSON records with the fields `time`, `labels`, `line` and `metadata`.
+//! Converts a request of Loki's push API to JSON records with the fields `time`, `labels`, `line`, `metadata` and `tenant`.
 
 use pyralog_formats::limits::VALUE_BYTES_MAX;
 use pyralog_formats::time_spec::write_rfc3339_ns;
@@ -14,6 +14,8 @@ use crate::otlp::{Encoded, read_field};
 pub(crate) struct Entries {
     /// One JSON object per line.
     pub(crate) lines: Vec<u8>,
+    /// The last member of each record, with its comma, if the request names a tenant.
+    tenant: Vec<u8>,
     count: u64,
     rejected: u64,
     /// The number and the problem of the first rejected entry.
@@ -28,13 +30,22 @@ struct Entry<'a> {
 }
 
 impl Entries {
+    fn new(tenant: Option<&str>) -> Self {
+        let mut entries = Self::default();
+        if let Some(name) = tenant {
+            entries.tenant.extend(b",\"tenant\":");
+            json_text(name, &mut entries.tenant);
+        }
+        entries
+    }
+
     /// Converts `{"streams": [{"stream": LABELS, "values": [[TIME, LINE, METADATA], …]}, …]}`.
-    pub(crate) fn of_json(mut body: Vec<u8>) -> Result<Self, ApiError> {
+    pub(crate) fn of_json(mut body: Vec<u8>, tenant: Option<&str>) -> Result<Self, ApiError> {
         str::from_utf8(&body).map_err(|error| invalid(&error))?;
         validate_json(&body).map_err(|_| invalid(&"the body is not JSON"))?;
         // A line break in valid JSON is white space.
         body.retain(|it| !matches!(it, b'\n' | b'\r'));
-        let mut entries = Self::default();
+        let mut entries = Self::new(tenant);
         for stream in member(body.trim_ascii(), "streams")
             .and_then(items)
             .ok_or_else(|| invalid(&"expected a list `streams`"))?
@@ -51,8 +62,8 @@ impl Entries {
     }
 
     /// Converts an uncompressed `PushRequest`.
-    pub(crate) fn of_protobuf(body: &[u8]) -> Result<Self, ApiError> {
-        let (mut entries, mut line, mut metadata) = (Self::default(), Vec::new(), Vec::new());
+    pub(crate) fn of_protobuf(body: &[u8], tenant: Option<&str>) -> Result<Self, ApiError> {
+        let (mut entries, mut line, mut metadata) = (Self::new(tenant), Vec::new(), Vec::new());
         for stream in repeated(body, 1) {
             let stream = stream?;
             let labels = labels_as_json(&String::from_utf8_lossy(last(stream, 1)?));
@@ -89,7 +100,8 @@ impl Entries {
                 "expected nanoseconds since 1970, a line of text, and optionally an object"
             }
             (Some(labels), Some(it))
-                if labels.len() + it.line.len() + it.metadata.len() + 100 > VALUE_BYTES_MAX =>
+                if labels.len() + it.line.len() + it.metadata.len() + self.tenant.len() + 100
+                    > VALUE_BYTES_MAX =>
             {
                 "it exceeds 4 MiB as JSON"
             }
@@ -105,6 +117,7 @@ impl Entries {
                     line,
                     before_metadata,
                     metadata,
+                    &self.tenant,
                     b"}\n",
                 ] {
                     self.lines.extend_from_slice(part);
@@ -267,8 +280,8 @@ mod tests {
     fn both_encodings_give_the_same_record() {
         let json = "{\"streams\":\n[{\"values\":[[\"1000000005\",\"a\\n\u{fffd}\",{\"trace\":\"7\"}]],\"stream\":{\"job\":\n\"web\"}}]}";
         let expected = "{\"time\":\"1970-01-01T00:00:01.000000005Z\",\"labels\":{\"job\":\"web\"},\"line\":\"a\\n\u{fffd}\",\"metadata\":{\"trace\":\"7\"}}\n";
-        assert_eq!(text(&Entries::of_json(json.into()).unwrap()), expected);
-        assert_eq!(text(&Entries::of_protobuf(&request("{job=\"web\"}")).unwrap()), expected);
+        assert_eq!(text(&Entries::of_json(json.into(), None).unwrap()), expected);
+        assert_eq!(text(&Entries::of_protobuf(&request("{job=\"web\"}"), None).unwrap()), expected);
     }
 
     #[test]
@@ -289,7 +302,7 @@ mod tests {
     #[test]
     fn an_invalid_entry_costs_only_itself() {
         let json = r#"{"streams":[{"stream":{},"values":[["1","a"],["soon","b"],["2",3],["3","c"]]},{"values":[["4","d"]]}]}"#;
-        let entries = Entries::of_json(json.into()).unwrap();
+        let entries = Entries::of_json(json.into(), None).unwrap();
         assert_eq!(text(&entries).lines().count(), 2);
         let error = entries.rejection().unwrap();
         assert!(
@@ -307,7 +320,7 @@ mod tests {
         for _ in 0..5000 {
             let mut changed = request.clone();
             changed[rng.usize(..request.len())] = rng.u8(..);
-            let entries = Entries::of_protobuf(&changed).unwrap_or_default();
+            let entries = Entries::of_protobuf(&changed, Some("a\"")).unwrap_or_default();
             assert!(
                 text(&entries).lines().all(|it| validate_json(it.as_bytes()).is_ok()),
                 "{changed:?}"

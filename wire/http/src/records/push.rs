@@ -59,11 +59,16 @@ async fn loki(
         };
         // Protobuf is always compressed with Snappy, which only some senders declare.
         let is_declared = ContentEncoding::of(&head.headers)? == ContentEncoding::Snappy;
+        let tenant = head.headers.get("x-scope-orgid");
+        let tenant = tenant.map(|it| String::from_utf8_lossy(it.as_bytes()).into_owned());
         let convert = move |body| {
+            let tenant = tenant.as_deref();
             let entries = match (is_json, is_declared) {
-                (true, _) => Entries::of_json(body)?,
-                (false, true) => Entries::of_protobuf(&body)?,
-                (false, false) => Entries::of_protobuf(&ContentEncoding::Snappy.decompress(body)?)?,
+                (true, _) => Entries::of_json(body, tenant)?,
+                (false, true) => Entries::of_protobuf(&body, tenant)?,
+                (false, false) => {
+                    Entries::of_protobuf(&ContentEncoding::Snappy.decompress(body)?, tenant)?
+                }
             };
             let rejection = entries.rejection();
             Ok((entries.lines, rejection))
