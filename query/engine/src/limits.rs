@@ -265,7 +265,3 @@ pub const PEER_MESSAGE_BYTES_MAX: usize = 256 << 20;
 
 // A state of level 1 is computed from exactly one copy.
 const _: () = assert!(SPAN_RECORDS * SPAN_PARTS == CHUNK_RECORDS);
-
-/// The number of rows at the start of a CSV file among which totals are recognized by their sums. Adding them takes a few
-/// milliseconds, and longer files are rarely reports.
-pub const SUMMED_ROWS_MAX: usize = 1 << 16;

@@ -2,7 +2,6 @@
 
 use super::cells::Row;
 use super::dialect::has_number;
-use crate::limits::SUMMED_ROWS_MAX;
 
 /// The labels with which such a row begins.
 const LABELS: [&str; 11] = [
@@ -40,18 +39,13 @@ impl Totals {
     ) -> bool {
         let first = row.cells.iter().map(|cell| cell.trim()).find(|cell| !cell.is_empty());
         let label = first.filter(|it| is_label(it));
-        let is_summed = self.rows < SUMMED_ROWS_MAX;
         let is_sum = |(number, sums): (Option<f64>, &[f64; 2])| {
             number.is_some_and(|it| {
                 it != 0.0 && sums.iter().any(|sum| (sum - it).abs() <= it.abs() * 1e-9)
             })
         };
         // The second row of a file can equal the first by chance.
-        if label.is_some()
-            && is_summed
-            && self.rows > 1
-            && numbers.clone().zip(&self.sums).any(is_sum)
-        {
+        if label.is_some() && self.rows > 1 && numbers.clone().zip(&self.sums).any(is_sum) {
             self.sums.iter_mut().for_each(|it| it[1] = 0.0);
             (self.skipped, self.doubtful) = (label.map(str::to_owned), None);
             return true;
@@ -59,12 +53,10 @@ impl Totals {
         if (label.is_some() || self.doubtful.is_some()) && has_number(row) {
             self.doubtful = label.map(str::to_owned);
         }
-        if is_summed {
-            self.rows += 1;
-            self.sums.resize(self.sums.len().max(row.cells.len()), [0.0; 2]);
-            for (sums, number) in self.sums.iter_mut().zip(numbers) {
-                *sums = sums.map(|it| it + number.unwrap_or(0.0));
-            }
+        self.rows += 1;
+        self.sums.resize(self.sums.len().max(row.cells.len()), [0.0; 2]);
+        for (sums, number) in self.sums.iter_mut().zip(numbers) {
+            *sums = sums.map(|it| it + number.unwrap_or(0.0));
         }
         false
     }
