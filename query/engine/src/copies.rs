@@ -52,7 +52,7 @@ use crate::table::RecordTable;
 use datafusion::parquet::basic::{Compression, Encoding, ZstdLevel};
 
 /// The key of the metadata in which a copy stores the schema of its records. It ends with the version of its columns and of the rules of inference.
-pub(crate) const SCHEMA_KEY: &str = "pyralog.schema.6";
+pub(crate) const SCHEMA_KEY: &str = "pyralog.schema.7";
 
 /// The name of the directory with the copies of all logs. Its lock admits one writer, which limits the background work.
 const FOLDER: &str = "copies";

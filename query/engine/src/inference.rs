@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use datafusion::common::Result;
 use datafusion::common::runtime::SpawnedTask;
 use futures_util::TryStreamExt as _;
+use pyralog_schemas::ValueType;
 use serde::{Deserialize, Serialize};
 
 use crate::bridge::give_way;
@@ -28,7 +29,7 @@ pub(crate) struct LogSchema {
     ///
     /// The stored name has the version of the rules of inference, like [`SCHEMA_KEY`](crate::copies::SCHEMA_KEY). Raise both if a
     /// record can get a wider type than before. The stored types are then kept, and all records are observed again.
-    #[serde(default, rename = "covered.4")]
+    #[serde(default, rename = "covered.5")]
     pub(crate) covered: Vec<Range<u64>>,
 }
 
@@ -150,18 +151,36 @@ async fn observe(
     progress: &Progress,
 ) -> Result<()> {
     let (mut batches, mut layouts) = (task.start(), Layouts::default());
+    // The records of each registered type are observed apart, because only that type tells what their strings and numbers are.
+    let mut typed = Vec::<(ValueType, RecordSchema, Layouts)>::new();
     while *left > 0
         && let Some(batch) = batches.try_next().await?
     {
         let before = *left;
         batch.each(|record| {
-            schema.observe(record, &mut layouts);
+            if let Some(value_type) = record.value_type {
+                let index = typed.iter().rposition(|it| it.0 == *value_type).unwrap_or_else(|| {
+                    typed.push((value_type.clone(), RecordSchema::default(), Layouts::default()));
+                    typed.len() - 1
+                });
+                let (_, schema, layouts) = &mut typed[index];
+                schema.observe(record, layouts);
+            } else {
+                schema.observe(record, &mut layouts);
+            }
             *left -= 1;
             *left > 0
         });
         schema.fields.enforce_size_limit();
+        for (_, own, _) in &mut typed {
+            own.fields.enforce_size_limit();
+        }
         progress.add(before - *left);
         give_way().await;
+    }
+    for (value_type, mut own, _) in typed {
+        own.fields.declare(&value_type, &[]);
+        schema.widen(own);
     }
     Ok(())
 }
@@ -179,7 +198,7 @@ mod tests {
         current.cover(0, 0..9);
         let json = serde_json::to_string(&current).unwrap();
         assert_eq!(serde_json::from_str::<LogSchema>(&json).unwrap(), current);
-        let older: LogSchema = serde_json::from_str(&json.replace("covered.4", "covered")).unwrap();
+        let older: LogSchema = serde_json::from_str(&json.replace("covered.5", "covered")).unwrap();
         assert_eq!(older, LogSchema { covered: Vec::new(), ..current });
     }
 

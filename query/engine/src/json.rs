@@ -20,7 +20,7 @@ mod tests;
 pub(crate) use cursor::Cursor;
 pub use digits::is_double;
 pub(crate) use digits::{Digits, fraction_digits};
-pub(crate) use kind::{Fields, Kind, free_name};
+pub(crate) use kind::{Fields, Kind, OTHER, free_name};
 pub(crate) use layouts::Layouts;
 pub(crate) use observed::{ObservedFields, is_malformed_object, is_readable};
 pub(crate) use reader::Reader;

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use datafusion::common::{Result, exec_err};
 use futures_util::stream::{self, BoxStream, StreamExt as _};
 use pyralog_client::{FetchedBatch, Offset};
+use pyralog_schemas::ValueType;
 
 use crate::bounds::ScanBounds;
 use crate::copied::Copy;
@@ -25,6 +26,8 @@ pub(crate) struct Record<'a> {
     pub(crate) value: Option<&'a [u8]>,
     /// For a value in the schema registry's wire format: its JSON form, or the reason why its schema is unavailable.
     pub(crate) decoded: Option<Result<&'a [u8], &'a str>>,
+    /// The type with which an Avro or Protobuf value was written.
+    pub(crate) value_type: Option<&'a ValueType>,
 }
 
 /// A batch of records.
@@ -50,8 +53,8 @@ pub(crate) enum Batch {
 pub(crate) enum Decoded {
     /// The value is not in the registry's wire format.
     Unchanged,
-    /// The position of the value's JSON form in the documents of the batch.
-    Document(Range<usize>),
+    /// The position of the value's JSON form in the documents of the batch, and its type.
+    Document(Range<usize>, Option<ValueType>),
     /// The reason why the value's schema is unavailable.
     Unavailable(Arc<str>),
 }
@@ -124,8 +127,14 @@ impl Batch {
                         value: record.value,
                         decoded: match decoded {
                             None | Some(Decoded::Unchanged) => None,
-                            Some(Decoded::Document(range)) => Some(Ok(&documents[range.clone()])),
+                            Some(Decoded::Document(range, _)) => {
+                                Some(Ok(&documents[range.clone()]))
+                            }
                             Some(Decoded::Unavailable(reason)) => Some(Err(reason)),
+                        },
+                        value_type: match decoded {
+                            Some(Decoded::Document(_, value_type)) => value_type.as_ref(),
+                            _ => None,
                         },
                     };
                     if !take(&record) {

@@ -105,11 +105,12 @@ impl BatchDecoder {
                 }
             };
             let start = documents.len();
-            if let Err(reason) = decoder.decode(payload, documents) {
+            let value_type = decoder.decode(payload, documents).unwrap_or_else(|reason| {
                 let error = json!({ "_decode_error": format!("schema {id}: {reason}") });
                 documents.extend_from_slice(error.to_string().as_bytes());
-            }
-            decoded.push(Decoded::Document(start..documents.len()));
+                None
+            });
+            decoded.push(Decoded::Document(start..documents.len(), value_type));
             if documents.len() as u64 > DOCUMENT_BYTES_MAX {
                 let (offset, limit) = (record.offset, DOCUMENT_BYTES_MAX >> 20);
                 return exec_err!("the batch at offset {offset} decodes to more than {limit} MiB");

@@ -9,10 +9,12 @@
 
 use std::fmt;
 use std::io::Write as _;
+use std::sync::Arc;
 
 use base64::display::Base64Display;
 use base64::engine::general_purpose::STANDARD;
 use chrono::{DateTime, NaiveDateTime};
+use protox::prost_reflect::MessageDescriptor;
 
 use crate::limits::{
     DECIMAL_BYTES_MAX, DECODED_BASE_BYTES_MAX, DECODED_EXPANSION_MAX, SCHEMA_NESTING_MAX,
@@ -25,9 +27,41 @@ use crate::{State, avro, protobuf};
 pub struct ValueDecoder(DecoderKind);
 
 enum DecoderKind {
-    Avro(avro::Schema),
+    Avro(Arc<avro::Schema>),
     Json,
     Protobuf(protobuf::Schema),
+}
+
+/// The type with which a value was written. Clones share their content.
+#[derive(Clone, Debug)]
+pub struct ValueType(ValueTypeKind);
+
+#[derive(Clone, Debug)]
+enum ValueTypeKind {
+    Avro(Arc<avro::Schema>),
+    Protobuf(MessageDescriptor),
+}
+
+/// A step from a JSON value to one within it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PathStep<'a> {
+    /// The field of an object.
+    Field(&'a str),
+    /// Any item of an array.
+    Item,
+}
+
+/// A type that a schema declares, and that JSON cannot express.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LogicalType {
+    /// An exact number.
+    Decimal,
+    /// A date.
+    Date,
+    /// A timestamp without a zone.
+    LocalTimestamp,
+    /// An instant.
+    Timestamp,
 }
 
 /// A JSON text under construction, with a size limit.
@@ -55,29 +89,34 @@ impl ValueDecoder {
             .map_err(|_| "the registry lacks a schema that it references")?;
         let texts = resolved.0.iter().map(|(name, schema)| (&**name, &*schema.text));
         Ok(Self(match resolved.schema().format {
-            Format::Avro => {
-                DecoderKind::Avro(avro::Schema::parse_for_decoding(texts.map(|(_, text)| text))?)
-            }
+            Format::Avro => DecoderKind::Avro(
+                avro::Schema::parse_for_decoding(texts.map(|(_, text)| text))?.into(),
+            ),
             Format::Json => DecoderKind::Json,
             Format::Protobuf => DecoderKind::Protobuf(protobuf::Schema::parse(texts)?),
         }))
     }
 
     /// Appends the payload to `text` as a JSON object. Any other kind of value becomes the field `value` of an object.
+    /// Returns the type of the value, unless its schema is a JSON Schema.
     ///
     /// # Errors
     /// Fails if the payload does not match the schema or exceeds a limit. `text` is then unchanged.
-    pub fn decode(&self, payload: &[u8], text: &mut Vec<u8>) -> Result<(), String> {
+    pub fn decode(&self, payload: &[u8], text: &mut Vec<u8>) -> Result<Option<ValueType>, String> {
         let start = text.len();
         let len_max = start + DECODED_BASE_BYTES_MAX + DECODED_EXPANSION_MAX * payload.len();
         let mut json = JsonWriter { text, len_max };
         let decoded = match &self.0 {
-            DecoderKind::Avro(schema) => schema.decode(payload, &mut json),
+            DecoderKind::Avro(schema) => schema
+                .decode(payload, &mut json)
+                .map(|()| Some(ValueTypeKind::Avro(Arc::clone(schema)))),
             DecoderKind::Json => {
                 json.text.extend_from_slice(payload.trim_ascii());
-                Ok(())
+                Ok(None)
             }
-            DecoderKind::Protobuf(schema) => schema.decode(payload, &mut json),
+            DecoderKind::Protobuf(schema) => {
+                schema.decode(payload, &mut json).map(|it| Some(ValueTypeKind::Protobuf(it)))
+            }
         };
         if decoded.is_err() {
             text.truncate(start);
@@ -85,7 +124,28 @@ impl ValueDecoder {
             text.splice(start..start, *br#"{"value":"#);
             text.push(b'}');
         }
-        decoded
+        Ok(decoded?.map(ValueType))
+    }
+}
+
+impl ValueType {
+    /// Returns the type that all values at a path of the decoded object have, if it is a logical type.
+    #[must_use]
+    pub fn logical_type(&self, path: &[PathStep<'_>]) -> Option<LogicalType> {
+        match &self.0 {
+            ValueTypeKind::Avro(schema) => schema.logical_type(path),
+            ValueTypeKind::Protobuf(message) => protobuf::logical_type(message, path),
+        }
+    }
+}
+
+impl PartialEq for ValueType {
+    fn eq(&self, other: &Self) -> bool {
+        match (&self.0, &other.0) {
+            (ValueTypeKind::Avro(own), ValueTypeKind::Avro(other)) => Arc::ptr_eq(own, other),
+            (ValueTypeKind::Protobuf(own), ValueTypeKind::Protobuf(other)) => own == other,
+            _ => false,
+        }
     }
 }
 
@@ -142,8 +202,7 @@ impl JsonWriter<'_> {
         self.raw(format_args!("\"{time:?}{zone}\""));
     }
 
-    /// Appends a decimal whose unscaled value is a big-endian two's complement integer. A fraction with more digits
-    /// than a double preserves becomes a string.
+    /// Appends a decimal whose unscaled value is a big-endian two's complement integer.
     pub(crate) fn decimal(&mut self, unscaled: &[u8], scale: i64) -> Result<(), String> {
         let shift = usize::try_from(scale.unsigned_abs()).unwrap_or(usize::MAX);
         if unscaled.len() > DECIMAL_BYTES_MAX || shift > 3 * DECIMAL_BYTES_MAX {
@@ -155,11 +214,9 @@ impl JsonWriter<'_> {
             self.raw(format_args!("{sign}{digits}{}", "0".repeat(zeros)));
             return Ok(());
         }
-        let quote =
-            if digits.trim_end_matches('0').len() > f64::DIGITS as usize { "\"" } else { "" };
         let padded = format!("{digits:0>width$}", width = shift + 1);
         let (whole, fraction) = padded.split_at(padded.len() - shift);
-        self.raw(format_args!("{quote}{sign}{whole}.{fraction}{quote}"));
+        self.raw(format_args!("{sign}{whole}.{fraction}"));
         Ok(())
     }
 }
@@ -185,12 +242,12 @@ fn decimal_digits(bytes: &[u8]) -> (&'static str, String) {
     (if is_negative { "-" } else { "" }, digits.collect())
 }
 
-/// Converts a number of ticks since 1970. Returns `None` outside the years 0 to 9999.
+/// Converts a number of ticks since 1970. Returns `None` outside the years 1 to 9999.
 pub(crate) fn time_from_ticks(ticks: i64, ticks_per_second: i64) -> Option<NaiveDateTime> {
     let seconds = ticks.div_euclid(ticks_per_second);
     let nanos = ticks.rem_euclid(ticks_per_second) * (1_000_000_000 / ticks_per_second);
     let time = DateTime::from_timestamp(seconds, u32::try_from(nanos).ok()?)?;
-    (-62_167_219_200..253_402_300_800).contains(&seconds).then(|| time.naive_utc())
+    (-62_135_596_800..253_402_300_800).contains(&seconds).then(|| time.naive_utc())
 }
 
 /// Reads a zigzag-encoded variable-length integer.

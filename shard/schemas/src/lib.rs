@@ -17,7 +17,7 @@ mod request;
 mod schema;
 mod state;
 
-pub use decode::{ValueDecoder, split_schema_id};
+pub use decode::{LogicalType, PathStep, ValueDecoder, ValueType, split_schema_id};
 pub use operations::{AfterCheck, Outcome, evaluate_request};
 pub use request::{RegistryError, RegistryRequest};
 pub use schema::CompatibilityCheck;

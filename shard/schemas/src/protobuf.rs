@@ -7,6 +7,8 @@
 mod built_in;
 mod decode;
 
+pub(crate) use decode::logical_type;
+
 use std::fmt;
 
 use base64::Engine as _;

@@ -4,12 +4,13 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use datafusion::arrow::array::{
-    ArrayRef, BooleanBuilder, Decimal128Builder, Float64Builder, Int64Builder, ListArray,
-    NullBufferBuilder, StringViewBuilder, StructArray,
+    ArrayRef, BooleanBuilder, Date32Builder, Decimal128Builder, Float64Builder, Int64Builder,
+    ListArray, NullBufferBuilder, StringViewBuilder, StructArray, TimestampMicrosecondBuilder,
 };
 use datafusion::arrow::buffer::OffsetBuffer;
 use datafusion::arrow::datatypes::Field;
 use datafusion::arrow::datatypes::{FieldRef, Fields as ArrowFields};
+use pyralog_values::time::{DAY_US, Zone, text_instant};
 use pyralog_values::{Numeric, mixed};
 
 use super::cursor::{Cursor, Malformed, text_of};
@@ -43,6 +44,8 @@ pub(crate) enum Column {
     Decimal(Decimal128Builder, u8),
     Numeric(StringViewBuilder),
     Float(Float64Builder),
+    Date(Date32Builder),
+    Timestamp(TimestampMicrosecondBuilder),
     /// Strings only.
     Text(StringViewBuilder),
     /// Values of any type.
@@ -87,6 +90,10 @@ impl Column {
             Kind::Numeric => Self::Numeric(StringViewBuilder::new()),
             Kind::Float => Self::Float(Float64Builder::new()),
             Kind::Text | Kind::Time => Self::Text(StringViewBuilder::new()),
+            Kind::Date => Self::Date(Date32Builder::new()),
+            Kind::LocalTimestamp | Kind::Timestamp => Self::Timestamp(
+                TimestampMicrosecondBuilder::new().with_data_type(kind.sql_type().arrow()),
+            ),
             Kind::Mixed => Self::Mixed(StringViewBuilder::new()),
 
             Kind::Object(fields) | Kind::Selection(fields) => {
@@ -123,6 +130,8 @@ impl Column {
             Self::Int(numbers) => numbers.len(),
             Self::Decimal(numbers, _) => numbers.len(),
             Self::Float(numbers) => numbers.len(),
+            Self::Date(days) => days.len(),
+            Self::Timestamp(times) => times.len(),
             Self::Object(objects) => objects.nulls.len(),
             Self::List(lists) => lists.nulls.len(),
         }
@@ -141,6 +150,8 @@ impl Column {
             Self::Int(numbers) => numbers.append_null(),
             Self::Decimal(numbers, _) => numbers.append_null(),
             Self::Float(numbers) => numbers.append_null(),
+            Self::Date(days) => days.append_null(),
+            Self::Timestamp(times) => times.append_null(),
             Self::Object(objects) => {
                 objects.parts.iter_mut().for_each(|(_, part)| part.push_null());
                 objects.nulls.append_null();
@@ -200,6 +211,8 @@ impl Column {
                 texts.append_value(mixed::of_string(&cursor.text()?.decoded()));
                 Ok(())
             }
+            Self::Date(days) => ticks(cursor, DAY_US).map(|it| days.append_value(it)),
+            Self::Timestamp(times) => ticks(cursor, 1).map(|it| times.append_value(it)),
             Self::List(lists) => lists.push_one(|items| items.push_text(cursor)),
             Self::Object(objects) => objects.push_other(|other| other.push_text(cursor)),
             _ => Err(mismatch(cursor)),
@@ -275,6 +288,8 @@ impl Column {
             Self::Int(numbers) => Arc::new(numbers.finish()),
             Self::Decimal(numbers, _) => Arc::new(numbers.finish()),
             Self::Float(numbers) => Arc::new(numbers.finish()),
+            Self::Date(days) => Arc::new(days.finish()),
+            Self::Timestamp(times) => Arc::new(times.finish()),
             Self::Object(objects) => {
                 let parts = objects.parts.iter_mut().map(|(_, part)| part.finish()).collect();
                 let nulls = objects.nulls.finish();
@@ -288,6 +303,13 @@ impl Column {
             }
         }
     }
+}
+
+/// Reads the timestamp at the cursor as the number of whole ticks since 1970.
+fn ticks<T: TryFrom<i128>>(cursor: &mut Cursor<'_>, tick_us: i64) -> Result<T, ValueError> {
+    let ns = text_instant(&cursor.text()?.decoded(), Zone::UTC);
+    ns.and_then(|it| it.div_euclid(1000 * i128::from(tick_us)).try_into().ok())
+        .ok_or(ValueError::TypeMismatch)
 }
 
 /// Returns the reason why the value at the cursor is not in its column. A truncated value does not count as a mismatch.

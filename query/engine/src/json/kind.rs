@@ -7,7 +7,7 @@ use pyralog_values::Type;
 use serde::{Deserialize, Serialize};
 
 /// The name of the struct field that holds the values that are not objects.
-const OTHER: &str = "_other";
+pub(crate) const OTHER: &str = "_other";
 
 /// The largest magnitude up to which a double represents every integer.
 const EXACT_MAX: u64 = 1 << 53;
@@ -34,6 +34,12 @@ pub(crate) enum Kind {
     Text,
     /// Strings, some or all of which are timestamps.
     Time,
+    /// Strings that a registered schema declares as dates.
+    Date,
+    /// Strings that a registered schema declares as timestamps without a zone.
+    LocalTimestamp,
+    /// Strings that a registered schema declares as instants.
+    Timestamp,
     /// Values of any type, in the encoding of [`pyralog_values::mixed`].
     Mixed,
     Object(Fields),
@@ -98,11 +104,17 @@ impl Kind {
 
     /// Widens a scalar type, so that it also holds every value of `other` exactly.
     pub(crate) fn widen(&mut self, other: Self) {
-        use Kind::{Float, Int, Mixed, Null, Small, Text, Time, Whole};
+        use Kind::{
+            Date, Float, Int, LocalTimestamp, Mixed, Null, Small, Text, Time, Timestamp, Whole,
+        };
         match (&*self, &other) {
             (own, other) if own == other => {}
-            (_, Null) | (Int | Whole | Float, Small) | (Whole, Int) | (Time, Text) => {}
-            (Null, _) | (Small, Int | Whole | Float) | (Int, Whole) | (Text, Time) => *self = other,
+            (_, Null) | (Int | Whole | Float, Small) | (Whole, Int) => {}
+            (Null, _) | (Small, Int | Whole | Float) | (Int, Whole) => *self = other,
+            (
+                Text | Time | Date | LocalTimestamp | Timestamp,
+                Text | Time | Date | LocalTimestamp | Timestamp,
+            ) => *self = Time,
             _ => *self = Mixed,
         }
     }
@@ -132,6 +144,9 @@ impl Kind {
             Self::Float => Type::Double,
             Self::Text => Type::Text,
             Self::Time => Type::TimestampText,
+            Self::Date => Type::Date,
+            Self::LocalTimestamp => Type::Timestamp,
+            Self::Timestamp => Type::TimestampTz,
             Self::Mixed => Type::Mixed,
             Self::Object(fields) | Self::Selection(fields) => Type::Record(
                 fields.parts().into_iter().map(|(name, kind)| (name, kind.sql_type())).collect(),

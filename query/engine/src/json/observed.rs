@@ -3,11 +3,12 @@
 //! Scalars, objects and lists are tracked separately, so the result does not depend on the order of the records, apart
 //! from the order of the fields. Observing a record that brings nothing new does not allocate.
 
+use pyralog_schemas::{LogicalType, PathStep, ValueType};
 use pyralog_values::time::is_timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::cursor::{Cursor, Malformed};
-use super::digits::Digits;
+use super::digits::{Digits, Length};
 use super::kind::{Fields, Kind};
 use crate::limits::{COLUMNS_MAX, DEPTH_MAX, FIELDS_MAX, SCHEMA_FIELDS_MAX};
 
@@ -67,6 +68,13 @@ impl ObservedFields {
             if field.kind(name, &|_| false) == Kind::Float && is_chosen(name) {
                 field.scalar = Kind::Numeric;
             }
+        }
+    }
+
+    /// Gives the fields at `path` their logical types. All records so far must have had the type `of`.
+    pub(crate) fn declare(&mut self, of: &ValueType, path: &[PathStep<'_>]) {
+        for (name, field) in &mut self.0 {
+            field.declare(of, &[path, &[PathStep::Field(name)]].concat());
         }
     }
 
@@ -144,6 +152,18 @@ impl Observed {
     fn sort(&mut self) {
         self.object.iter_mut().for_each(ObservedFields::sort);
         self.list.iter_mut().for_each(|it| it.sort());
+    }
+
+    fn declare(&mut self, of: &ValueType, path: &[PathStep<'_>]) {
+        self.object.iter_mut().for_each(|it| it.declare(of, path));
+        self.list.iter_mut().for_each(|it| it.declare(of, &[path, &[PathStep::Item]].concat()));
+        match (&self.scalar, of.logical_type(path)) {
+            (Kind::Float, Some(LogicalType::Decimal)) => self.digits.length = Length::Exact,
+            (Kind::Time, Some(LogicalType::Date)) => self.scalar = Kind::Date,
+            (Kind::Time, Some(LogicalType::LocalTimestamp)) => self.scalar = Kind::LocalTimestamp,
+            (Kind::Time, Some(LogicalType::Timestamp)) => self.scalar = Kind::Timestamp,
+            _ => {}
+        }
     }
 
     fn make_opaque(&mut self) {

@@ -3,7 +3,7 @@
 use serde_json::{Map, Value};
 
 use super::{Decimal, NamedType, NamedTypeKind, Schema, Type};
-use crate::decode::{JsonWriter, read_long, read_size, time_from_ticks};
+use crate::decode::{JsonWriter, LogicalType, PathStep, read_long, read_size, time_from_ticks};
 
 /// A logical type for dates or times. The numbers are ticks per second.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -73,6 +73,47 @@ impl Schema {
             0 => Ok(()),
             left => Err(format!("{left} bytes follow the end of the value")),
         }
+    }
+
+    /// Returns the logical type at a path of a decoded value.
+    pub(crate) fn logical_type(&self, path: &[PathStep<'_>]) -> Option<LogicalType> {
+        let mut kind = only_branch(&self.root)?;
+        for (depth, step) in path.iter().enumerate() {
+            let inner = match (kind, self.shape(kind), step) {
+                (_, Some(NamedTypeKind::Record(fields)), PathStep::Field(name)) => {
+                    &fields.iter().find(|it| it.name == *name)?.kind
+                }
+                (Type::Map(inner), _, PathStep::Field(_))
+                | (Type::Array(inner), _, PathStep::Item) => inner,
+                (_, _, PathStep::Field("value")) if depth == 0 => kind,
+                _ => return None,
+            };
+            kind = only_branch(inner)?;
+        }
+        match (kind, self.shape(kind)) {
+            (Type::Bytes(decimal), _) | (_, Some(NamedTypeKind::Fixed { decimal, .. })) => {
+                decimal.map(|_| LogicalType::Decimal)
+            }
+            (Type::Temporal(Temporal::Date), _) => Some(LogicalType::Date),
+            (Type::Temporal(Temporal::Timestamp(..=1_000_000)), _) => Some(LogicalType::Timestamp),
+            (Type::Temporal(Temporal::LocalTimestamp(..=1_000_000)), _) => {
+                Some(LogicalType::LocalTimestamp)
+            }
+            _ => None,
+        }
+    }
+
+    fn shape(&self, kind: &Type) -> Option<&NamedTypeKind> {
+        if let Type::Named(index) = kind { Some(&self.named[*index].shape) } else { None }
+    }
+}
+
+/// Returns the type of the values that are not null, unless a union has several.
+fn only_branch(kind: &Type) -> Option<&Type> {
+    let Type::Union(branches) = kind else { return Some(kind) };
+    match &branches[..] {
+        [only] | [Type::Null, only] | [only, Type::Null] => Some(only),
+        _ => None,
     }
 }
 

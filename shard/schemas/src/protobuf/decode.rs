@@ -8,18 +8,18 @@ use protox::prost_reflect::{
 };
 
 use super::Schema;
-use crate::decode::{JsonWriter, read_size, time_from_ticks};
+use crate::decode::{JsonWriter, LogicalType, PathStep, read_size, time_from_ticks};
 
 impl Schema {
-    /// Decodes the message indexes and the message that follows them.
+    /// Decodes the message indexes and the message that follows them. Returns the type of the message.
     pub(crate) fn decode(
         &self,
         mut payload: &[u8],
         json: &mut JsonWriter<'_>,
-    ) -> Result<(), String> {
+    ) -> Result<MessageDescriptor, String> {
         let descriptor = self.read_message_indexes(&mut payload)?;
-        let message = DynamicMessage::decode(descriptor, payload);
-        write_message(&message.map_err(|error| error.to_string())?, json)
+        let message = DynamicMessage::decode(descriptor.clone(), payload);
+        write_message(&message.map_err(|error| error.to_string())?, json).map(|()| descriptor)
     }
 
     /// Reads the path to the message type: a count, the index of a top-level message, and the indexes of nested
@@ -34,6 +34,26 @@ impl Schema {
         }
         let found = found.filter(|message| !message.is_map_entry());
         found.ok_or_else(|| "the schema has no message at the given indexes".to_owned())
+    }
+}
+
+/// Returns the logical type at a path of a decoded message.
+pub(crate) fn logical_type(root: &MessageDescriptor, path: &[PathStep<'_>]) -> Option<LogicalType> {
+    let mut message = root.clone();
+    for step in path {
+        let PathStep::Field(name) = step else { continue };
+        let field = if message.is_map_entry() {
+            message.map_entry_value_field()
+        } else {
+            message.get_field_by_name(name)?
+        };
+        message = field.kind().as_message()?.clone();
+    }
+    match message.full_name() {
+        "confluent.type.Decimal" => Some(LogicalType::Decimal),
+        "google.type.Date" => Some(LogicalType::Date),
+        "google.protobuf.Timestamp" => Some(LogicalType::Timestamp),
+        _ => None,
     }
 }
 
@@ -64,9 +84,17 @@ fn write_well_known(
     let field = |number| message.get_field_by_number(number);
     match (descriptor.package_name(), descriptor.name()) {
         ("google.protobuf", "Timestamp") => {
-            let nanos = chrono::TimeDelta::nanoseconds(field(2)?.as_i32()?.into());
-            let time = time_from_ticks(field(1)?.as_i64()?, 1)?.checked_add_signed(nanos)?;
+            let nanos = field(2)?.as_i32().filter(|it| (0..1_000_000_000).contains(it))?;
+            let time = time_from_ticks(field(1)?.as_i64()?, 1)?
+                + chrono::TimeDelta::nanoseconds(nanos.into());
             json.timestamp(time, "Z");
+            Some(Ok(()))
+        }
+        ("google.type", "Date") => {
+            // A birthday has the year 0, and stays an object.
+            let year = field(1)?.as_i32().filter(|it| (1..=9999).contains(it))?;
+            let [month, day] = [2, 3].map(|number| u32::try_from(field(number)?.as_i32()?).ok());
+            json.raw(format_args!("\"{}\"", chrono::NaiveDate::from_ymd_opt(year, month?, day?)?));
             Some(Ok(()))
         }
         ("google.protobuf", "Value") => {
