@@ -25,7 +25,7 @@ use crate::limits::{SEARCH_CHANGES_DIVISOR, SEARCH_CHANGES_MIN, SEARCH_DEMAND_FA
 use crate::storage::{Isolation, Snapshot, Transaction};
 use content::{Content, Recipe, Resources};
 pub use view::EarlySearch;
-pub(crate) use view::{IndexView, VectorSearch};
+pub(crate) use view::{IndexView, NearestSearch};
 
 /// The search indexes of a database.
 pub(crate) struct SearchFiles {

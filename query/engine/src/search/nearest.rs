@@ -1,4 +1,4 @@
-//! Informs a scan that its query needs only the rows that are nearest to a vector.
+//! Informs a scan that its query needs only the rows that are nearest to a vector, or most relevant to a text.
 //!
 //! The plan keeps its filter, its sort and its limit. The scan gets a [`Nearest`] among its filters, and may then omit rows that are
 //! probably too far away. A provider with a suitable index proceeds as follows:
@@ -20,14 +20,16 @@ use datafusion::catalog::Session;
 use datafusion::common::tree_node::{Transformed, TreeNode as _};
 use datafusion::common::{DFSchema, Result, ScalarValue, plan_datafusion_err};
 use datafusion::logical_expr::expr_rewriter::unnormalize_col;
-use datafusion::logical_expr::utils::conjunction;
-use datafusion::logical_expr::{Expr, LogicalPlan, Signature, Volatility};
+use datafusion::logical_expr::utils::{conjunction, split_conjunction_owned};
+use datafusion::logical_expr::{Expr, LogicalPlan, Signature, SortExpr, Volatility};
 use datafusion::physical_expr::PhysicalExpr;
-use pyralog_search::{Effort, Metric};
+use pyralog_search::text::{Scorer, Statistics, TextQuery};
+use pyralog_search::{Effort, Method, Metric};
 use pyralog_tensor::vector::floats;
 
 use super::request::RequestFilter;
 use super::settings::SearchSettings;
+use super::text::{TextSearch, scored_search};
 
 /// The functions that compute the distances of indexes.
 const DISTANCES: [(&str, Metric); 3] = [
@@ -42,17 +44,30 @@ const RANKS: [&str; 3] = ["row_number", "rank", "dense_rank"];
 /// A request for the nearest rows. As a filter, it is true for every row.
 #[derive(Debug, PartialEq, Eq, Hash)]
 pub struct Nearest {
-    /// The distance by which the query sorts.
-    pub metric: Metric,
-    /// The vector of a row, as an expression over the columns of the scan.
+    /// The vector or the text of a row, as an expression over the columns of the scan.
     pub operand: Expr,
     /// The number of rows that the query needs.
     pub wanted: usize,
     /// The effort of the search.
     pub effort: Effort,
-    query: ScalarValue,
-    /// All conditions between the scan and the sort.
+    order: Order,
+    /// All conditions between the scan and the sort, except the `match` that every relevant row satisfies.
     condition: Option<Expr>,
+}
+
+/// The key by which a query sorts.
+#[derive(Debug, PartialEq, Eq, Hash)]
+enum Order {
+    Distance(Metric, ScalarValue),
+    Relevance(TextQuery, Statistics),
+}
+
+/// The value that the wanted rows are nearest to.
+pub enum Target {
+    /// A vector.
+    Vector(Vec<f32>),
+    /// A text query. Only the rows that match it are wanted.
+    Text(Scorer),
 }
 
 /// The condition that the wanted rows must satisfy.
@@ -89,11 +104,36 @@ impl Nearest {
         filters.iter().find_map(RequestFilter::of).map(|it| it.0)
     }
 
-    /// Returns the vector that the rows must be near, unless it is null.
+    /// Returns the value that the rows must be near, unless it is null.
     #[must_use]
-    pub fn query(&self) -> Option<Vec<f32>> {
-        let ScalarValue::LargeBinary(Some(bytes)) = &self.query else { return None };
-        Some(floats(&Tensor::decode(bytes).ok()?))
+    pub fn target(&self) -> Option<Target> {
+        match &self.order {
+            Order::Distance(_, ScalarValue::LargeBinary(Some(bytes))) => {
+                Some(Target::Vector(floats(&Tensor::decode(bytes).ok()?)))
+            }
+            Order::Distance(..) => None,
+            Order::Relevance(query, statistics) => {
+                Some(Target::Text(Scorer::new(query.clone(), statistics)))
+            }
+        }
+    }
+
+    /// Returns whether an index of the operand with this method can find the rows.
+    #[must_use]
+    pub fn suits(&self, method: Method) -> bool {
+        match (&self.order, method) {
+            (Order::Distance(metric, _), Method::Hnsw(it)) => it.metric == *metric,
+            (Order::Relevance(query, _), Method::Inverted(tokenizer)) => {
+                query.tokenizer() == tokenizer
+            }
+            _ => false,
+        }
+    }
+
+    /// Returns whether the rows are ranked by their relevance to a text.
+    #[must_use]
+    pub fn is_text(&self) -> bool {
+        matches!(self.order, Order::Relevance(..))
     }
 
     /// Plans the condition for a table with this schema. Returns `None` if it cannot be evaluated apart from the query.
@@ -113,6 +153,12 @@ impl Nearest {
 }
 
 impl RowCondition {
+    /// Returns whether every row satisfies the condition.
+    #[must_use]
+    pub fn is_trivial(&self) -> bool {
+        self.condition.is_none()
+    }
+
     /// Counts the rows that satisfy the condition, in a batch that has [`Self::columns`]. Returns `None` if it fails; the query then
     /// reports that failure.
     #[must_use]
@@ -125,22 +171,22 @@ impl RowCondition {
 
 /// The requirements of the nodes above, in terms of the columns of the current node.
 struct Demand {
-    /// The first key of the sort, and those of the windows below it. They must all be the same distance.
-    keys: Vec<Expr>,
+    /// The first key of the sort, and those of the windows below it. They must all be the same distance or score.
+    keys: Vec<SortExpr>,
     conditions: Vec<Expr>,
     wanted: usize,
     effort: Effort,
 }
 
-/// Adds a [`Nearest`] to each scan whose rows are sorted by a distance and then limited. The plan must be optimized.
+/// Adds a [`Nearest`] to each scan whose rows are sorted by a distance or a score, and then limited. The plan must be optimized.
 pub(crate) fn rewrite(plan: LogicalPlan, session: &dyn Session) -> Result<LogicalPlan> {
     let SearchSettings { ef_search, uses_indexes } = SearchSettings::of(session.config());
     let rewritten = plan.transform_down_with_subqueries(|node| {
         let LogicalPlan::Sort(sort) = &node else { return Ok(Transformed::no(node)) };
-        let key = sort.expr.first().filter(|it| uses_indexes && it.asc && !it.nulls_first);
+        let key = sort.expr.first().filter(|_| uses_indexes);
         let input = key.zip(sort.fetch).and_then(|(key, wanted)| {
             let effort = Effort { ef_search, keeps_ties: sort.expr.len() > 1 };
-            Demand { keys: vec![key.expr.clone()], conditions: Vec::new(), wanted, effort }
+            Demand { keys: vec![key.clone()], conditions: Vec::new(), wanted, effort }
                 .push(&sort.input)
         });
         match input {
@@ -169,7 +215,7 @@ impl Demand {
             }
             _ => return None,
         };
-        for expr in self.keys.iter_mut().chain(&mut self.conditions) {
+        for expr in self.keys.iter_mut().map(|it| &mut it.expr).chain(&mut self.conditions) {
             *expr = resolve(std::mem::take(expr), node.schema(), &sources).ok()?;
         }
         match node {
@@ -177,6 +223,7 @@ impl Demand {
             LogicalPlan::Window(window) => {
                 let keys = window.window_expr.iter().map(rank_key).collect::<Option<Vec<_>>>();
                 self.keys.extend(keys.filter(|_| self.conditions.is_empty())?);
+                self.effort.keeps_ties = true; // A window may have further keys.
             }
             _ => {}
         }
@@ -186,25 +233,31 @@ impl Demand {
 
     fn request(self) -> Option<Nearest> {
         let plain = |expr: Expr| unnormalize_col(expr.unalias_nested().data);
-        let keys: Vec<_> = self.keys.into_iter().map(plain).collect();
-        let (metric, operands) = distance(&keys[0])?;
-        let ([operand, Expr::Literal(query, _)] | [Expr::Literal(query, _), operand]) = operands
-        else {
-            return None;
-        };
-        let condition = conjunction(self.conditions).map(plain);
-        if keys.iter().any(|it| *it != keys[0]) || condition.as_ref().is_some_and(Expr::is_volatile)
+        let keys: Vec<_> =
+            self.keys.into_iter().map(|it| SortExpr { expr: plain(it.expr), ..it }).collect();
+        let key = keys.first().filter(|first| keys.iter().all(|it| it == *first))?;
+        let mut conditions: Vec<_> =
+            self.conditions.into_iter().map(plain).flat_map(split_conjunction_owned).collect();
+        let (operand, order) = if let Some((search, statistics)) =
+            scored_search(&key.expr).filter(|_| !key.asc)
         {
-            return None;
-        }
-        Some(Nearest {
-            metric,
-            operand: operand.clone(),
-            wanted: self.wanted,
-            effort: self.effort,
-            query: query.clone(),
-            condition,
-        })
+            // Without this condition, the nulls would come first.
+            let is_match =
+                |it: &Expr| TextSearch::among(std::slice::from_ref(it)).any(|it| it == search);
+            conditions.remove(conditions.iter().position(is_match)?);
+            (search.operand, Order::Relevance(search.query, statistics.clone()))
+        } else {
+            let (metric, operands) = distance(&key.expr).filter(|_| key.asc && !key.nulls_first)?;
+            let ([operand, Expr::Literal(query, _)] | [Expr::Literal(query, _), operand]) =
+                operands
+            else {
+                return None;
+            };
+            (operand, Order::Distance(metric, query.clone()))
+        };
+        let (wanted, effort, condition) = (self.wanted, self.effort, conjunction(conditions));
+        let is_stable = !condition.as_ref().is_some_and(Expr::is_volatile);
+        is_stable.then(|| Nearest { operand: operand.clone(), wanted, effort, order, condition })
     }
 }
 
@@ -221,9 +274,8 @@ fn resolve(expr: Expr, schema: &DFSchema, sources: &[Expr]) -> Result<Expr> {
 }
 
 /// Returns the first sort key of a window function that numbers all rows.
-fn rank_key(call: &Expr) -> Option<Expr> {
+fn rank_key(call: &Expr) -> Option<SortExpr> {
     let Expr::WindowFunction(call) = call.clone().unalias_nested().data else { return None };
-    let key = call.params.order_by.first().filter(|it| it.asc && !it.nulls_first)?;
-    (RANKS.contains(&call.fun.name()) && call.params.partition_by.is_empty())
-        .then(|| key.expr.clone())
+    let key = call.params.order_by.first()?;
+    (RANKS.contains(&call.fun.name()) && call.params.partition_by.is_empty()).then(|| key.clone())
 }

@@ -11,6 +11,7 @@ use pyralog_sql::Typed;
 use pyralog_sql::functions::Functions;
 use pyralog_values::Type;
 use std::borrow::Cow;
+use std::cell::OnceCell;
 use std::sync::Arc;
 
 use datafusion::arrow::array::{
@@ -23,7 +24,7 @@ use datafusion::logical_expr::{
     ColumnarValue, Expr, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility,
 };
 use pyralog_search::SearchError;
-use pyralog_search::text::{SnippetStyle, Statistics, TextQuery, Tokenizer};
+use pyralog_search::text::{Scorer, SnippetStyle, Statistics, TextQuery, Tokenizer, any_word};
 
 use crate::error::external;
 use crate::failure::Failure;
@@ -35,7 +36,7 @@ pub(crate) use statistics::{bind_collections, count_collections, has_scores};
 const WORDS_ARGUMENT: usize = 3;
 
 /// A filter of the form `match(operand, constant [, constant])`.
-#[derive(Debug)]
+#[derive(Debug, PartialEq)]
 pub struct TextSearch<'e> {
     /// The searched text, as an expression over the columns of the scan.
     pub operand: &'e Expr,
@@ -67,6 +68,7 @@ struct Arguments {
 
 /// Declares the functions. Bytes and JSON are searched as they are, because a cast would hide the column from its index.
 pub(crate) fn declare(all: &mut Functions) {
+    all.row("any_word(text) text", |row| Ok(any_word(row.text(0)).into()));
     for text in ["text", "bytea", "json", "jsonb"] {
         for rest in ["text", "text, text", "text, text, int8", "text, text, int8, text, text"] {
             let mut add = |name, result: Type, kind: fn() -> FunctionKind| {
@@ -104,6 +106,17 @@ impl<'e> TextSearch<'e> {
             Some(Self { operand: arguments.first()?, query: constant_query(arguments).ok()?? })
         })
     }
+}
+
+/// Returns the search that a call of `bm25` scores, and the statistics of its collection.
+pub(super) fn scored_search(expr: &Expr) -> Option<(TextSearch<'_>, &Statistics)> {
+    let (FunctionKind::ScoreWith(statistics), arguments) = FunctionKind::of(expr)? else {
+        return None;
+    };
+    Some((
+        TextSearch { operand: arguments.first()?, query: constant_query(arguments).ok()?? },
+        statistics,
+    ))
 }
 
 impl FunctionKind {
@@ -158,10 +171,13 @@ impl ScalarUDFImpl for TextFunction {
                     query.snippet(text, arguments.style(row))
                 })?)
             }
-            FunctionKind::ScoreWith(statistics) => Arc::new(
-                arguments
-                    .map::<_, Float64Array>(|text, query, _| Ok(query.score(text, statistics)))?,
-            ),
+            FunctionKind::ScoreWith(statistics) => {
+                // The query is a constant.
+                let scorer = OnceCell::new();
+                Arc::new(arguments.map::<_, Float64Array>(|text, query, _| {
+                    Ok(scorer.get_or_init(|| Scorer::new(query.clone(), statistics)).score(text))
+                })?)
+            }
             FunctionKind::Score | FunctionKind::ScoreIn(_) => {
                 return exec_err!("bm25 is only available in a query");
             }

@@ -23,8 +23,10 @@ use tantivy::{
 use super::file::{self, Sections, corrupt};
 use super::postings::{self, Bound, FIELD, Postings};
 use super::query::{Node, Term, TermKind, TextQuery};
-use super::score::Statistics;
+use super::ranking::Ranking;
+use super::score::{Scorer, Statistics};
 use super::tokenizer::{Tokenizer, Words};
+use crate::Effort;
 use crate::error::{Result, internal};
 
 const FIELD_NAME: &str = "text";
@@ -200,6 +202,43 @@ impl TextIndex {
         postings.select(&query.root, None, Bound::Superset).map_err(internal)
     }
 
+    /// Returns the `count` matches with the highest scores among the documents that `is_included` accepts, from the best. With
+    /// [`Effort::keeps_ties`], it adds those with the score of the last. Returns `None` if the query has a prefix or a fuzzy word.
+    ///
+    /// # Errors
+    /// Fails if the file is corrupt or cannot be read.
+    pub fn best(
+        &self,
+        scorer: &Scorer,
+        count: usize,
+        effort: Effort,
+        is_included: impl Fn(u32) -> bool,
+    ) -> Result<Option<Vec<u32>>> {
+        let query = scorer.query();
+        if query.terms.iter().any(|it| it.kind != TermKind::Exact) {
+            return Ok(None);
+        } else if !self.may_have(&query.root, &query.terms)? {
+            return Ok(Some(Vec::new()));
+        }
+        let lengths = self.lengths()?;
+        let words = |document: u32| {
+            let length =
+                lengths.as_chunks().0.get(document as usize).filter(|_| is_included(document))?;
+            u32::from_le_bytes(*length).checked_sub(1)
+        };
+        let mut best = Ranking { segment: self.segment()?, scorer, words: &words, count }
+            .best()
+            .map_err(internal)?;
+        if !effort.keeps_ties {
+            best.truncate(count);
+        }
+        Ok(Some(best))
+    }
+
+    fn lengths(&self) -> Result<OwnedBytes> {
+        self.sections.section("lengths").and_then(|it| it.read_bytes()).map_err(internal)
+    }
+
     /// Returns the statistics of all documents except `excluded`, which must be in ascending order.
     ///
     /// # Errors
@@ -207,8 +246,7 @@ impl TextIndex {
     pub fn statistics(&self, query: &TextQuery, excluded: &[u32]) -> Result<Statistics> {
         let (mut documents, mut words) = self.totals;
         if !excluded.is_empty() {
-            let lengths = self.sections.section("lengths").and_then(|it| it.read_bytes());
-            let lengths = lengths.map_err(internal)?;
+            let lengths = self.lengths()?;
             for document in excluded {
                 let length = lengths.as_chunks().0.get(*document as usize);
                 let length = length.ok_or_else(|| internal("it lacks an excluded row"))?;

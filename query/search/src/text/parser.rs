@@ -46,6 +46,16 @@ pub(super) fn parse(text: &str, tokenizer: Tokenizer) -> Result<(Node, Vec<Term>
     Ok((parser.any(0)?.unwrap_or(Node::Any(Vec::new())), parser.terms))
 }
 
+/// Returns the query that finds any of the words of a text. The text has no operators.
+#[must_use]
+pub fn any_word(text: &str) -> String {
+    let (mut words, mut word, mut all) = (Words::new(text), String::new(), Vec::new());
+    while words.advance(&mut word).is_some() {
+        all.push(word.clone()); // It has neither capitals nor punctuation.
+    }
+    all.join(" OR ")
+}
+
 fn too_large(limit: &str) -> SearchError {
     error("54000", format!("a text query can have at most {limit}"))
 }

@@ -137,7 +137,7 @@ fn weight(segment: &SegmentReader, query: &dyn Query) -> Result<Box<dyn Weight>>
     query.weight(EnableScoring::disabled_from_schema(segment.schema()))
 }
 
-fn word(term: &Term) -> tantivy::Term {
+pub(super) fn word(term: &Term) -> tantivy::Term {
     tantivy::Term::from_field_text(FIELD, &term.word)
 }
 

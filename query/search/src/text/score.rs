@@ -46,22 +46,57 @@ impl AddAssign<&Self> for Statistics {
     }
 }
 
-impl TextQuery {
-    /// Returns the BM25 score of a text among the documents of `statistics`, or 0 if it does not match.
+/// A query with the weights that its terms have in one collection.
+#[derive(Clone, Debug)]
+pub struct Scorer {
+    pub(super) query: TextQuery,
+    /// The terms that are not negated, with their inverse document frequencies, from the rarest. A score adds them in this order, so
+    /// an index and a scan compute the same bits.
+    pub(super) weights: Vec<(usize, f64)>,
+    average_words: f64,
+}
+
+#[expect(clippy::cast_precision_loss, reason = "counts are far below 2^53")]
+impl Scorer {
+    /// Weighs the terms of a query among the documents of `statistics`.
     #[must_use]
-    #[expect(clippy::cast_precision_loss, reason = "counts are far below 2^53")]
-    pub fn score(&self, text: &str, statistics: &Statistics) -> f64 {
-        let hits = self.may_match(text).then(|| self.hits(text, |_| {}));
-        let Some(hits) = hits.filter(|it| self.root.holds(it)) else { return 0.0 };
+    pub fn new(query: TextQuery, statistics: &Statistics) -> Self {
         let documents = statistics.documents.max(1) as f64;
-        let average = statistics.words.max(1) as f64 / documents;
-        let damping = K1 * (1.0 - B + B * hits.words as f64 / average);
-        let is_wanted = |term: &usize| self.wanted.iter().any(|phrase| phrase.contains(term));
-        (0..self.terms.len()).filter(is_wanted).fold(0.0, |sum, term| {
+        let is_wanted = |term: &usize| query.wanted.iter().any(|phrase| phrase.contains(term));
+        let weights = (0..query.terms.len()).filter(is_wanted).map(|term| {
             let frequency = statistics.frequencies.get(term).map_or(0.0, |it| *it as f64);
-            let rarity = ((documents - frequency + 0.5) / (frequency + 0.5)).ln_1p();
-            let count = hits.count(term) as f64;
-            sum + rarity * count * (K1 + 1.0) / (count + damping)
+            (term, ((documents - frequency + 0.5) / (frequency + 0.5)).ln_1p())
+        });
+        let mut weights: Vec<_> = weights.collect();
+        weights.sort_by(|a, b| b.1.total_cmp(&a.1));
+        Self { query, weights, average_words: statistics.words.max(1) as f64 / documents }
+    }
+
+    /// Returns the query.
+    #[must_use]
+    pub fn query(&self) -> &TextQuery {
+        &self.query
+    }
+
+    /// Returns the BM25 score of a text, or 0 if it does not match.
+    #[must_use]
+    pub fn score(&self, text: &str) -> f64 {
+        let hits = self.query.may_match(text).then(|| self.query.hits(text, |_| {}));
+        let Some(hits) = hits.filter(|it| self.query.root.holds(it)) else { return 0.0 };
+        self.weights.iter().fold(0.0, |sum, (term, weight)| {
+            sum + self.share(*weight, hits.count(*term), hits.words)
         })
+    }
+
+    /// Returns what a term adds to the score of a text with this many words, if it occurs `count` times.
+    #[inline]
+    pub(super) fn share(&self, weight: f64, count: usize, words: usize) -> f64 {
+        let damping = K1 * (1.0 - B + B * words as f64 / self.average_words);
+        weight * count as f64 * (K1 + 1.0) / (count as f64 + damping)
+    }
+
+    /// Returns more than the terms from this position of [`Self::weights`] on can add to any score.
+    pub(super) fn bound(&self, position: usize) -> f64 {
+        self.weights[position..].iter().map(|it| it.1 * (K1 + 1.0)).sum()
     }
 }

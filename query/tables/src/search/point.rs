@@ -13,13 +13,13 @@ use datafusion::arrow::datatypes::{Float64Type, Int64Type};
 use datafusion::sql::sqlparser::ast::{
     BinaryOperator, Expr, LimitClause, OrderByKind, Query, SelectItem,
 };
-use pyralog_engine::search::nearest::distance;
+use pyralog_engine::search::nearest::{Target, distance};
 use pyralog_engine::search::settings::SearchSettings;
 use pyralog_search::Effort;
 use pyralog_tensor::vector::floats;
 
 use super::view::RowCounter;
-use super::{EarlySearch, SearchFiles, VectorSearch};
+use super::{EarlySearch, NearestSearch, SearchFiles};
 use crate::access::Access;
 use crate::catalog::{SearchIndex, Table};
 use crate::cell::Bytes;
@@ -117,15 +117,15 @@ impl NearestSelect {
         }
     }
 
-    fn search(&self, settings: SearchSettings, inputs: Inputs<'_>) -> Option<VectorSearch> {
+    fn search(&self, settings: SearchSettings, inputs: Inputs<'_>) -> Option<NearestSearch> {
         let one = [Bytes::empty()];
         let [query, limit] = [&self.query, &self.limit].map(|it| it.evaluate(inputs.on(&one)).ok());
         let query = query.filter(|_| settings.uses_indexes)?;
         let query = floats(&Tensor::decode(query.as_binary_opt::<i64>()?.iter().next()??).ok()?);
         let wanted =
             usize::try_from(limit?.as_primitive_opt::<Int64Type>()?.iter().next()??).ok()?;
-        Some(VectorSearch {
-            query,
+        Some(NearestSearch {
+            target: Target::Vector(query),
             wanted,
             effort: Effort { ef_search: settings.ef_search, keeps_ties: false },
             candidates_max: POINT_ROWS_MAX,

@@ -7,7 +7,7 @@ use pyralog_engine::search::settings::SearchSettings;
 use pyralog_engine::search::text::{StatisticsRequest, TextSearch};
 use pyralog_search::Method;
 
-use super::{IndexView, SearchFiles, VectorSearch};
+use super::{IndexView, NearestSearch, SearchFiles};
 use crate::catalog::SearchIndex;
 use crate::cell::Bytes;
 use crate::error::Result;
@@ -30,6 +30,12 @@ impl TableScan {
             request.supply(statistics);
             return Ok(Some((name, view.changed)));
         }
+        let nearest = Nearest::of(filters);
+        if let Some(ranked) = nearest.filter(|it| it.is_text())
+            && let Some(found) = self.nearest(session, ranked)?
+        {
+            return Ok(Some(found));
+        }
         for search in TextSearch::among(filters) {
             if let Some((name, view)) = self.text_view(&search)?
                 && let Some(keys) = view.matching(&search.query)?
@@ -37,7 +43,7 @@ impl TableScan {
                 return Ok(Some((name, keys)));
             }
         }
-        Nearest::of(filters).map_or(Ok(None), |it| self.nearest(session, it))
+        nearest.filter(|it| !it.is_text()).map_or(Ok(None), |it| self.nearest(session, it))
     }
 
     fn text_view(&self, search: &TextSearch<'_>) -> Result<Option<(String, IndexView)>> {
@@ -56,24 +62,35 @@ impl TableScan {
 
     fn nearest(&self, session: &dyn Session, nearest: &Nearest) -> Result<Candidates> {
         let all = self.output();
-        let index = without_vector_casts(&nearest.operand)
-            .find_map(|it| self.table.vector_index(self.slot(it)?, nearest.metric));
-        let (Some(index), Some(query), Some(condition)) =
-            (index, nearest.query(), nearest.condition(session, &all.schema))
+        let index = without_vector_casts(&nearest.operand).filter_map(|it| self.slot(it)).find_map(
+            |slot| {
+                self.table
+                    .search_indexes
+                    .iter()
+                    .find(|it| it.slot == slot && nearest.suits(it.method))
+            },
+        );
+        let (Some(index), Some(target), Some(condition)) =
+            (index, nearest.target(), nearest.condition(session, &all.schema))
         else {
             return Ok(None);
         };
         let (Some(view), columns) = (self.view(index)?, all.project(&condition.columns)?) else {
             return Ok(None);
         };
-        let search = VectorSearch {
-            query,
+        let search = NearestSearch {
+            target,
             wanted: nearest.wanted,
             effort: nearest.effort,
             candidates_max: usize::MAX,
         };
         let count = |rows: &[Bytes]| condition.count(&columns.batch(&[], rows).ok()?);
-        let keys = view.nearest(&self.transaction, &search, Some(&count), None)?;
+        let keys = view.nearest(
+            &self.transaction,
+            &search,
+            (!condition.is_trivial()).then_some(&count),
+            None,
+        )?;
         Ok(keys.map(|keys| (index.name.clone(), keys)))
     }
 }

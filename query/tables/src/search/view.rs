@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
+use pyralog_engine::search::nearest::Target;
 use pyralog_search::text::{Statistics, TextQuery};
-use pyralog_search::{Effort, Round, VectorIndex};
+use pyralog_search::{Effort, Round};
 
 use super::content::{Content, IndexedColumn};
 use crate::cell::Bytes;
@@ -22,9 +23,9 @@ pub(crate) struct IndexView {
     masked: Vec<u32>,
 }
 
-/// A search for the rows that are nearest to a vector.
-pub(crate) struct VectorSearch {
-    pub(crate) query: Vec<f32>,
+/// A search for the rows that are nearest to a vector, or most relevant to a text.
+pub(crate) struct NearestSearch {
+    pub(crate) target: Target,
     pub(crate) wanted: usize,
     pub(crate) effort: Effort,
     /// The number of candidates above which the search is abandoned.
@@ -76,19 +77,27 @@ impl IndexView {
         Ok(Some(index.statistics(query, &self.masked)?))
     }
 
-    fn first_round(&self, search: &VectorSearch) -> Option<Round> {
+    fn first_round(&self, search: &NearestSearch) -> Option<Round> {
         Round::first(search.wanted, self.content.rows())
             .filter(|it| it.count <= search.candidates_max)
     }
 
-    fn candidates(&self, index: &VectorIndex, search: &VectorSearch, round: Round) -> Vec<u32> {
-        index.search(&search.query, round.count, search.effort, |row| self.is_current(row))
+    fn candidates(&self, search: &NearestSearch, round: Round) -> Result<Option<Vec<u32>>> {
+        let is_current = |row| self.is_current(row);
+        Ok(match (&self.content.column, &search.target) {
+            (IndexedColumn::Vectors(index), Target::Vector(query)) => {
+                Some(index.search(query, round.count, search.effort, is_current))
+            }
+            (IndexedColumn::Text(index, _), Target::Text(scorer)) => {
+                index.best(scorer, round.count, search.effort, is_current)?
+            }
+            _ => None,
+        })
     }
 
     /// Runs the first round of [`Self::nearest`].
-    pub(crate) fn search_early(&self, search: &VectorSearch) -> Option<EarlySearch> {
-        let IndexedColumn::Vectors(index) = &self.content.column else { return None };
-        let rows = self.candidates(index, search, self.first_round(search)?);
+    pub(crate) fn search_early(&self, search: &NearestSearch) -> Option<EarlySearch> {
+        let rows = self.candidates(search, self.first_round(search)?).ok()??;
         Some(EarlySearch { content: Arc::clone(&self.content), rows })
     }
 
@@ -97,19 +106,20 @@ impl IndexView {
     pub(crate) fn nearest(
         &self,
         view: &Transaction,
-        search: &VectorSearch,
+        search: &NearestSearch,
         count: Option<RowCounter<'_>>,
         early: Option<&EarlySearch>,
     ) -> Result<Option<Vec<Bytes>>> {
-        let IndexedColumn::Vectors(index) = &self.content.column else { return Ok(None) };
         let mut early = early.filter(|it| {
             Arc::ptr_eq(&it.content, &self.content)
                 && it.rows.iter().all(|row| self.is_current(*row))
         });
         let mut next = self.first_round(search);
         while let Some(round) = next.filter(|it| it.count <= search.candidates_max) {
-            let rows = early.take().map(|it| it.rows.clone());
-            let keys = self.keys(rows.unwrap_or_else(|| self.candidates(index, search, round)));
+            let rows = early
+                .take()
+                .map_or_else(|| self.candidates(search, round), |it| Ok(Some(it.rows.clone())));
+            let Some(keys) = rows?.map(|it| self.keys(it)) else { break };
             let mut passed = if count.is_some() { 0 } else { keys.len() };
             if let Some(count) = count {
                 for batch in batches(rows_of(view, keys.clone())) {
@@ -118,9 +128,11 @@ impl IndexView {
                 }
             }
             if passed >= search.wanted {
-                return Ok(Some(
-                    [keys, self.keys(index.irregular_rows()), self.changed.clone()].concat(),
-                ));
+                let irregular = match &self.content.column {
+                    IndexedColumn::Vectors(index) => self.keys(index.irregular_rows()),
+                    IndexedColumn::Text(..) => Vec::new(),
+                };
+                return Ok(Some([keys, irregular, self.changed.clone()].concat()));
             }
             next = round.next(passed).filter(|_| keys.len() >= round.count);
         }

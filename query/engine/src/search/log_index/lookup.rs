@@ -12,7 +12,7 @@ use datafusion::execution::memory_pool::MemoryLimit;
 use datafusion::logical_expr::Expr;
 use futures_util::stream::{self, BoxStream, StreamExt as _, TryStreamExt as _};
 use pyralog_search::text::{Statistics, TextQuery};
-use pyralog_search::{Effort, Method, Round, VectorIndex};
+use pyralog_search::{Effort, Method, Round};
 
 use super::{IndexFiles, OpenIndex, OpenIndexes};
 use crate::bounds::ScanBounds;
@@ -24,7 +24,7 @@ use crate::log::{Log, LogScanTask, PartitionRange, divide_ranges};
 use crate::records::{Batch, Part, ScanTask};
 use crate::scan::{Scan, picked_source};
 use crate::schema::TableColumn;
-use crate::search::nearest::{Nearest, RowCondition, without_vector_casts};
+use crate::search::nearest::{Nearest, RowCondition, Target, without_vector_casts};
 use crate::search::settings::SearchSettings;
 use crate::search::text::{StatisticsRequest, TextSearch};
 
@@ -49,11 +49,11 @@ struct ChosenIndex {
 
 enum Search {
     Text(TextQuery),
-    Vector(Box<VectorSearch>),
+    Nearest(Box<NearestSearch>),
 }
 
-struct VectorSearch {
-    query: Vec<f32>,
+struct NearestSearch {
+    target: Target,
     wanted: usize,
     effort: Effort,
     condition: RowCondition,
@@ -94,27 +94,34 @@ pub(crate) async fn indexed_tasks(
 
 impl ScanRequest<'_> {
     async fn search(self, log: &Log) -> Option<(ChosenIndex, Search)> {
+        let nearest = Nearest::of(self.filters);
+        if let Some(ranked) = nearest.filter(|it| it.is_text())
+            && let Some(found) = self.nearest(log, ranked).await
+        {
+            return Some(found);
+        }
         for TextSearch { operand, query } in TextSearch::among(self.filters).collect::<Vec<_>>() {
             let is_suitable = |method| method == Method::Inverted(query.tokenizer());
             if let Some(chosen) = self.choose(log, operand, is_suitable).await {
                 return Some((chosen, Search::Text(query)));
             }
         }
-        let nearest = Nearest::of(self.filters)?;
-        let is_suitable =
-            |method| matches!(method, Method::Hnsw(it) if it.metric == nearest.metric);
+        self.nearest(log, nearest?).await
+    }
+
+    async fn nearest(self, log: &Log, nearest: &Nearest) -> Option<(ChosenIndex, Search)> {
         let operand = without_vector_casts(&nearest.operand).last()?;
-        let chosen = self.choose(log, operand, is_suitable).await?;
+        let chosen = self.choose(log, operand, |method| nearest.suits(method)).await?;
         let condition = nearest.condition(self.session, self.schema.as_arrow())?;
-        let search = VectorSearch {
-            query: nearest.query()?,
+        let search = NearestSearch {
+            target: nearest.target()?,
             wanted: nearest.wanted,
             effort: nearest.effort,
             columns: condition.columns.iter().map(|index| self.columns[*index].clone()).collect(),
             condition,
             bounds: self.bounds.clone(),
         };
-        Some((chosen, Search::Vector(Box::new(search))))
+        Some((chosen, Search::Nearest(Box::new(search))))
     }
 
     async fn choose(
@@ -188,15 +195,19 @@ impl ChosenIndex {
         span: Span,
         range: &PartitionRange,
     ) -> Option<Vec<u32>> {
-        let mut found = match search {
-            Search::Text(query) => self.read(span, |index| match &**index {
+        let matching = |query| {
+            self.read(span, |index| match &**index {
                 OpenIndex::Text(index) => index.candidates(query).ok(),
                 OpenIndex::Vectors(_) => None,
-            })?,
-            Search::Vector(search) => {
-                let index = self.read(span, |index| Some(Arc::clone(index)))?;
-                let OpenIndex::Vectors(index) = &*index else { return None };
-                self.nearest(search, index, span, range).await?
+            })
+        };
+        let mut found = match search {
+            Search::Text(query) => matching(query)?,
+            Search::Nearest(search) => {
+                match (self.nearest(search, span, range).await, &search.target) {
+                    (None, Target::Text(scorer)) => matching(scorer.query())?,
+                    (found, _) => found?,
+                }
             }
         };
         let wanted = rows(span, range);
@@ -208,31 +219,53 @@ impl ChosenIndex {
     /// Returns rows that include the nearest wanted ones of `range`.
     async fn nearest(
         &self,
-        search: &VectorSearch,
-        index: &VectorIndex,
+        search: &NearestSearch,
         span: Span,
         range: &PartitionRange,
     ) -> Option<Vec<u32>> {
-        let included = rows(span, range);
+        let (index, included) =
+            (self.read(span, |index| Some(Arc::clone(index)))?, rows(span, range));
         let mut round = Round::first(search.wanted, included.len())?;
         loop {
-            let mut found = index
-                .search(&search.query, round.count, search.effort, |row| included.contains(&row));
+            let (count, is_included) = (round.count, |row| included.contains(&row));
+            let (mut found, irregular) = match (&*index, &search.target) {
+                (OpenIndex::Vectors(index), Target::Vector(query)) => (
+                    index.search(query, count, search.effort, is_included),
+                    index.irregular_rows().collect(),
+                ),
+                (OpenIndex::Text(index), Target::Text(scorer)) => {
+                    (index.best(scorer, count, search.effort, is_included).ok()??, Vec::new())
+                }
+                _ => return None,
+            };
             found.sort_unstable();
-            let task = Arc::new(self.task(span, &found));
-            let mut batches =
-                Scan::read(&self.log.name, search.columns.clone(), search.bounds.clone(), task);
-            let mut passed = 0;
-            // The scan that replaces the search reports any failure.
-            while let Some(batch) = batches.try_next().await.ok()? {
-                passed += search.condition.count(&batch)?;
-            }
+            let passed = self.count_passing(search, span, &found).await?;
             if passed >= search.wanted {
-                found.extend(index.irregular_rows());
-                return Some(found);
+                return Some([found, irregular].concat());
             }
-            round = round.next(passed)?;
+            round = round.next(passed).filter(|_| found.len() >= count)?;
         }
+    }
+
+    /// Returns the number of these rows of a span that satisfy the conditions of a search.
+    async fn count_passing(
+        &self,
+        search: &NearestSearch,
+        span: Span,
+        rows: &[u32],
+    ) -> Option<usize> {
+        if search.condition.is_trivial() && search.bounds == ScanBounds::default() {
+            return Some(rows.len());
+        }
+        let task = Arc::new(self.task(span, rows));
+        let mut batches =
+            Scan::read(&self.log.name, search.columns.clone(), search.bounds.clone(), task);
+        let mut passed = 0;
+        // The scan that replaces the search reports any failure.
+        while let Some(batch) = batches.try_next().await.ok()? {
+            passed += search.condition.count(&batch)?;
+        }
+        Some(passed)
     }
 
     /// Returns a task that reads these rows of a span.
