@@ -4,10 +4,14 @@
 //!
 //! `docs/clients/iceberg.md` is the manual, and `docs/internals/decisions/0048-iceberg.md` gives the reasons for the design.
 
+mod archive;
 mod columns;
 mod folder;
 mod log;
+mod retained;
+mod rewrite;
 mod table;
+mod upsert;
 mod writer;
 
 use std::collections::BTreeMap;
@@ -39,6 +43,9 @@ pub struct IcebergDefinition {
     pub commit_interval: Duration,
     /// The time for which a snapshot stays readable after it has been replaced.
     pub snapshot_retention: Duration,
+    /// Whether rows stay after retention or truncation has removed their records from the log.
+    #[serde(default)]
+    pub is_archive: bool,
     /// The reason why the last update by a query server failed.
     pub error: Option<String>,
 }

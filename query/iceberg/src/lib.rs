@@ -4,7 +4,7 @@
 //! metadata/vN.metadata.json --> snapshot --> manifest list --> manifests --> data/*.parquet
 //! ```
 //!
-//! The tables are unpartitioned and have no delete files. The decoders accept only what the encoders write.
+//! A table has at most one partition field, and no delete files. The decoders accept only what the encoders write.
 //!
 //! `docs/clients/iceberg.md` is the manual, and `docs/internals/decisions/0048-iceberg.md` gives the reasons for the design.
 #![forbid(unsafe_code)]
@@ -13,11 +13,13 @@ pub mod layout;
 pub mod limits;
 
 mod avro;
+mod design;
 mod manifest;
 mod merge;
 mod metadata;
 mod schema;
 
+pub use design::{Design, Mode, Period, TIME_COLUMN};
 pub use manifest::{DataFile, Entry, EntryStatus, Extent, Manifest, ManifestFile, Metrics};
 pub use merge::{plan_merges, plan_rewrites};
 pub use metadata::{Operation, Position, Snapshot, TableMetadata};

@@ -38,3 +38,6 @@ pub const NAME_BYTES_MAX: usize = 128;
 
 /// The length of a location. With the file names, it stays below the 1,024 bytes of an S3 key.
 pub const LOCATION_BYTES_MAX: usize = 900;
+
+/// The size of the rows that wait in memory while the data file of another period is open. Each period then gets a file.
+pub const WAITING_BYTES_MAX: usize = 128 << 20;

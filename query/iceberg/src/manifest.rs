@@ -10,7 +10,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::avro::{Decoder, Encoder};
-use crate::{FormatError, Schema, Snapshot};
+use crate::design::PARTITION_FIELD_ID;
+use crate::{FormatError, Period, Snapshot, TableMetadata};
 
 const EXTENTS_KEY: &str = "pyralog.extents";
 const FILE_FORMAT: &[u8] = b"PARQUET";
@@ -52,6 +53,8 @@ pub struct DataFile {
     pub metrics: Metrics,
     /// The part of the source.
     pub extent: Extent,
+    /// The number of the [`Period`] of all rows, if the table is partitioned.
+    pub period: Option<i32>,
 }
 
 /// The change to a data file in the snapshot that wrote a manifest.
@@ -89,6 +92,8 @@ pub struct ManifestFile {
     snapshot_id: u64,
     /// The numbers of added, existing and deleted files, followed by the numbers of their rows.
     counts: [u64; 6],
+    /// The first and the last period of its files, if the table is partitioned.
+    periods: Option<[i32; 2]>,
 }
 
 /// A manifest with its content.
@@ -107,15 +112,16 @@ impl Manifest {
         path: String,
         entries: Vec<Entry>,
         snapshot: &Snapshot,
-        schema: &Schema,
+        table: &TableMetadata,
     ) -> (Self, Vec<u8>) {
         use EntryStatus::{Added, Deleted, Existing};
+        let schema = table.schema();
         let extents: Vec<_> = entries.iter().map(|it| &it.file.extent).collect();
         let header = [
-            ("avro.schema", entry_schema().to_string()),
+            ("avro.schema", entry_schema(table.design().period).to_string()),
             ("schema", json!(schema).to_string()),
             ("schema-id", schema.id.to_string()),
-            ("partition-spec", "[]".to_owned()),
+            ("partition-spec", table.partition_fields().to_string()),
             ("partition-spec-id", "0".to_owned()),
             ("format-version", "2".to_owned()),
             ("content", "data".to_owned()),
@@ -131,6 +137,7 @@ impl Manifest {
         }
         let live = entries.iter().filter(|it| it.status != Deleted);
         let oldest = live.map(|it| it.sequence_number).min();
+        let periods = entries.iter().filter_map(|it| it.file.period);
         let file = ManifestFile {
             path,
             bytes: bytes.len() as u64,
@@ -138,6 +145,7 @@ impl Manifest {
             min_sequence_number: oldest.unwrap_or(snapshot.sequence_number),
             snapshot_id: snapshot.snapshot_id,
             counts,
+            periods: periods.clone().min().zip(periods.max()).map(Into::into),
         };
         (Self { file, entries }, bytes)
     }
@@ -147,7 +155,7 @@ impl Manifest {
     /// # Errors
     /// Fails if the bytes are not that manifest.
     pub fn decode(file: ManifestFile, bytes: &[u8]) -> Result<Self, FormatError> {
-        let (header, mut entries) = Decoder::file(bytes, decode_entry)?;
+        let (header, mut entries) = Decoder::file(bytes, |input| decode_entry(input, &file))?;
         let extents = header.get(EXTENTS_KEY.as_bytes()).ok_or(FormatError::ForeignWriter)?;
         let extents: Vec<Extent> = serde_json::from_slice(extents)?;
         if extents.len() != entries.len() || bytes.len() as u64 != file.bytes {
@@ -181,9 +189,15 @@ impl ManifestFile {
             let numbers =
                 [it.bytes, 0, 0, it.sequence_number, it.min_sequence_number, it.snapshot_id];
             numbers.into_iter().chain(it.counts).for_each(|number| out.count(number));
-            // The summaries of the partition fields are present and empty.
-            out.long(1);
-            out.long(0);
+            out.long(1); // The summaries of the partition fields are present.
+            out.array(it.periods.iter(), |out, bounds| {
+                out.long(0); // The field has no nulls.
+                out.long(0); // The flag for NaN is absent.
+                for bound in bounds {
+                    out.long(1);
+                    out.bytes(&bound.to_le_bytes());
+                }
+            });
         })
     }
 
@@ -198,16 +212,34 @@ impl ManifestFile {
                 *number = input.count()?;
             }
             input.constant(1)?;
-            input.constant(0)?;
+            let periods = input.map(|input| Ok(((), decode_periods(input)?)))?.remove(&());
             let [bytes, _, _, sequence_number, min_sequence_number, snapshot_id, counts @ ..] =
                 numbers;
-            Ok(Self { path, bytes, sequence_number, min_sequence_number, snapshot_id, counts })
+            Ok(Self {
+                path,
+                bytes,
+                sequence_number,
+                min_sequence_number,
+                snapshot_id,
+                counts,
+                periods,
+            })
         })?;
         // A list that is truncated after its header is valid Avro, and would make the table look empty.
         let files =
             all.iter().flat_map(|it| &it.counts[..2]).fold(0, |sum, it| it.saturating_add(sum));
         if files == snapshot.totals()[0] { Ok(all) } else { Err(FormatError::Avro) }
     }
+}
+
+fn decode_periods(input: &mut Decoder<'_>) -> Result<[i32; 2], FormatError> {
+    input.constant(0)?;
+    input.constant(0)?;
+    let mut bound = || {
+        input.constant(1)?;
+        input.bytes()?.try_into().map(i32::from_le_bytes).map_err(|_| FormatError::Avro)
+    };
+    Ok([bound()?, bound()?])
 }
 
 fn encode_entry(out: &mut Encoder, entry: &Entry) {
@@ -220,6 +252,10 @@ fn encode_entry(out: &mut Encoder, entry: &Entry) {
     out.long(0); // The content type is data.
     out.bytes(file.path.as_bytes());
     out.bytes(FILE_FORMAT);
+    if let Some(period) = file.period {
+        out.long(1);
+        out.long(period.into());
+    }
     out.count(file.rows);
     out.count(file.bytes);
     for counts in [&file.metrics.sizes, &file.metrics.values, &file.metrics.nulls] {
@@ -239,7 +275,7 @@ fn encode_entry(out: &mut Encoder, entry: &Entry) {
 }
 
 /// Decodes an entry without its extent.
-fn decode_entry(input: &mut Decoder<'_>) -> Result<Entry, FormatError> {
+fn decode_entry(input: &mut Decoder<'_>, manifest: &ManifestFile) -> Result<Entry, FormatError> {
     let status = match input.long()? {
         0 => EntryStatus::Existing,
         1 => EntryStatus::Added,
@@ -248,7 +284,12 @@ fn decode_entry(input: &mut Decoder<'_>) -> Result<Entry, FormatError> {
     };
     let (snapshot_id, sequence_number, _) = (input.present()?, input.present()?, input.present()?);
     input.constant(0)?;
-    let (path, _, rows, bytes) = (input.string()?, input.bytes()?, input.count()?, input.count()?);
+    let (path, _) = (input.string()?, input.bytes()?);
+    let period = manifest.periods.map(|_| {
+        input.constant(1)?;
+        input.long()?.try_into().map_err(|_| FormatError::Avro)
+    });
+    let (period, rows, bytes) = (period.transpose()?, input.count()?, input.count()?);
     let mut metrics = Metrics::default();
     for counts in [&mut metrics.sizes, &mut metrics.values, &mut metrics.nulls] {
         input.constant(1)?;
@@ -258,7 +299,7 @@ fn decode_entry(input: &mut Decoder<'_>) -> Result<Entry, FormatError> {
         input.constant(1)?;
         *bounds = input.map(|input| Ok((input.count()?, input.bytes()?.to_vec())))?;
     }
-    let file = DataFile { path, rows, bytes, metrics, extent: Extent::Keys(Vec::new()) };
+    let file = DataFile { path, rows, bytes, metrics, extent: Extent::Keys(Vec::new()), period };
     Ok(Entry { status, snapshot_id, sequence_number, file })
 }
 
@@ -281,12 +322,13 @@ fn id_map(key_id: u32, value_type: &str) -> Value {
     json!({ "type": "array", "logicalType": "map", "items": items })
 }
 
-fn entry_schema() -> Value {
+fn entry_schema(period: Option<Period>) -> Value {
+    let partition = period.map(|it| optional(PARTITION_FIELD_ID, &it.field_name(), it.avro_type()));
     let data_file = [
         required(134, "content", "int"),
         required(100, "file_path", "string"),
         required(101, "file_format", "string"),
-        required(102, "partition", record("r102", &[])),
+        required(102, "partition", record("r102", partition.as_slice())),
         required(103, "record_count", "long"),
         required(104, "file_size_in_bytes", "long"),
         optional(108, "column_sizes", id_map(117, "long")),

@@ -9,15 +9,16 @@ use std::ops::Range;
 use crate::limits::{LOG_FILE_BYTES, MERGE_FILES_MIN, TABLE_FILE_BYTES};
 use crate::{DataFile, Extent};
 
-/// Returns groups of small files of a log, each of which should become one file. A group has adjacent offsets, in ascending order.
+/// Returns groups of small files of a log, each of which should become one file. A group has adjacent files of one partition and one
+/// period, in ascending order.
 ///
 /// A file is merged once the newer small files have twice its rows. Both the number of small files and the number of times that a
 /// row is rewritten therefore grow logarithmically.
 pub fn plan_merges<'f>(files: impl Iterator<Item = &'f DataFile>) -> Vec<Vec<&'f DataFile>> {
-    let mut partitions = BTreeMap::<u32, BTreeMap<u64, &DataFile>>::new();
+    let mut partitions = BTreeMap::<_, BTreeMap<u64, &DataFile>>::new();
     for file in files {
         if let Extent::Offsets(partition, offsets) = &file.extent {
-            partitions.entry(*partition).or_default().insert(offsets.start, file);
+            partitions.entry((*partition, file.period)).or_default().insert(offsets.start, file);
         }
     }
     let mut groups = Vec::new();

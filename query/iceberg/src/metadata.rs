@@ -8,13 +8,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
+use crate::design::PARTITION_FIELD_ID;
 use crate::limits::{MANIFEST_ENTRIES_MAX, METADATA_BYTES_MAX};
-use crate::{DataFile, Entry, EntryStatus, Evolution, Field, FormatError, Manifest, Schema};
+use crate::{
+    DataFile, Design, Entry, EntryStatus, Evolution, Field, FormatError, Manifest, Schema,
+    TIME_COLUMN, Type,
+};
 
 /// The property with the version of the file. Other writers copy it unchanged, which reveals their commits.
 const VERSION_KEY: &str = "pyralog.version";
 const SOURCE_KEY: &str = "pyralog.source";
 const SOURCE_ID_KEY: &str = "pyralog.source-id";
+const DESIGN_KEY: &str = "pyralog.design";
 const OFFSETS_KEY: &str = "pyralog.offsets";
 const REVISIONS_KEY: &str = "pyralog.revisions";
 const TOTAL_KEYS: [&str; 3] = ["total-data-files", "total-records", "total-files-size"];
@@ -152,6 +157,39 @@ impl TableMetadata {
         }
     }
 
+    /// Gives a new table its design. A partitioned one also gets the columns up to the one that partitions it.
+    #[must_use]
+    pub fn with_design(mut self, design: Design) -> Self {
+        self.properties.insert(DESIGN_KEY.to_owned(), json!(design).to_string());
+        if design.period.is_some() {
+            let first = [
+                ("_partition", Type::Int),
+                ("_offset", Type::Long),
+                (TIME_COLUMN, Type::Timestamptz),
+            ];
+            self.evolve(&first.map(|(name, it)| Field::new(name, it)), Evolution::KeepColumns);
+        }
+        self
+    }
+
+    /// Returns the design.
+    #[must_use]
+    pub fn design(&self) -> Design {
+        self.properties
+            .get(DESIGN_KEY)
+            .and_then(|it| serde_json::from_str(it).ok())
+            .unwrap_or_default()
+    }
+
+    /// Returns the fields of the partition spec.
+    pub(crate) fn partition_fields(&self) -> serde_json::Value {
+        let source = self.schema().fields.iter().find(|it| it.name == TIME_COLUMN);
+        let fields = self.design().period.zip(source).map(|(period, source)| {
+            json!({ "source-id": source.id, "field-id": PARTITION_FIELD_ID, "name": period.field_name(), "transform": period })
+        });
+        fields.into_iter().collect()
+    }
+
     /// Decodes the metadata file of a version.
     ///
     /// # Errors
@@ -174,9 +212,10 @@ impl TableMetadata {
         all["format-version"] = 2.into();
         all["last-sequence-number"] = current.map_or(0, |it| it.sequence_number).into();
         all["current-schema-id"] = self.schema().id.into();
-        all["partition-specs"] = json!([{ "spec-id": 0, "fields": [] }]);
+        all["partition-specs"] = json!([{ "spec-id": 0, "fields": self.partition_fields() }]);
         all["default-spec-id"] = 0.into();
-        all["last-partition-id"] = 999.into(); // The ids of partition fields start at 1000.
+        all["last-partition-id"] =
+            (PARTITION_FIELD_ID - u32::from(self.design().period.is_none())).into();
         all["sort-orders"] = json!([{ "order-id": 0, "fields": [] }]);
         all["default-sort-order-id"] = 0.into();
         if let Some(Snapshot { snapshot_id, .. }) = current {

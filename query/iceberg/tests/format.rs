@@ -27,6 +27,7 @@ fn file(offsets: Range<u64>, row_bytes: u64) -> DataFile {
         bytes: rows * row_bytes,
         metrics,
         extent: Extent::Offsets(0, offsets),
+        period: None,
     }
 }
 
@@ -135,8 +136,7 @@ fn commits_keep_full_manifests_and_every_file() {
         let (kept, changed) = snapshot.change_files(&manifests, &removed, added);
         assert!(changed.concat().len() < 2 * MANIFEST_ENTRIES_MAX + 50);
         let written = changed.into_iter().map(|entries| {
-            let (manifest, bytes) =
-                Manifest::encode(String::new(), entries, &snapshot, table.schema());
+            let (manifest, bytes) = Manifest::encode(String::new(), entries, &snapshot, &table);
             assert_eq!(Manifest::decode(manifest.file.clone(), &bytes).unwrap(), manifest);
             manifest
         });
@@ -156,7 +156,7 @@ fn truncated_avro_files_are_rejected_and_corrupt_ones_cause_no_panic() {
     let mut table = table();
     let mut snapshot = add_snapshot(&mut table, 0, &Position::default());
     let entries = snapshot.change_files(&[], &BTreeSet::new(), vec![file(0..9, 1)]).1.concat();
-    let (manifest, bytes) = Manifest::encode("m".into(), entries, &snapshot, table.schema());
+    let (manifest, bytes) = Manifest::encode("m".into(), entries, &snapshot, &table);
     let list = ManifestFile::encode_list(&[&manifest.file], &snapshot);
     let decode_list = |bytes: &[u8]| {
         ManifestFile::decode_list(bytes, &snapshot).is_ok_and(|it| it == [manifest.file.clone()])

@@ -17,6 +17,7 @@ use pyralog_engine::iceberg::{
     IcebergDefinition, IcebergTable, LogExport, is_commit_conflict, location_url,
 };
 use pyralog_engine::session::Session;
+use pyralog_iceberg::Design;
 use pyralog_sql::syntax::dotted;
 
 use crate::catalog::Privilege;
@@ -174,6 +175,7 @@ impl IcebergCatalog<'_> {
             location: self.location(create, &all)?,
             commit_interval: create.commit_interval,
             snapshot_retention: create.snapshot_retention,
+            is_archive: create.is_archive,
             error: None,
         };
         let source = self.source(&definition).await?;
@@ -181,6 +183,13 @@ impl IcebergCatalog<'_> {
             Source::Log(log) => {
                 log.name().clone_into(&mut definition.source);
                 log.is_encrypted()
+            }
+            Source::Table(_) if create.design != Design::default() => {
+                return Err(fail(
+                    "0A000",
+                    "only the Iceberg table of a log can have a mode or PARTITION BY",
+                )
+                .hint("that of a table always has its current rows"));
             }
             Source::Table(table) => table.scan.database.storage.follower.folder.is_encrypted,
         };
@@ -191,7 +200,7 @@ impl IcebergCatalog<'_> {
         }
         // Query servers only continue tables that exist. A catalog entry alone, which needs no access to the source, exports nothing.
         let mut table = IcebergTable::open(self.session, &definition).await?;
-        table.create(source.id()).await?;
+        table.create(source.id(), create.design).await?;
         if !self.session.replace_iceberg_definition(name, None, Some(&definition)).await? {
             return exists();
         }

@@ -73,7 +73,7 @@ impl FileLocation {
     }
 
     /// Returns the URL of an existing file. No character of its name is a wildcard or an escape.
-    pub(super) fn url(&self) -> Result<ListingTableUrl> {
+    pub(crate) fn url(&self) -> Result<ListingTableUrl> {
         let url = match self {
             Self::Local(path) => Url::from_file_path(path.canonicalize()?).expect("it is absolute"),
             Self::Remote { path, url, .. } => {

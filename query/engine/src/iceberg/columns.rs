@@ -1,22 +1,25 @@
 //! Maps Arrow columns to the columns of an Iceberg table.
 //!
-//! A column has the type of its field, or one to which Iceberg has widened it, so no conversion loses a value.
+//! A column has the type of its field, or a wider one, so no conversion loses a value.
 
 use std::sync::Arc;
 
 use datafusion::arrow::array::StringViewArray;
 use datafusion::arrow::array::{
-    Array as _, ArrayRef, AsArray as _, ListArray, RecordBatch, StructArray, new_null_array,
+    Array as _, ArrayRef, AsArray as _, ListArray, RecordBatch, RecordBatchOptions, StructArray,
+    new_null_array,
 };
+use datafusion::arrow::buffer::OffsetBuffer;
 use datafusion::arrow::compute::{CastOptions, cast_with_options};
 use datafusion::arrow::datatypes::{DataType, Field as ArrowField, Fields, SchemaRef, TimeUnit};
 use datafusion::arrow::error::ArrowError;
+use datafusion::arrow::json::writer::{EncoderOptions, make_encoder};
 use datafusion::parquet::arrow::PARQUET_FIELD_ID_META_KEY;
 use pyralog_iceberg::{Field, Type};
 use pyralog_values::column::Reader;
 use pyralog_values::{self as values, Environment, text};
 
-use crate::json::Kind;
+use crate::json::{Kind, OTHER};
 
 type Result<T> = std::result::Result<T, ArrowError>;
 
@@ -109,7 +112,11 @@ pub(super) fn conform(
     let types = rows.fields().iter().map(|it| values::Type::of_field(it));
     let types: Vec<_> = types.filter(|_| origin == Origin::Source).collect();
     let arrays = conform_fields(origin, &rows, &types, columns, schema.fields())?;
-    RecordBatch::try_new(Arc::clone(schema), arrays)
+    RecordBatch::try_new_with_options(
+        Arc::clone(schema),
+        arrays,
+        &RecordBatchOptions::new().with_row_count(Some(rows.len())),
+    )
 }
 
 /// Converts the fields of a struct. Only those of the source have `types`.
@@ -177,6 +184,29 @@ fn conform_values(
                 values.nulls().cloned(),
             )?)
         }
+        // An archive converts its files after a change of type, as the JSON reader would have converted their records.
+        (Type::List(..), DataType::List(_), own) if origin == Origin::DataFile => {
+            let offsets = OffsetBuffer::from_repeated_length(1, values.len());
+            let lists = ListArray::try_new(
+                item_field(own),
+                offsets,
+                Arc::clone(values),
+                values.nulls().cloned(),
+            )?;
+            conform_values(origin, &(Arc::new(lists) as _), None, column, target)?
+        }
+        (Type::Struct(_), _, own) if origin == Origin::DataFile => {
+            let fields = vec![ArrowField::new(OTHER, own.clone(), true)];
+            let objects = StructArray::try_new(
+                fields.into(),
+                vec![Arc::clone(values)],
+                values.nulls().cloned(),
+            )?;
+            conform_values(origin, &(Arc::new(objects) as _), None, column, target)?
+        }
+        (Type::String, _, own) if origin == Origin::DataFile && own.is_nested() => {
+            json_texts(values)?
+        }
         // The shapes differ only if the field has no type of its own, because it has only nulls in the log.
         (.., own) if own.is_nested() || target.is_nested() => new_null_array(target, values.len()),
         (Type::String, ..)
@@ -194,4 +224,19 @@ fn conform_values(
             &CastOptions { safe: false, ..CastOptions::default() },
         )?,
     })
+}
+
+fn item_field(data_type: &DataType) -> Arc<ArrowField> {
+    Arc::new(ArrowField::new_list_field(data_type.clone(), true))
+}
+
+fn json_texts(values: &ArrayRef) -> Result<ArrayRef> {
+    let (field, options) = (item_field(values.data_type()), EncoderOptions::default());
+    let mut encoder = make_encoder(&field, values, &options)?;
+    let texts = (0..values.len()).map(|row| {
+        let mut json = Vec::new();
+        values.is_valid(row).then(|| encoder.encode(row, &mut json))?;
+        Some(String::from_utf8_lossy_owned(json))
+    });
+    Ok(Arc::new(texts.collect::<StringViewArray>()))
 }

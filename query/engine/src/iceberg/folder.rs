@@ -22,7 +22,7 @@ use crate::file::location::FileLocation;
 /// A directory of a table.
 #[derive(Clone, Debug)]
 pub(super) struct Folder {
-    location: FileLocation,
+    pub(super) location: FileLocation,
     url: String,
 }
 

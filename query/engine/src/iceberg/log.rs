@@ -4,36 +4,34 @@
 //! that the log has lost, merges small files, and appends the new records. The append is last, because the frequent appends of one
 //! query server would otherwise always win against a slow rewrite by another.
 //!
-//! Each record is parsed once for the schema and once for its columns. These rewrites read the Parquet files instead of the log. Only a
-//! change of type exports the earlier records again, in a further commit before the append.
+//! Each record is parsed once for the schema and once for its columns. These rewrites read the Parquet files instead of the log. A
+//! change of type replaces all files, in a further commit before the append.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
-use std::sync::Arc;
 
 use async_recursion::async_recursion as boxed;
-use bytes::Bytes;
-use datafusion::arrow::array::{AsArray as _, BooleanArray, RecordBatch};
+use datafusion::arrow::array::RecordBatch;
 use datafusion::arrow::compute::filter_record_batch;
-use datafusion::arrow::datatypes::Int64Type;
-use datafusion::execution::SendableRecordBatchStream;
-use datafusion::parquet::arrow::arrow_reader::ParquetRecordBatchReaderBuilder;
-use futures_util::TryStreamExt as _;
-use pyralog_client::{Permission, StartFrom, Timestamp};
+use pyralog_client::{Permission, Timestamp};
 use pyralog_iceberg::limits::LOG_FILE_BYTES;
-use pyralog_iceberg::{DataFile, Evolution, Extent, Field, Operation, Position, Type, plan_merges};
+use pyralog_iceberg::{
+    Design, Evolution, Extent, Field, Mode, Operation, Position, TableMetadata, Type,
+};
 
 use super::columns::{Origin, json_type, source_type};
+use super::retained::{RetainedScan, first_offset, offsets};
+use super::rewrite::{copy_groups, merge, retain_rows};
 use super::table::IcebergTable;
+use super::upsert::{Upserts, row_columns};
 use super::writer::PendingCommit;
-use crate::bounds::ScanBounds;
 use crate::failure::{Failure, Status};
 use crate::log::{Log, PartitionRange, identity};
-use crate::scan::Scan;
 use crate::schema::{RecordSchema, Source, TableColumn};
 use crate::session::Session;
 
 /// A snapshot of a log that is the source of an Iceberg table.
-pub struct LogExport(Log);
+pub struct LogExport(pub(super) Log);
 
 impl LogExport {
     /// Opens a log. Returns `None` if it does not exist.
@@ -78,7 +76,7 @@ impl LogExport {
         self.ranges_after(position).iter().map(PartitionRange::len).sum()
     }
 
-    fn ranges_after(&self, position: &Position) -> Vec<PartitionRange> {
+    pub(super) fn ranges_after(&self, position: &Position) -> Vec<PartitionRange> {
         let ranges = (0..).zip(&self.0.snapshot).map(|(partition, offsets)| {
             let start = offsets.start.max(entry(&position.offsets, partition));
             PartitionRange::new(partition, start..offsets.end.max(start))
@@ -136,7 +134,7 @@ impl LogExport {
         Ok(())
     }
 
-    /// Removes the rows that retention, truncation or compaction has removed from the log.
+    /// Removes the rows that compaction has removed from the log and, unless the table is an archive, those before its first offset.
     async fn remove_lost(
         &self,
         table: &mut IcebergTable,
@@ -147,21 +145,34 @@ impl LogExport {
         let mut pending = PendingCommit::new(table, LOG_FILE_BYTES);
         let written = async {
             for file in table.files() {
-                let Extent::Offsets(partition, offsets) = file.extent.clone() else { continue };
-                let low = self.0.snapshot.get(partition as usize).map_or(0, |it| it.start);
-                let retained = offsets.start.max(low)..offsets.end;
-                let kept = if !retained.is_empty() && is_compacted(partition) {
-                    self.existing_offsets(PartitionRange::new(partition, retained)).await?
-                } else if low > offsets.start {
-                    Some(retained).into_iter().filter(|it| !it.is_empty()).collect()
-                } else {
+                let Extent::Offsets(partition, extent) = file.extent.clone() else { continue };
+                let mut low = self.0.snapshot.get(partition as usize).map_or(0, |it| it.start);
+                let mut kept = Vec::new();
+                let retained = extent.start.max(low)..extent.end;
+                if is_compacted(partition) && !retained.is_empty() {
+                    kept = self.existing_offsets(PartitionRange::new(partition, retained)).await?;
+                    low = first_offset(&self.0, partition).await?; // Retention may have overtaken the scan.
+                    // In this design, the file has had every record of its extent.
+                    let count: u64 = kept.iter().map(|it| it.end - it.start).sum();
+                    if count == file.rows && table.metadata().design() == Design::default() {
+                        continue;
+                    }
+                } else if table.is_archive || low <= extent.start {
                     continue;
-                };
-                let count: u64 = kept.iter().map(|it| it.end - it.start).sum();
-                if low > offsets.start || count < file.rows {
-                    copy_rows(table, &mut pending, file, &kept).await?;
-                    pending.close_file().await?;
+                } else if retained.is_empty() {
+                    pending.remove(file);
+                    continue;
+                } else {
+                    kept.push(retained);
                 }
+                let is_kept = |offset: u64| {
+                    let range = kept.get(kept.partition_point(|it| it.end <= offset));
+                    table.is_archive && offset < low || range.is_some_and(|it| it.start <= offset)
+                };
+                let filter = |rows: &RecordBatch| {
+                    Ok(offsets(rows)?.iter().map(|it| Some(is_kept(it.cast_unsigned()))).collect())
+                };
+                retain_rows(table, &mut pending, file, &filter).await?;
             }
             Ok::<_, Failure>(())
         };
@@ -192,16 +203,20 @@ impl LogExport {
         Ok(ranges)
     }
 
-    async fn append(
-        &self,
-        session: &mut Session,
-        table: &mut IcebergTable,
-        mut position: Position,
-    ) -> Result<(), Failure> {
-        let schema = self.infer_schema(session).await?;
+    /// Returns the fields for a table, and the columns of the log that have their values.
+    pub(super) fn columns(
+        schema: &RecordSchema,
+        table: &TableMetadata,
+    ) -> (Vec<Field>, Vec<TableColumn>) {
         // A field with values of several shapes is JSON text, unless the table already has it as a struct or a list.
-        let known = &table.metadata().schema().fields;
-        let columns = schema.structured_columns(&|name| known.iter().any(|it| is_nested(it, name)));
+        let (known, is_debezium) = (&table.schema().fields, table.design().mode == Mode::Debezium);
+        let is_envelope = |name: &str| is_debezium && ["payload", "after"].contains(&name);
+        let mut columns = schema.structured_columns(&|name| {
+            is_envelope(name) || known.iter().any(|it| is_nested(it, name))
+        });
+        if is_debezium {
+            columns = row_columns(schema, columns);
+        }
         let typed = columns.into_iter().filter_map(|column| {
             let data_type = match &column.source {
                 Source::Value if !schema.has_other_values => return None,
@@ -210,21 +225,60 @@ impl LogExport {
             };
             Some((Field::new(column.field.name(), data_type), column))
         });
-        let (fields, columns): (Vec<_>, Vec<_>) = typed.unzip();
+        typed.unzip()
+    }
+
+    async fn append(
+        &self,
+        session: &mut Session,
+        table: &mut IcebergTable,
+        mut position: Position,
+    ) -> Result<(), Failure> {
+        let (schema, mode) = (self.infer_schema(session).await?, table.metadata().design().mode);
+        let (fields, columns) = Self::columns(&schema, table.metadata());
         let mut pending =
             PendingCommit::new(table, LOG_FILE_BYTES).with_fields(&fields, Evolution::KeepColumns);
         if pending.metadata.schema().lacks_column_of(table.metadata().schema()) {
-            for file in table.files() {
-                pending.remove(file);
-            }
-            let written = self.write(&mut pending, &columns, self.ranges_before(&position)).await;
+            let written = self.replace_files(table, &mut pending, &columns, &position).await;
             table.commit(pending, written, Operation::Overwrite, &position).await?;
             pending = PendingCommit::new(table, LOG_FILE_BYTES);
         }
         let ranges = self.ranges_after(&position);
         position.offsets = ranges.iter().map(|it| it.offsets.end.get()).collect();
-        let written = self.write(&mut pending, &columns, ranges).await;
-        table.commit(pending, written, Operation::Append, &position).await
+        let written = async {
+            if mode == Mode::Append {
+                return self.write(&mut pending, &columns, ranges, None).await;
+            }
+            let upserts =
+                Upserts::read(&self.0, &schema, mode, &ranges, session.settings().memory).await?;
+            for file in table.files() {
+                retain_rows(table, &mut pending, file, &|rows| upserts.unchanged(rows)).await?;
+            }
+            self.write(&mut pending, &columns, ranges, Some(&upserts)).await
+        };
+        let written = written.await;
+        let operation =
+            if pending.removed.is_empty() { Operation::Append } else { Operation::Overwrite };
+        table.commit(pending, written, operation, &position).await
+    }
+
+    /// Writes all rows again after a change of type. The log has their exact text, but not the rows of an archive.
+    async fn replace_files(
+        &self,
+        table: &IcebergTable,
+        pending: &mut PendingCommit,
+        columns: &[TableColumn],
+        position: &Position,
+    ) -> Result<(), Failure> {
+        // A table of release 0.3 can have the values of a field in several columns, and has no rows that the log lacks.
+        let fields = &table.metadata().schema().fields;
+        let has_split_field =
+            fields.iter().map(Field::source).collect::<BTreeSet<_>>().len() < fields.len();
+        if table.is_archive && !has_split_field || table.metadata().design().mode != Mode::Append {
+            return copy_groups(table, pending, table.files().map(|it| vec![it]).collect()).await;
+        }
+        table.files().for_each(|file| pending.remove(file));
+        self.write(pending, columns, self.ranges_before(position), None).await
     }
 
     /// Writes records of the log to new data files.
@@ -233,12 +287,16 @@ impl LogExport {
         pending: &mut PendingCommit,
         columns: &[TableColumn],
         ranges: Vec<PartitionRange>,
+        upserts: Option<&Upserts>,
     ) -> Result<(), Failure> {
         for range in ranges.into_iter().filter(|it| it.len() > 0) {
             let partition = range.partition.get();
             let mut batches = RetainedScan::new(&self.0, columns.to_vec(), range);
-            while let Some(rows) = batches.next().await? {
-                write_rows(pending, Origin::Source, partition, &rows).await?;
+            while let Some(mut rows) = batches.next().await? {
+                if let Some(upserts) = upserts {
+                    rows = filter_record_batch(&rows, &upserts.current(&rows, partition)?)?;
+                }
+                pending.write_records(Origin::Source, partition, &rows).await?;
             }
             pending.close_file().await?;
         }
@@ -246,7 +304,10 @@ impl LogExport {
     }
 
     /// Returns a schema that holds all records of the snapshot that the log still has.
-    async fn infer_schema(&self, session: &mut Session) -> Result<RecordSchema, Failure> {
+    pub(super) async fn infer_schema(
+        &self,
+        session: &mut Session,
+    ) -> Result<RecordSchema, Failure> {
         if let Ok(schema) = Box::pin(session.complete_schema(&self.0)).await {
             return Ok(schema);
         }
@@ -270,111 +331,6 @@ impl LogExport {
         }
         Err(Failure::new(Status::Failure, format!("`{name}` was deleted during its export")))
     }
-}
-
-/// A scan that skips the records which retention removes while it runs. Otherwise, a long first export could fail every time.
-struct RetainedScan<'a> {
-    log: &'a Log,
-    columns: Vec<TableColumn>,
-    /// The offsets that have not been returned.
-    rest: PartitionRange,
-    batches: Option<SendableRecordBatchStream>,
-}
-
-impl<'a> RetainedScan<'a> {
-    /// Creates a scan. `columns` must include the offset.
-    fn new(log: &'a Log, columns: Vec<TableColumn>, rest: PartitionRange) -> Self {
-        Self { log, columns, rest, batches: None }
-    }
-
-    async fn next(&mut self) -> Result<Option<RecordBatch>, Failure> {
-        while !self.rest.offsets.is_empty() {
-            let batches = self.batches.get_or_insert_with(|| {
-                let task = Arc::new(self.log.task(vec![self.rest.clone()]));
-                Scan::read(&self.log.name, self.columns.clone(), ScanBounds::default(), task)
-            });
-            match batches.try_next().await {
-                Ok(None) => break,
-                Ok(Some(rows)) => {
-                    if let Some(last) = offsets(&rows)?.last() {
-                        self.rest.offsets.start = (last.cast_unsigned() + 1).into();
-                    }
-                    return Ok(Some(rows));
-                }
-                Err(error) => match first_offset(self.log, self.rest.partition.get()).await? {
-                    first if first <= self.rest.offsets.start.get() => return Err(error.into()),
-                    first => (self.rest.offsets.start, self.batches) = (first.into(), None),
-                },
-            }
-        }
-        Ok(None)
-    }
-}
-
-async fn first_offset(log: &Log, partition: u32) -> Result<u64, Failure> {
-    Ok(log.client.find_offset(&log.name, partition, StartFrom::Earliest).await?.low.get())
-}
-
-async fn merge(table: &mut IcebergTable, position: &Position) -> Result<(), Failure> {
-    let groups = plan_merges(table.files());
-    if groups.is_empty() {
-        return Ok(());
-    }
-    let mut pending = PendingCommit::new(table, LOG_FILE_BYTES);
-    let written = async {
-        for group in groups {
-            for file in group {
-                copy_rows(table, &mut pending, file, std::slice::from_ref(&(0..u64::MAX))).await?;
-            }
-            pending.close_file().await?;
-        }
-        Ok::<_, Failure>(())
-    };
-    let written = written.await;
-    table.commit(pending, written, Operation::Replace, position).await
-}
-
-/// Replaces a data file with its rows whose offsets are within the ascending ranges `kept`.
-async fn copy_rows(
-    table: &IcebergTable,
-    pending: &mut PendingCommit,
-    file: &DataFile,
-    kept: &[Range<u64>],
-) -> Result<(), Failure> {
-    pending.remove(file);
-    let (Extent::Offsets(partition, _), [_, ..]) = (&file.extent, kept) else { return Ok(()) };
-    let is_kept = |offset: u64| {
-        kept.get(kept.partition_point(|it| it.end <= offset)).is_some_and(|it| it.start <= offset)
-    };
-    let bytes = Bytes::from(table.data.read(&file.path).await?);
-    let corrupt = |error: &dyn std::error::Error| table.data.failure("read", &file.path, error);
-    let reader = ParquetRecordBatchReaderBuilder::try_new(bytes)
-        .and_then(ParquetRecordBatchReaderBuilder::build);
-    for rows in reader.map_err(|it| corrupt(&it))? {
-        let rows = rows.map_err(|it| corrupt(&it))?;
-        let mask: Vec<_> = offsets(&rows)?.iter().map(|it| is_kept(it.cast_unsigned())).collect();
-        let rows = filter_record_batch(&rows, &BooleanArray::from(mask))?;
-        write_rows(pending, Origin::DataFile, *partition, &rows).await?;
-    }
-    Ok(())
-}
-
-async fn write_rows(
-    pending: &mut PendingCommit,
-    origin: Origin,
-    partition: u32,
-    rows: &RecordBatch,
-) -> Result<(), Failure> {
-    let all = offsets(rows)?;
-    let Some((first, last)) = all.first().zip(all.last()) else { return Ok(()) };
-    let extent = Extent::Offsets(partition, first.cast_unsigned()..last.cast_unsigned() + 1);
-    pending.write_from(origin, rows, extent).await
-}
-
-fn offsets(rows: &RecordBatch) -> Result<&[i64], Failure> {
-    let column = rows.column_by_name("_offset").and_then(|it| it.as_primitive_opt::<Int64Type>());
-    let missing = || Failure::new(Status::Failure, "a data file has no column `_offset`");
-    Ok(column.ok_or_else(missing)?.values())
 }
 
 /// Returns a number that changes when the rows of a partition must be compared with its records: after a compaction, and again after

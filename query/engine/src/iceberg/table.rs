@@ -12,7 +12,7 @@ use pyralog_client::Client;
 use pyralog_iceberg::layout::{self, DATA, METADATA, RetainedFiles, VERSION_HINT};
 use pyralog_iceberg::limits::DATA_FILES_MAX;
 use pyralog_iceberg::{
-    DataFile, Manifest, ManifestFile, Operation, Position, Snapshot, TableMetadata,
+    DataFile, Design, Manifest, ManifestFile, Operation, Position, Snapshot, TableMetadata,
 };
 
 use super::folder::{Folder, random};
@@ -29,6 +29,7 @@ pub struct IcebergTable {
     folder: Folder,
     source_name: String,
     retention: Duration,
+    pub(super) is_archive: bool,
     /// The client, for its clock.
     clock: Client,
     metadata: TableMetadata,
@@ -69,6 +70,7 @@ impl IcebergTable {
             folder: Folder::open(&url, METADATA, &runtime)?,
             source_name: definition.source_name(),
             retention: definition.snapshot_retention,
+            is_archive: definition.is_archive,
             clock: session.client().await?.clone(),
             metadata: TableMetadata::new(url, ["", ""], 0),
             manifests: Vec::new(),
@@ -76,22 +78,33 @@ impl IcebergTable {
         })
     }
 
-    /// Creates the first version, unless the location already has a table of the same source.
+    /// Creates the first version, unless the location already has a table of the same source and design.
     ///
     /// # Errors
     /// Fails if the location has any other table, cannot be written, or lacks conditional writes.
-    pub async fn create(&mut self, source_id: &str) -> Result<(), Failure> {
+    pub async fn create(&mut self, source_id: &str, design: Design) -> Result<(), Failure> {
         self.check_store().await?;
         if !self.folder.list("").await?.iter().any(|it| it.ends_with(".metadata.json")) {
             let uuid = u128::from(random()?) << 64 | u128::from(random()?);
             let location = self.metadata.location.clone();
-            let mut first = TableMetadata::new(location, [&self.source_name, source_id], uuid);
+            let mut first = TableMetadata::new(location, [&self.source_name, source_id], uuid)
+                .with_design(design);
             first.advance(self.now_ms());
             self.publish(first).await?;
         }
-        self.load_metadata().await.and_then(|()| self.check_source(source_id)).map_err(|failure| {
-            failure.within("the location is in use").hint("choose an empty directory")
-        })
+        self.load_metadata().await.and_then(|()| self.check_source(source_id)).map_err(
+            |failure| failure.within("the location is in use").hint("choose an empty directory"),
+        )?;
+        if self.metadata.design() != design {
+            let text = format!(
+                "the table at {} has another mode or another PARTITION BY",
+                self.metadata.location
+            );
+            return Err(Failure::usage(text)
+                .with_sqlstate("55000")
+                .hint("repeat those of that table, or choose an empty directory"));
+        }
+        Ok(())
     }
 
     /// Tests the store once. It must precede [`Self::publish`].
@@ -282,7 +295,7 @@ impl IcebergTable {
         for (index, entries) in changed.into_iter().enumerate() {
             let name = layout::file_name(version, attempt, &format!("m{index}.avro"));
             let (manifest, bytes) =
-                Manifest::encode(self.folder.url(&name), entries, &snapshot, next.schema());
+                Manifest::encode(self.folder.url(&name), entries, &snapshot, &next);
             self.folder.write(&name, bytes.into(), version, PutMode::Overwrite).await?;
             manifests.push(manifest);
             names.push(name);

@@ -1,26 +1,30 @@
 //! Writes the data files of a commit.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use datafusion::arrow::array::RecordBatch;
-use datafusion::arrow::datatypes::{Schema, SchemaRef};
+use datafusion::arrow::array::{AsArray as _, RecordBatch, UInt32Array};
+use datafusion::arrow::compute::take_record_batch;
+use datafusion::arrow::datatypes::{Schema, SchemaRef, TimestampMicrosecondType};
 use datafusion::parquet::arrow::ArrowWriter;
 use datafusion::parquet::arrow::arrow_writer::ArrowWriterOptions;
 use datafusion::parquet::basic::Encoding;
 use datafusion::parquet::file::metadata::{ColumnChunkMetaData, ParquetMetaData};
 use datafusion::parquet::file::statistics::Statistics;
 use object_store::PutMode;
-use pyralog_iceberg::limits::{METRICS_COLUMNS_MAX, ROW_GROUP_BYTES};
-use pyralog_iceberg::{DataFile, Evolution, Extent, Field, Metrics, TableMetadata, Type, layout};
+use pyralog_iceberg::limits::{METRICS_COLUMNS_MAX, ROW_GROUP_BYTES, WAITING_BYTES_MAX};
+use pyralog_iceberg::{
+    DataFile, Evolution, Extent, Field, Metrics, Period, TIME_COLUMN, TableMetadata, Type, layout,
+};
 
 use super::columns::{Origin, arrow_fields, conform};
 use super::folder::{Folder, random};
+use super::retained::offsets;
 use super::table::IcebergTable;
 use crate::bridge::give_way;
 use crate::copies::parquet_properties;
-use crate::failure::Failure;
+use crate::failure::{Failure, Status};
 use crate::file::without_float_statistics;
 
 /// The changes for the next version of a table. No reader sees them before [`IcebergTable::commit`].
@@ -30,10 +34,20 @@ pub struct PendingCommit {
     pub(super) metadata: TableMetadata,
     schema: SchemaRef,
     file_bytes: u64,
-    open: Option<(ArrowWriter<Vec<u8>>, Extent)>,
+    open: Option<OpenFile>,
+    /// The rows of other periods than that of the open file, by their log partition and period, in the order of their offsets.
+    waiting: BTreeMap<(u32, Option<i32>), Vec<RecordBatch>>,
+    /// The size of the batches that the waiting rows refer to.
+    waiting_bytes: usize,
     pub(super) added: Vec<DataFile>,
     /// The URLs of the removed files.
     pub(super) removed: BTreeSet<String>,
+}
+
+struct OpenFile {
+    writer: ArrowWriter<Vec<u8>>,
+    extent: Extent,
+    period: Option<i32>,
 }
 
 impl PendingCommit {
@@ -42,8 +56,18 @@ impl PendingCommit {
     pub fn new(table: &IcebergTable, file_bytes: u64) -> Self {
         let metadata = table.metadata().clone();
         let schema = Arc::new(Schema::new(arrow_fields(&metadata.schema().fields)));
-        let (open, added, removed) = Default::default();
-        Self { folder: table.data.clone(), metadata, schema, file_bytes, open, added, removed }
+        let (open, waiting, waiting_bytes, added, removed) = Default::default();
+        Self {
+            folder: table.data.clone(),
+            metadata,
+            schema,
+            file_bytes,
+            open,
+            waiting,
+            waiting_bytes,
+            added,
+            removed,
+        }
     }
 
     /// Makes the schema hold the fields of the source. It must precede the first rows.
@@ -63,43 +87,104 @@ impl PendingCommit {
     /// # Errors
     /// Fails if a value has no representation in its column, or if a file cannot be written.
     pub async fn write(&mut self, rows: &RecordBatch, extent: Extent) -> Result<(), Failure> {
-        self.write_from(Origin::Source, rows, extent).await
+        let rows = conform(Origin::Source, rows, &self.metadata.schema().fields, &self.schema)?;
+        self.append(&rows, extent, None).await
     }
 
-    pub(super) async fn write_from(
+    /// Adds rows of a log. Until [`Self::close_file`], they must have the same partition, and ascending offsets.
+    pub(super) async fn write_records(
         &mut self,
         origin: Origin,
+        partition: u32,
         rows: &RecordBatch,
-        extent: Extent,
     ) -> Result<(), Failure> {
         let rows = conform(origin, rows, &self.metadata.schema().fields, &self.schema)?;
-        let (writer, covered) = match &mut self.open {
-            Some(open) => open,
-            closed => {
-                closed.insert((parquet_writer(&self.schema, self.file_bytes)?, extent.clone()))
+        let mut waits = false;
+        for (period, part) in by_period(&rows, self.metadata.design().period)? {
+            if self.waiting.contains_key(&(partition, period))
+                || self.open.as_ref().is_some_and(|it| it.period != period)
+            {
+                self.waiting.entry((partition, period)).or_default().push(part);
+                waits = true;
+            } else {
+                self.append_records(&part, partition, period).await?;
             }
+        }
+        self.waiting_bytes += if waits { rows.get_array_memory_size() } else { 0 };
+        if self.waiting_bytes > WAITING_BYTES_MAX {
+            self.write_waiting().await?;
+        }
+        Ok(())
+    }
+
+    /// Writes the waiting rows. The file of the latest period stays open.
+    async fn write_waiting(&mut self) -> Result<(), Failure> {
+        self.waiting_bytes = 0;
+        for ((partition, period), batches) in std::mem::take(&mut self.waiting) {
+            self.store_open_file().await?;
+            for rows in batches {
+                self.append_records(&rows, partition, period).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn append_records(
+        &mut self,
+        rows: &RecordBatch,
+        partition: u32,
+        period: Option<i32>,
+    ) -> Result<(), Failure> {
+        let all = offsets(rows)?;
+        let Some((first, last)) = all.first().zip(all.last()) else { return Ok(()) };
+        self.append(
+            rows,
+            Extent::Offsets(partition, first.cast_unsigned()..last.cast_unsigned() + 1),
+            period,
+        )
+        .await
+    }
+
+    async fn append(
+        &mut self,
+        rows: &RecordBatch,
+        extent: Extent,
+        period: Option<i32>,
+    ) -> Result<(), Failure> {
+        let OpenFile { writer, extent: covered, .. } = match &mut self.open {
+            Some(open) => open,
+            closed => closed.insert(OpenFile {
+                writer: parquet_writer(&self.schema, self.file_bytes)?,
+                extent: extent.clone(),
+                period,
+            }),
         };
         if let (Extent::Offsets(_, covered), Extent::Offsets(_, added)) = (covered, extent) {
             covered.end = added.end;
         }
-        writer.write(&rows)?;
+        writer.write(rows)?;
         if (writer.bytes_written() + writer.in_progress_size()) as u64 >= self.file_bytes {
             writer.flush()?;
             // The size was an estimate. A file that turned out small would be merged again and again.
             if writer.bytes_written() as u64 >= self.file_bytes / 2 {
-                self.close_file().await?;
+                self.store_open_file().await?;
             }
         }
         give_way().await;
         Ok(())
     }
 
-    /// Stores the open data file, if there is one.
+    /// Stores all rows so far in data files.
     ///
     /// # Errors
     /// Fails if the file cannot be written.
     pub async fn close_file(&mut self) -> Result<(), Failure> {
-        let Some((mut writer, extent)) = self.open.take() else { return Ok(()) };
+        self.write_waiting().await?;
+        self.store_open_file().await
+    }
+
+    async fn store_open_file(&mut self) -> Result<(), Failure> {
+        let Some(OpenFile { mut writer, extent, period }) = self.open.take() else { return Ok(()) };
         let footer = writer.finish()?;
         let bytes = Bytes::from(std::mem::take(writer.inner_mut()));
         let version = self.metadata.version() + 1;
@@ -110,9 +195,34 @@ impl PendingCommit {
             bytes: bytes.len() as u64,
             metrics: metrics(&footer, &self.metadata.schema().fields),
             extent,
+            period,
         });
         self.folder.write(&name, bytes, version, PutMode::Overwrite).await.map(drop)
     }
+}
+
+/// Splits rows by the periods of their times.
+fn by_period(
+    rows: &RecordBatch,
+    period: Option<Period>,
+) -> Result<Vec<(Option<i32>, RecordBatch)>, Failure> {
+    let Some((period, times)) = period.zip(rows.column_by_name(TIME_COLUMN)) else {
+        return Ok(vec![(None, rows.clone())]);
+    };
+    let mut parts = BTreeMap::<_, Vec<u32>>::new();
+    for (row, time) in (0..).zip(times.as_primitive::<TimestampMicrosecondType>().values()) {
+        let out_of_range = || {
+            Failure::new(
+                Status::Failure,
+                format!("the time {time} µs of a record is outside Iceberg's partitions"),
+            )
+        };
+        parts.entry(period.of(*time).ok_or_else(out_of_range)?).or_default().push(row);
+    }
+    parts
+        .into_iter()
+        .map(|(period, it)| Ok((Some(period), take_record_batch(rows, &UInt32Array::from(it))?)))
+        .collect()
 }
 
 fn parquet_writer(schema: &SchemaRef, file_bytes: u64) -> Result<ArrowWriter<Vec<u8>>, Failure> {

@@ -110,6 +110,8 @@ impl Session {
                 // If the statement also reads one of these logs directly, it shares the view's snapshot.
                 tables.extend(logs);
                 tables.insert(TableReference::bare(name), ResolvedTable::View(view));
+            } else if let Some(archive) = Box::pin(self.find_archive(&name)).await? {
+                tables.insert(TableReference::bare(name), ResolvedTable::Binary(archive));
             }
         }
         self.align_snapshots(&mut tables).await?;

@@ -6,6 +6,7 @@ use datafusion::sql::sqlparser::ast::ObjectName;
 use datafusion::sql::sqlparser::parser::{Parser, ParserError};
 use datafusion::sql::sqlparser::tokenizer::Token;
 use pyralog_iceberg::limits::NAME_BYTES_MAX;
+use pyralog_iceberg::{Design, Period, TIME_COLUMN};
 
 use crate::dialect::name;
 use crate::limits::{
@@ -26,7 +27,7 @@ pub enum IcebergCommand {
     Show,
 }
 
-/// `CREATE ICEBERG TABLE [IF NOT EXISTS] name FROM source [LOCATION '…'] [WITH (…)]`.
+/// `CREATE ICEBERG TABLE [IF NOT EXISTS] name FROM source [PARTITION BY …] [LOCATION '…'] [WITH (…)]`.
 #[derive(Clone, Debug)]
 pub struct CreateIcebergTable {
     pub(crate) may_exist: bool,
@@ -35,6 +36,8 @@ pub struct CreateIcebergTable {
     pub(crate) location: Option<String>,
     pub(crate) commit_interval: Duration,
     pub(crate) snapshot_retention: Duration,
+    pub(crate) design: Design,
+    pub(crate) is_archive: bool,
     /// Whether an encrypted source may be exported.
     pub(crate) allows_plaintext: bool,
 }
@@ -76,9 +79,14 @@ fn create(parser: &mut Parser<'_>) -> Parsed<CreateIcebergTable> {
         may_exist,
         name,
         source: parser.parse_object_name(false)?,
+        design: Design {
+            period: words(parser, "PARTITION BY").then(|| period(parser)).transpose()?,
+            ..Design::default()
+        },
         location: words(parser, "LOCATION").then(|| parser.parse_literal_string()).transpose()?,
         commit_interval: ICEBERG_COMMIT_INTERVAL,
         snapshot_retention: ICEBERG_SNAPSHOT_RETENTION,
+        is_archive: true,
         allows_plaintext: false,
     };
     if words(parser, "WITH") {
@@ -87,6 +95,19 @@ fn create(parser: &mut Parser<'_>) -> Parsed<CreateIcebergTable> {
         parser.expect_token(&Token::RParen)?;
     }
     Ok(create)
+}
+
+/// Parses `day(_time)` or the like, which may be in parentheses.
+fn period(parser: &mut Parser<'_>) -> Parsed<Period> {
+    let (token, written) = (parser.peek_token(), parser.parse_expr()?.to_string().to_lowercase());
+    let name = written
+        .trim_matches(['(', ')'])
+        .strip_suffix(TIME_COLUMN)
+        .and_then(|it| it.strip_suffix('('));
+    match name.and_then(|it| serde_json::from_value(it.trim_end_matches('s').into()).ok()) {
+        Some(period) => Ok(period),
+        None => parser.expected("hour(_time), day(_time), month(_time) or year(_time)", token),
+    }
 }
 
 fn option(parser: &mut Parser<'_>, create: &mut CreateIcebergTable) -> Parsed<()> {
@@ -98,10 +119,14 @@ fn option(parser: &mut Parser<'_>, create: &mut CreateIcebergTable) -> Parsed<()
             create.commit_interval = time;
         }
         ("snapshot_retention", Some(time)) => create.snapshot_retention = time,
+        ("archive", _) if let Ok(flag) = value.parse() => create.is_archive = flag,
+        ("mode", _) if let Ok(mode) = serde_json::from_value(value.as_str().into()) => {
+            create.design.mode = mode
+        }
         ("plaintext", _) if let Ok(flag) = value.parse() => create.allows_plaintext = flag,
         _ => {
             return Err(ParserError::ParserError(
-                "expected commit_interval = '5s' (100 ms to 365 days), snapshot_retention = '1h' (up to 365 days) or plaintext = true".into(),
+                "expected commit_interval = '5s' (100 ms to 365 days), snapshot_retention = '1h' (up to 365 days), archive = false, mode = 'append', 'upsert' or 'debezium', or plaintext = true".into(),
             ));
         }
     }

@@ -15,6 +15,7 @@ fn update_after(lake: &Lake, pause: impl FnOnce()) -> Result<(), Failure> {
         location: lake.path("").display().to_string(),
         commit_interval: Duration::ZERO,
         snapshot_retention: Duration::ZERO,
+        is_archive: false,
         error: None,
     };
     let (bridge, mut opened) = (Bridge::start(1).unwrap(), None);
