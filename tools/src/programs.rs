@@ -69,6 +69,7 @@ fn with_settings(
         .env("PYRALOG__QUERY__ICEBERG_ROOTS", settings.query.iceberg_roots.join(","))
         .env("PYRALOG__QUERY__ICEBERG_SOURCES", settings.query.iceberg_sources.join(","))
         .env("PYRALOG__QUERY__SHARED_CACHE", &settings.query.shared_cache)
+        .env("PYRALOG__QUERY__NICE", settings.query.nice.to_string())
         .env("PYRALOG__QUERY__DISTRIBUTE_RECORDS", settings.query.distribute_records.to_string())
         .envs(
             settings.server.advertised.as_ref().map(|name| ("PYRALOG__SERVER__ADVERTISED", name)),

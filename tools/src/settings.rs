@@ -83,6 +83,8 @@ pub(crate) struct QuerySettings {
     pub(crate) iceberg_sources: Vec<String>,
     /// The location through which query servers share derived files, or an empty string.
     pub(crate) shared_cache: String,
+    /// The nice value of queries on the host of a log server.
+    pub(crate) nice: u64,
     /// The file with the secret of a flock of query servers.
     pub(crate) flock_secret: Option<PathBuf>,
     /// The number of records of one log from which a flock distributes a query.
@@ -123,6 +125,7 @@ impl Settings {
                 iceberg_roots: layers.list("query.iceberg_roots").to_vec(),
                 iceberg_sources: layers.list("query.iceberg_sources").to_vec(),
                 shared_cache: layers.text("query.shared_cache").to_owned(),
+                nice: layers.integer("query.nice"),
                 flock_secret: file(layers, "query.flock_secret"),
                 distribute_records: layers.integer("query.distribute_records"),
             },

@@ -25,16 +25,14 @@ use crate::session::{Session, Sink};
 use crate::table::RecordTable;
 use crate::usage::Extent;
 
-/// A sink that buffers a result in memory, such as the rows of one round.
+/// A sink that buffers a result in memory.
 #[derive(Default)]
 pub(crate) struct CollectedRows {
-    schema: Option<SchemaRef>,
     pub(crate) rows: Vec<RecordBatch>,
 }
 
 impl Sink for CollectedRows {
-    fn begin(&mut self, schema: &SchemaRef) -> Result<(), Failure> {
-        self.schema = Some(SchemaRef::clone(schema));
+    fn begin(&mut self, _: &SchemaRef) -> Result<(), Failure> {
         Ok(())
     }
 
@@ -44,12 +42,43 @@ impl Sink for CollectedRows {
     }
 }
 
+/// The first records whose rows a streaming query returns.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FollowFrom {
+    /// The oldest ones. The query may have an `ORDER BY`, which sorts the rows of each round.
+    Earliest,
+    /// Those that arrive after its start.
+    Latest,
+}
+
+/// A sink that joins the results of all rounds.
+struct Rounds<'a> {
+    sink: &'a mut dyn Sink,
+    shown: Option<SchemaRef>,
+}
+
+impl Sink for Rounds<'_> {
+    fn begin(&mut self, schema: &SchemaRef) -> Result<(), Failure> {
+        match self.shown.replace(SchemaRef::clone(schema)) {
+            Some(shown) if shown == *schema => return Ok(()),
+            // A record with new fields has changed the columns.
+            Some(shown) => check_types(&shown, schema).and_then(|()| self.sink.end())?,
+            None => {}
+        }
+        self.sink.begin(schema)
+    }
+
+    fn write(&mut self, rows: &RecordBatch) -> Result<(), Failure> {
+        self.sink.write(rows)
+    }
+}
+
 /// Rejects a plan that cannot be evaluated incrementally.
-fn check(plan: &LogicalPlan) -> Result<(), Failure> {
+fn check(plan: &LogicalPlan, from: FollowFrom) -> Result<(), Failure> {
     if has_scores(plan) {
         let failure = Failure::usage("a query with bm25 cannot be followed");
         return Err(failure.hint("each new record changes the scores of all earlier ones"));
-    } else if grows(plan) {
+    } else if grows(plan, from) {
         return Ok(());
     }
     let failure = Failure::usage("only a query that filters and projects rows can be followed");
@@ -57,11 +86,15 @@ fn check(plan: &LogicalPlan) -> Result<(), Failure> {
 }
 
 /// Returns whether new records only append rows to the result of a plan.
-fn grows(plan: &LogicalPlan) -> bool {
+fn grows(plan: &LogicalPlan, from: FollowFrom) -> bool {
     match plan {
         LogicalPlan::TableScan(_) => true,
-        LogicalPlan::Projection(_) | LogicalPlan::Filter(_) | LogicalPlan::SubqueryAlias(_) => {
-            !has_subquery_on_log(plan) && plan.inputs().iter().all(|input| grows(input))
+        LogicalPlan::Sort(sort) if from == FollowFrom::Latest || sort.fetch.is_some() => false,
+        LogicalPlan::Projection(_)
+        | LogicalPlan::Filter(_)
+        | LogicalPlan::SubqueryAlias(_)
+        | LogicalPlan::Sort(_) => {
+            !has_subquery_on_log(plan) && plan.inputs().iter().all(|input| grows(input, from))
         }
         _ => false,
     }
@@ -108,7 +141,7 @@ async fn wait(log: &Log, ends: &[Range<u64>]) -> Result<(), ClientError> {
 }
 
 impl Session {
-    /// Streams the rows of new records to `sink` until an error occurs.
+    /// Streams the rows of a query to `sink` until an error occurs.
     ///
     /// # Errors
     /// Fails like [`Session::run`], or if the statement does more than filter and project the rows of one log.
@@ -116,6 +149,7 @@ impl Session {
     pub async fn follow(
         &mut self,
         statement: &Statement,
+        from: FollowFrom,
         sink: &mut dyn Sink,
     ) -> Result<(), Failure> {
         let (query, options) = match query_of(statement) {
@@ -140,15 +174,15 @@ impl Session {
         };
         self.infer_schemas((statement, &request.options), &mut tables, Some(&Extent::Newest))
             .await?;
-        let mut shown: Option<SchemaRef> = None;
+        let mut rounds = Rounds { sink, shown: None };
         loop {
-            let ends = log.snapshot.clone();
-            if shown.is_some() {
+            let (ends, is_first) = (log.snapshot.clone(), rounds.shown.is_none());
+            if !is_first {
                 wait(&log, &ends).await.map_err(|error| explain(&external(error)))?;
                 let now = Log::open(&log.client, &log.name).await;
                 log = now.map_err(|error| explain(&external(error)))?;
             }
-            for found in tables.values_mut() {
+            for found in tables.values_mut().filter(|_| !is_first || from == FollowFrom::Latest) {
                 if let ResolvedTable::Log(seen, _) = found {
                     seen.snapshot.clone_from(&log.snapshot);
                     for (range, before) in seen.snapshot.iter_mut().zip(&ends) {
@@ -156,25 +190,11 @@ impl Session {
                     }
                 }
             }
-            let mut round = CollectedRows::default();
             request.options.environment = self.environment();
             let (bound, _) = self.bind_on(&request, &mut tables).await?;
-            check(&bound.plan)?;
-            self.execute(&bound, &tables, &mut round).await?;
-            let Some(schema) = round.schema else { return Ok(()) };
-            // A record with new fields may have changed the columns.
-            if shown.as_ref().is_none_or(|shown| *shown != schema) {
-                if let Some(shown) = &shown {
-                    check_types(shown, &schema)?;
-                    sink.end()?;
-                }
-                sink.begin(&schema)?;
-                shown = Some(schema);
-            }
-            for rows in &round.rows {
-                sink.write(rows)?;
-            }
-            sink.flush()?;
+            check(&bound.plan, from)?;
+            self.execute(&bound, &tables, &mut rounds).await?;
+            rounds.sink.flush()?;
         }
     }
 }

@@ -73,6 +73,7 @@ pub use file::{
     FileReference, ReferencedFiles, check_file_root, decompressed, format_extension,
     is_json_number, starts_like_code,
 };
+pub use follow::FollowFrom;
 pub use json::is_double;
 pub use rewrites::row_expression;
 pub use session::functions;

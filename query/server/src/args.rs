@@ -15,8 +15,8 @@ use pyralog_engine::iceberg::location_url;
 use pyralog_engine::settings::IcebergSettings;
 use pyralog_formats::quantity::parse_size;
 use pyralog_query::limits::{
-    DISTRIBUTE_RECORDS_DEFAULT, FLOCK_SECRET_BYTES, MEMORY_DEFAULT, MEMORY_MIN, QUERIES_DEFAULT,
-    SERVER_TIMEOUT_DEFAULT,
+    DISTRIBUTE_RECORDS_DEFAULT, FLOCK_SECRET_BYTES, MEMORY_DEFAULT, MEMORY_MIN, NICE_DEFAULT,
+    QUERIES_DEFAULT, SERVER_TIMEOUT_DEFAULT,
 };
 use pyralog_query::output::Format;
 use pyralog_query::{Failure, FlockSecret, FlockSettings, ServerSettings, Settings};
@@ -58,6 +58,9 @@ pub(crate) struct Args {
     /// Stream rows as new records arrive; the last statement may only filter and project one log
     #[arg(long)]
     pub(crate) follow: bool,
+    /// With --follow, start with the rows of the records that the log already has
+    #[arg(long, requires = "follow")]
+    pub(crate) existing: bool,
     /// Use the tables of this database
     #[arg(long, value_name = "NAME", conflicts_with = "serve")]
     pub(crate) database: Option<String>,
@@ -191,6 +194,12 @@ impl Args {
             ColorWhen::Always => true,
             ColorWhen::Never => false,
         }
+    }
+
+    /// Returns the nice value for queries on the host of a log server.
+    pub(crate) fn nice() -> Result<i32, Failure> {
+        let nice = setting(None, "query.nice").as_ref().map(number).transpose()?;
+        Ok(nice.map_or(NICE_DEFAULT, |it: u64| it.try_into().unwrap_or(i32::MAX)))
     }
 
     /// Returns the settings. Flags override the environment variables set by `pyralog sql`, which override the

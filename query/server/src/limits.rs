@@ -209,3 +209,6 @@ pub(crate) const PARAMETERS_MAX: usize = u16::MAX as usize;
 
 /// Bytes of a type's name that the system catalog parses. The longest, an interval with its fields and precision, has fewer than 64.
 pub(crate) const TYPE_NAME_BYTES_MAX: usize = 256;
+
+/// The default of `query.nice`. A query then gets about 3 % of a core on which a log server or a short transaction is busy.
+pub const NICE_DEFAULT: i32 = 15;

@@ -11,7 +11,7 @@ mod shell;
 
 use std::ffi::OsString;
 use std::io::{self, IsTerminal as _};
-use std::net::SocketAddr;
+use std::net::{SocketAddr, TcpStream, ToSocketAddrs, UdpSocket};
 use std::path;
 use std::process::ExitCode;
 
@@ -19,7 +19,7 @@ use clap::Parser as _;
 use pyralog_auth::tls::Certificate;
 use pyralog_engine::bridge::on_terminate;
 use pyralog_engine::limits::STACK_BYTES;
-use pyralog_engine::remove_encrypted_files;
+use pyralog_engine::{FollowFrom, remove_encrypted_files};
 use pyralog_query::limits::MEMORY_DEFAULT;
 use pyralog_query::output::{Format, Printer, plain};
 use pyralog_query::{Bridge, Failure, Listening, Runtimes, Session, Settings, Status, prql};
@@ -28,9 +28,6 @@ use terminal_size::{Width, terminal_size_of};
 
 use args::Args;
 use client::LocalSession;
-
-/// The nice value of the threads that run queries, so that they slow neither short transactions nor a log server on the same host.
-const NICE: i32 = 15;
 
 /// The exit code of an unfinished statement after SIGTERM, which a shell also reports for a process that the signal kills.
 const TERMINATED: i32 = 128 + 15;
@@ -88,7 +85,10 @@ fn run(args: &Args) -> Result<(), (Failure, String)> {
     if args.http.serve {
         return serve(args, settings).map_err(without_sql);
     }
-    lower_priority();
+    // A command that only reads files has no server to make room for.
+    if local_servers(&settings).any(|it| TcpStream::connect(it).is_ok()) {
+        lower_priority().map_err(without_sql)?;
+    }
     if let Some(example) = args.example {
         return example.load(args, &settings).map_err(without_sql);
     }
@@ -112,8 +112,15 @@ fn run(args: &Args) -> Result<(), (Failure, String)> {
 }
 
 /// Lowers the priority of the calling thread, and of the threads that it starts.
-fn lower_priority() {
-    rustix::process::nice(NICE).ok(); // If this fails, queries run at normal priority.
+fn lower_priority() -> Result<(), Failure> {
+    rustix::process::nice(Args::nice()?).ok(); // If this fails, queries run at normal priority.
+    Ok(())
+}
+
+/// Returns the addresses of the log servers that are on this host. Only such an address can be bound.
+fn local_servers(settings: &Settings) -> impl Iterator<Item = SocketAddr> {
+    let addresses = settings.servers.iter().flat_map(ToSocketAddrs::to_socket_addrs).flatten();
+    addresses.filter(|it| UdpSocket::bind((it.ip(), 0)).is_ok())
 }
 
 /// Serves queries and the console until Ctrl-C or SIGTERM.
@@ -125,7 +132,9 @@ fn serve(args: &Args, settings: Settings) -> Result<(), Failure> {
         builder.thread_name(name).enable_all().build().map_err(no_threads)
     };
     let (connections, short) = (runtime("connection")?, runtime("short")?);
-    lower_priority();
+    if local_servers(&settings).next().is_some() {
+        lower_priority()?;
+    }
     let (bridge, is_json) = (bridge(&settings)?, args.json);
     let runtimes = Runtimes { analytical: bridge.handle(), short: short.handle().clone() };
     let (certificate, name) = (server.certificates.current(), server.names.first().cloned());
@@ -215,7 +224,8 @@ fn statements(
         }
         match last {
             Statement::Sql(last) if args.follow => {
-                bridge.run(None, session.engine.follow(last, printer))
+                let from = if args.existing { FollowFrom::Earliest } else { FollowFrom::Latest };
+                bridge.run(None, session.engine.follow(last, from, printer))
             }
             _ => bridge.run(settings.time, session.run(last, printer)),
         }

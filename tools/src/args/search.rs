@@ -24,6 +24,9 @@ pub(crate) struct SearchArgs {
     /// Words that must all occur, "phrases", prefix*, fuzzy~, OR, NOT, -word and parentheses
     #[arg(allow_hyphen_values = true)]
     text: String,
+    /// Find any of the words of the text, which has no operators; use it with --best
+    #[arg(long)]
+    any: bool,
     /// Search this field of JSON values, such as msg or http.path [default: the whole value]
     #[arg(long, short)]
     field: Option<String>,
@@ -39,7 +42,7 @@ pub(crate) struct SearchArgs {
     /// Only the N most relevant matches, with their scores and snippets
     #[arg(long, value_name = "N", group = "order")]
     best: Option<u32>,
-    /// Also print new matches as they arrive
+    /// Print new matches as they arrive; with --since, after the earlier ones
     #[arg(long, group = "order")]
     follow: bool,
     /// Output format [default: table; json with --json]
@@ -55,7 +58,8 @@ impl SearchArgs {
         let quoted = |name: &str| format!("\"{}\"", name.replace('"', "\"\""));
         let column = self.field.as_deref().unwrap_or("value").split('.').map(quoted);
         let (column, text) = (column.collect::<Vec<_>>().join("."), self.text.replace('\'', "''"));
-        let arguments = format!("{column}, '{text}', '{}'", self.tokenizer);
+        let query = if self.any { format!("any_word('{text}')") } else { format!("'{text}'") };
+        let arguments = format!("{column}, {query}, '{}'", self.tokenizer);
         let since = self.since.map_or(String::new(), |period| {
             format!(" AND _time >= now() - INTERVAL '{} milliseconds'", period.as_millis())
         });
@@ -77,7 +81,7 @@ impl SearchArgs {
             (_, Some(count)) => {
                 format!("SELECT * FROM ({all} ORDER BY {newest} LIMIT {count}) ORDER BY {oldest}")
             }
-            _ if self.follow => all,
+            _ if self.follow && self.since.is_none() => all,
             _ => format!("{all} ORDER BY {oldest}"),
         }
     }
@@ -88,6 +92,7 @@ impl From<SearchArgs> for SqlArgs {
         let words = (args.server.iter().map(|server| format!("--server={server}")))
             .chain(args.format.iter().map(|format| format!("--format={format}")))
             .chain(args.follow.then(|| "--follow".to_owned()))
+            .chain((args.follow && args.since.is_some()).then(|| "--existing".to_owned()))
             .chain([args.query()]);
         Self { words: words.map(OsString::from).collect() }
     }

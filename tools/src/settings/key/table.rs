@@ -246,6 +246,8 @@ keys! {
     "query.iceberg_sources" = "", Kind::List { items_min: 0, items_max: 256 };
     /// Absolute path or object store URL through which query servers share their cache files.
     "query.shared_cache" = "", Kind::Url;
+    /// Nice value of queries on the host of a log server. Elsewhere they have normal priority.
+    "query.nice" = "15", Kind::Integer { min: 0, max: 19 };
     /// File with the secret that the query servers of a flock share. Required with accounts.
     "query.flock_secret" = "", Kind::File;
     /// A flock distributes a query that reads at least this many records of one log.
