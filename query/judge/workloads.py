@@ -153,6 +153,9 @@ def run(bench: Bench, options: argparse.Namespace) -> int:
     is_dashboard = options.workload == "dashboard"
     workload = "weblog" if is_dashboard else options.workload
     fetch = bench.prepare(workload, options.source, options.scale)
+    if not is_dashboard:
+        # Each round must read the rows, as the first run of a query does.
+        bench.postgres.execute("SET enable_memoize = off")
     chosen, ratios = list(queries(workload, DASHBOARD if is_dashboard else options.only)), {}
     # DuckDB's `~` must match the whole text.
     theirs: Fetch = lambda sql: reference(bench.duck, re.sub(r"(\w+) ~ ('.*?')", r"regexp_matches(\1, \2)", sql))  # noqa: E731

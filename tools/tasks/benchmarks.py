@@ -141,6 +141,12 @@ def tpch(source: str = "parquet", *arguments: str) -> None:
     queries.duckdb().run("query/judge/tpch.py", release_program(), source, *arguments)
 
 
+@task("bench.queries")
+def workloads(*arguments: str) -> None:
+    """weblog|parcels|dashboard [logs|tables|parquet] [OPTION...] A hundred everyday queries against DuckDB."""
+    queries.duckdb().run("query/judge/workloads.py", release_program(), *arguments)
+
+
 @task("bench.scaling")
 def scaling(*arguments: str) -> None:
     """[EVENTS] Two query servers against one, and the export to Iceberg."""

@@ -40,6 +40,15 @@ pub(crate) struct FieldTimes {
     pub(crate) offset_us_max: i64,
 }
 
+impl FieldTimes {
+    pub(crate) fn new(path: Vec<String>, times: Range<i64>, zone: Zone) -> Self {
+        // No zone has changed its offset by more than a day.
+        let offset_us_max =
+            if zone == Zone::UTC { 0 } else { zone.offset_us(0).abs() + 2 * DAY_US };
+        Self { path, times, offset_us_max }
+    }
+}
+
 const ALL: Range<i64> = i64::MIN..i64::MAX;
 
 impl Default for ScanBounds {
@@ -188,10 +197,7 @@ fn times_of(condition: &Expr, columns: &[TableColumn]) -> Option<FieldTimes> {
     let names = path_of(&arguments[0])?;
     let column = columns.iter().find(|it| *it.field.name() == names[0])?;
     let Source::Field(path, _) = &column.source else { return None };
-    // No zone has changed its offset by more than a day.
-    let zone = Some(call.environment.zone).filter(|it| *it != Zone::UTC);
-    let offset_us_max = zone.map_or(0, |it| it.offset_us(us).abs() + 2 * DAY_US);
-    Some(FieldTimes { path: [path, &names[1..]].concat(), times: holds(op, us)?, offset_us_max })
+    Some(FieldTimes::new([path, &names[1..]].concat(), holds(op, us)?, call.environment.zone))
 }
 
 /// Returns the column that a condition compares, and the range of values that satisfy the condition.

@@ -9,16 +9,19 @@ use crate::copied::CopyCache;
 use crate::derived::{DerivedRoot, SharedCache};
 use crate::inference::LogSchema;
 use crate::limits::CACHED_SCHEMAS_MAX;
+use crate::reuse::ReusedAggregates;
 use crate::search::log_index::OpenIndexes;
 use crate::settings::Settings;
 
-/// The schemas of logs, the footers and columns of their columnar copies, and their open indexes. Clones share their content.
+/// The schemas of logs, the footers and columns of their columnar copies, their open indexes, and partial
+/// aggregates. Clones share their content.
 #[derive(Clone, Debug, Default)]
 pub struct QueryCache {
     /// The schemas by log identity. They may be newer than those in the catalog.
     schemas: SharedCell<BTreeMap<String, LogSchema>>,
     pub(crate) copies: CopyCache,
     pub(crate) indexes: OpenIndexes,
+    pub(crate) aggregates: ReusedAggregates,
     /// The directory for the derived files of encrypted logs, once one has been read. It is `None` if it is not writable.
     encrypted: Arc<OnceLock<Option<Arc<DerivedRoot>>>>,
     shared: Arc<OnceLock<Arc<SharedCache>>>,

@@ -4,6 +4,7 @@
 //! cannot supply a column in that type, the scan reads the chunk from the log.
 
 mod decoded;
+mod file_scan;
 mod instants;
 
 use std::collections::BTreeMap;
@@ -22,18 +23,22 @@ use datafusion::parquet::arrow::arrow_reader::{
     ArrowReaderMetadata, ArrowReaderOptions, ParquetRecordBatchReaderBuilder,
 };
 
-use crate::bounds::ScanBounds;
+use crate::bounds::{FieldTimes, ScanBounds};
 use crate::bridge::SharedCell;
 use crate::condition::{Condition, groups};
 use crate::copies::{SCHEMA_KEY, copy_columns};
 use crate::derived::{DerivedFile, DerivedReader};
 use crate::file::map_texts;
+use crate::joins::IntegerBounds;
 use crate::json::Kind;
-use crate::limits::FOOTERS_MAX;
+use crate::limits::{BATCH_BYTES_MAX, FOOTERS_MAX};
 use crate::log::PartitionRange;
-use crate::scan::Output;
+use crate::operators::{BatchSize, row_bytes};
+use crate::scan::{BATCH_ROWS, Output};
 use crate::schema::{RecordSchema, Source, TableColumn};
 use decoded::{ColumnCache, ColumnReader, FileVersion};
+pub(crate) use file_scan::FileScanExec;
+pub use file_scan::{ColumnFile, FileColumn};
 pub(crate) use instants::{INSTANTS_KEY, Instants};
 use pyralog_values::mixed;
 
@@ -62,8 +67,7 @@ impl CopyCache {
 
     /// Returns the footer of an open file, or `None` if the file is not a valid copy.
     fn footer(&self, path: &Path, file: &DerivedReader) -> Option<Arc<Footer>> {
-        let now = file.file.content.metadata().ok()?;
-        let now = (path.to_owned(), now.len(), now.modified().ok()?);
+        let now = file.file.version().ok()?;
         let known = self.footers.read(|known| known.get(path).cloned());
         if let Some(known) = known.filter(|known| known.file == now) {
             return Some(known);
@@ -107,6 +111,20 @@ impl Copy {
         Some((file, footer?))
     }
 
+    /// Returns the bounds of each of these columns that has integers.
+    pub(crate) fn integer_bounds(&self, columns: &[TableColumn]) -> Option<Vec<IntegerBounds>> {
+        let (_, footer) = self.open()?;
+        let (file, all) = (
+            footer.metadata.metadata(),
+            Vec::from_iter(0..footer.metadata.metadata().num_row_groups()),
+        );
+        let bounds = |column: &TableColumn| match locate(&column.source, &footer.columns)? {
+            CopySource::Column(path) => file_scan::integer_bounds(file, &path, &all),
+            _ => None,
+        };
+        Some(columns.iter().map(bounds).collect())
+    }
+
     /// Returns the schema and the number of the records to read, if they are the whole copy.
     pub(crate) fn record_schema(&self) -> Option<(RecordSchema, u64)> {
         let (_, footer) = self.open().filter(|_| self.is_whole)?;
@@ -121,6 +139,8 @@ pub(crate) struct ScanRequest<'a> {
     pub(crate) output: &'a Output,
     pub(crate) bounds: &'a ScanBounds,
     pub(crate) conditions: &'a [Condition],
+    /// The times that a limited sort still takes. It may also take any row without a time.
+    pub(crate) floor: Option<&'a FieldTimes>,
 }
 
 /// A reader for the rows of a copy.
@@ -188,7 +208,7 @@ impl CopyReader {
     /// Opens a copy to read a range of offsets within its span. Returns `None` if the log must be read instead.
     pub(crate) fn open(
         copy: &Copy,
-        ScanRequest { output, bounds, conditions }: ScanRequest<'_>,
+        ScanRequest { output, bounds, conditions, floor }: ScanRequest<'_>,
     ) -> Option<Self> {
         let (file, footer) = copy.open()?;
         let (piece, schema) = (&copy.piece, &footer.columns);
@@ -205,13 +225,22 @@ impl CopyReader {
         let builder =
             ParquetRecordBatchReaderBuilder::new_with_metadata(file, footer.metadata.clone());
         let rows = usize::try_from(builder.metadata().file_metadata().num_rows()).ok()?;
-        let is_excluded = bounds.fields.iter().any(|wanted| {
+        let excludes = |wanted: &FieldTimes, only_times: bool| {
             let column = locate(&Source::Field(wanted.path.clone(), Kind::Time), schema);
-            matches!(column, Some(CopySource::Column(it)) if footer.instants.exclude(&it, wanted))
-        });
+            matches!(column, Some(CopySource::Column(it)) if footer.instants.exclude(&it, wanted) && (only_times || footer.instants.are_complete(&it)))
+        };
+        let is_excluded = bounds.fields.iter().any(|it| excludes(it, true))
+            || floor.is_some_and(|it| excludes(it, false));
         let groups = if is_excluded { Vec::new() } else { groups(&builder, schema, conditions) };
-        let reader =
-            ColumnReader::new(&copy.cache.columns, (&footer.file, builder), groups, &paths)?;
+        let size = BatchSize { rows: BATCH_ROWS, bytes: BATCH_BYTES_MAX / 2 };
+        let batch_rows = size.rows_of(row_bytes(builder.metadata(), &|_| true));
+        let reader = ColumnReader::new(
+            &copy.cache.columns,
+            (&footer.file, builder),
+            groups,
+            &paths,
+            batch_rows,
+        )?;
         Some(Self {
             skipped: rows.saturating_sub(reader.rows),
             file: copy.file.clone(),

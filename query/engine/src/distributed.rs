@@ -34,6 +34,7 @@ use serde::{Deserialize, Serialize};
 use crate::bridge::SharedCell;
 use crate::derived::hash;
 use crate::failure::{Failure, Status};
+pub(crate) use codec::encode_plan;
 pub use connection::PeerConnection;
 pub(crate) use coordinator::Coordinator;
 use worker::QueryPart;

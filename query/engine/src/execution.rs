@@ -28,7 +28,8 @@ use futures_util::stream::BoxStream;
 use crate::bridge::run_blocking;
 use crate::conjunction::select_rows;
 use crate::joins::add_key_filters;
-use crate::operators::drive;
+use crate::operators::{drive, evaluate_per_value};
+use crate::reuse::reuse_aggregates;
 
 /// The number of batches after which a join lets another thread take over the other tasks of its thread.
 const HANDOVER_BATCHES: u64 = 256;
@@ -38,7 +39,7 @@ pub(crate) fn execute(
     plan: Arc<dyn ExecutionPlan>,
     context: Arc<TaskContext>,
 ) -> Result<BoxStream<'static, Result<RecordBatch>>> {
-    let (plan, running) = prepare(plan)?;
+    let (plan, running) = prepare(reuse_aggregates(add_key_filters(plan)?, &context)?)?;
     let mut builder = RecordBatchReceiverStreamBuilder::new(plan.schema(), 1);
     let (sender, mut batches) = (builder.tx(), execute_stream(plan, context)?);
     builder.spawn(async move {
@@ -50,12 +51,13 @@ pub(crate) fn execute(
     Ok(builder.build().inspect(move |_| drop(Arc::clone(&running))).boxed())
 }
 
-/// Adds the nodes that a plan needs to run once. Its joins fail after the returned counter has been dropped.
+/// Adds the nodes that a plan needs to run once, after its key filters. Its joins fail after the returned counter has been dropped.
 pub(crate) fn prepare(
     plan: Arc<dyn ExecutionPlan>,
 ) -> Result<(Arc<dyn ExecutionPlan>, Arc<AtomicU64>)> {
     let running = Arc::new(AtomicU64::new(0));
-    let plan = add_key_filters(plan)?.transform_up(select_rows)?.data;
+    let plan = plan.transform_up(select_rows)?.data;
+    let plan = plan.transform_up(evaluate_per_value)?.data;
     let plan = plan.transform_up(|node| interruptible(node, &running))?.data;
     Ok((plan.transform_up(drive)?.data, running))
 }

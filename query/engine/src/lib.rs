@@ -47,6 +47,7 @@ mod parsers;
 mod records;
 mod registry;
 mod repeated;
+mod reuse;
 mod rewrites;
 mod rules;
 mod scan;
@@ -64,6 +65,7 @@ mod usage;
 mod views;
 
 pub use computed::limit_folding;
+pub use copied::{ColumnFile, FileColumn};
 pub use copies::parquet_properties;
 pub use derived::{CheckedFile, PartialFile, remove_encrypted_files};
 pub use export::{Quoting, intervals_as_durations, with_unique_names};

@@ -265,3 +265,20 @@ pub const PEER_MESSAGE_BYTES_MAX: usize = 256 << 20;
 
 // A state of level 1 is computed from exactly one copy.
 const _: () = assert!(SPAN_RECORDS * SPAN_PARTS == CHUNK_RECORDS);
+/// The distinct values of a batch up to which they are processed once each. Their hash table fits a core's first cache.
+pub const DICTIONARY_VALUES_MAX: usize = 1024;
+
+/// The rows of a batch from which an expression is evaluated once for each distinct string. Fewer rarely repeat enough.
+pub const DICTIONARY_ROWS_MIN: usize = 256;
+
+/// The nodes of an expression up to which its parts are examined for that. The search takes quadratic time.
+pub const PER_VALUE_NODES_MAX: usize = 200;
+
+/// The groups of a stream up to which their keys are found through the distinct values of each batch.
+pub const FEW_GROUPS_MAX: usize = 8192;
+
+/// The size of the partial aggregates of one query that are kept for its next run: about 20,000 groups.
+pub const REUSED_BYTES_MAX: usize = 1 << 20;
+
+/// The number of such queries. Together they take at most 128 MiB.
+pub const REUSED_QUERIES_MAX: usize = 128;

@@ -5,10 +5,13 @@
 //! the number of rows. Narrow rows keep their full batches. Decision 60 has the alternatives.
 
 mod batches;
+mod dictionary;
 mod driver;
+mod grouping;
 mod hook;
 mod joins;
 mod parquet;
+mod per_value;
 mod repartition;
 mod sort;
 mod unnest;
@@ -32,12 +35,14 @@ pub(crate) use driver::drive;
 use driver::{Driver, Slot, detach};
 pub(crate) use hook::HookExec;
 pub(crate) use parquet::row_bytes;
+pub(crate) use per_value::evaluate_per_value;
 
 type Plan = Arc<dyn ExecutionPlan>;
 
 fn driver_for(node: &Plan) -> Result<Option<Driver>> {
     let constructors = [
         filter_driver,
+        grouping::driver,
         grouping_driver,
         merge_driver,
         joins::driver,

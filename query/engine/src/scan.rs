@@ -5,7 +5,7 @@ mod portable;
 
 use std::collections::HashSet;
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use datafusion::arrow::array::RecordBatch;
 use datafusion::arrow::datatypes::{Schema, SchemaRef};
@@ -33,12 +33,13 @@ use futures_util::stream::{self, BoxStream, Fuse};
 use memchr::memchr;
 use memchr::memmem::Finder;
 
-use crate::bounds::ScanBounds;
+use crate::bounds::{FieldTimes, ScanBounds};
 use crate::bridge::give_way;
 use crate::condition::Condition;
 use crate::copied::{CopyReader, ScanRequest};
 use crate::error::{TypeMismatch, external};
 use crate::gather::BatchBuilder;
+use crate::joins::IntegerBounds;
 use crate::json::Kind;
 use crate::limits::BATCH_BYTES_MAX;
 use crate::log::{Log, LogScanTask};
@@ -70,6 +71,7 @@ pub(crate) struct Scan {
     /// The log, if the tasks read whole ranges of it.
     log: Option<Arc<Log>>,
     newest: Option<Newest>,
+    integer_bounds: OnceLock<Vec<IntegerBounds>>,
     properties: Arc<PlanProperties>,
     metrics: ExecutionPlanMetricsSet,
 }
@@ -84,8 +86,20 @@ impl Scan {
     ) -> Self {
         let properties = properties(&output.schema, tasks.len());
         let metrics = ExecutionPlanMetricsSet::new();
-        let (log, newest) = (None, None);
-        Self { name, output, bounds, conditions, fetch, tasks, log, newest, properties, metrics }
+        let (log, newest, integer_bounds) = Default::default();
+        Self {
+            name,
+            output,
+            bounds,
+            conditions,
+            fetch,
+            tasks,
+            log,
+            newest,
+            integer_bounds,
+            properties,
+            metrics,
+        }
     }
 
     /// Reads columns of the records of one task, outside a plan.
@@ -125,6 +139,31 @@ impl Scan {
     pub(crate) fn of(&self, task: Arc<dyn ScanTask>) -> Self {
         let metrics = ExecutionPlanMetricsSet::new();
         Self { tasks: vec![task], log: None, metrics, ..self.clone() }
+    }
+
+    /// Returns the bounds of each column in the first and the last copy, for estimates.
+    pub(crate) fn integer_bounds(&self) -> &[IntegerBounds] {
+        self.integer_bounds.get_or_init(|| {
+            let first =
+                self.tasks.first().and_then(|it| it.parts().into_iter().find_map(|it| it.copy));
+            let last = self
+                .tasks
+                .last()
+                .and_then(|it| it.parts().into_iter().rev().find_map(|it| it.copy));
+            let mut all = vec![None; self.output.columns.len()];
+            for bounds in
+                first.iter().chain(&last).filter_map(|it| it.integer_bounds(&self.output.columns))
+            {
+                for (known, new) in all.iter_mut().zip(bounds) {
+                    *known = known
+                        .iter()
+                        .copied()
+                        .chain(new)
+                        .reduce(|a: (i64, i64), b| (a.0.min(b.0), a.1.max(b.1)));
+                }
+            }
+            all
+        })
     }
 
     /// Returns a fingerprint that is equal for scans that produce the same rows from the same records.
@@ -285,7 +324,13 @@ impl ExecutionPlan for Scan {
         let Some(columns) = picked.collect::<Option<Vec<_>>>() else { return Ok(None) };
         let output = Output { columns, schema: fields };
         let properties = properties(&output.schema, self.tasks.len());
-        Ok(Some(Arc::new(Self { output, properties, newest: None, ..self.clone() })))
+        Ok(Some(Arc::new(Self {
+            output,
+            properties,
+            newest: None,
+            integer_bounds: OnceLock::new(),
+            ..self.clone()
+        })))
     }
 }
 
@@ -321,6 +366,8 @@ struct ScanStream {
     parts: Fuse<BoxStream<'static, Part>>,
     /// The source of further parts, if the newest records are read first.
     backwards: Option<Backwards>,
+    /// The earliest time of a field that the result can still have.
+    floor: Option<FieldTimes>,
     records: BoxStream<'static, Result<Batch>>,
     /// The copy that is being read.
     copy: Option<CopyReader>,
@@ -377,6 +424,7 @@ impl ScanStream {
             output: scan.output.clone(),
             parts: stream::empty().boxed().fuse(),
             backwards: Backwards::new(scan, stream),
+            floor: None,
             records: stream::empty().boxed(),
             copy: None,
             gather: BatchBuilder::new(Arc::clone(schema), columns),
@@ -419,12 +467,13 @@ impl ScanStream {
             let Some(part) = self.parts.next().await else {
                 let Some(backwards) = &mut self.backwards else { break };
                 let Some(slice) = Box::pin(backwards.next_slice()).await? else { break };
+                self.floor = backwards.floor();
                 self.start(&slice);
                 continue;
             };
             if let Some(copy) = &part.copy {
-                let Self { output, bounds, conditions, .. } = self;
-                let request = ScanRequest { output, bounds, conditions };
+                let Self { output, bounds, conditions, floor, .. } = self;
+                let request = ScanRequest { output, bounds, conditions, floor: floor.as_ref() };
                 self.copy = CopyReader::open(copy, request);
                 self.metrics.skipped.add(self.copy.as_ref().map_or(0, |copy| copy.skipped));
             }

@@ -223,7 +223,11 @@ impl Session {
         settings: Settings,
         cache: &QueryCache,
     ) -> Result<Self, Failure> {
-        Ok(Self { client: client.into(), cache: cache.clone(), ..Self::new(settings)? })
+        let session = Self { client: client.into(), cache: cache.clone(), ..Self::new(settings)? };
+        let state = session.context.state_ref();
+        state.write().config_mut().set_extension(Arc::new(cache.copies.clone()));
+        state.write().config_mut().set_extension(Arc::new(cache.aggregates.clone()));
+        Ok(session)
     }
 
     /// Reports the progress of schema inference to `listener`.

@@ -207,7 +207,12 @@ impl Access {
 
     /// Returns whether the access has more than `count` entries. It does not record the read.
     pub(crate) fn exceeds(&self, transaction: &Transaction, count: u64) -> bool {
-        self.entries(transaction).nth(usize::try_from(count).unwrap_or(usize::MAX)).is_some()
+        self.count(transaction, count) > count
+    }
+
+    /// Returns the number of entries, but at most one more than `max`. It does not record the read.
+    pub(crate) fn count(&self, transaction: &Transaction, max: u64) -> u64 {
+        (0..=max).zip(self.entries(transaction)).count() as u64
     }
 
     fn entries(

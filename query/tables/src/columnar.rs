@@ -5,31 +5,26 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use datafusion::arrow::array::{AsArray as _, BooleanArray};
-use datafusion::arrow::datatypes::{DataType, Schema};
+use datafusion::arrow::datatypes::{DataType, Field, Schema};
+use datafusion::catalog::Session;
 use datafusion::catalog::streaming::StreamingTable;
-use datafusion::common::stats::Precision;
-use datafusion::common::{HashSet, Statistics};
-use datafusion::datasource::listing::PartitionedFile;
-use datafusion::datasource::physical_plan::{FileScanConfigBuilder, ParquetSource};
-use datafusion::datasource::source::DataSourceExec;
-use datafusion::execution::object_store::ObjectStoreUrl;
-use datafusion::logical_expr::{ColumnarValue, Volatility, col, create_udf};
+use datafusion::common::HashSet;
+use datafusion::logical_expr::{ColumnarValue, Expr, Volatility, col, create_udf};
 use datafusion::parquet::arrow::ArrowWriter;
 use datafusion::parquet::basic::Compression;
 use datafusion::parquet::file::properties::{EnabledStatistics, WriterProperties};
+use datafusion::physical_expr::ScalarFunctionExpr;
 use datafusion::physical_expr::expressions::Column;
-use datafusion::physical_expr::{PhysicalExpr, ScalarFunctionExpr};
 use datafusion::physical_plan::ExecutionPlan;
-use datafusion::physical_plan::filter::FilterExec;
-use datafusion::physical_plan::projection::ProjectionExec;
+use datafusion::physical_plan::filter::FilterExecBuilder;
 use datafusion::prelude::SessionContext;
 use futures_util::TryStreamExt as _;
 use pyralog_engine::bridge::{SharedCell, run_blocking};
-use pyralog_engine::{CheckedFile, PartialFile, without_float_statistics};
+use pyralog_engine::{CheckedFile, ColumnFile, FileColumn, PartialFile, without_float_statistics};
 use tokio::sync::Mutex;
 
 use crate::access::Access;
@@ -38,10 +33,10 @@ use crate::cell::{Bytes, StorageId};
 use crate::derived::Origin;
 use crate::error::{Result, arrow, storage};
 use crate::limits::{
-    BATCH_ROWS, COLUMNAR_CHANGES_DIVISOR, COLUMNAR_CHANGES_MAX, COLUMNAR_GROUP_BYTES,
-    COLUMNAR_ROWS_MIN, SCAN_BATCH_BYTES,
+    COLUMNAR_CHANGES_DIVISOR, COLUMNAR_CHANGES_MAX, COLUMNAR_GROUP_BYTES, COLUMNAR_ROWS_MIN,
+    SCAN_BATCH_BYTES,
 };
-use crate::provider::{ScanOutput, TableScan};
+use crate::provider::{KEY_COLUMN, ScanOutput, TableScan};
 use crate::storage::{Isolation, Snapshot, Transaction};
 
 /// The end of the name of a file, with the version of its representation. Files of other versions are removed.
@@ -63,6 +58,7 @@ struct ColumnarFile {
     id: StorageId,
     rows: u64,
     is_obsolete: AtomicBool,
+    footer: OnceLock<ColumnFile>,
 }
 
 /// A file, and the keys of the rows in which a transaction's view differs from it.
@@ -119,7 +115,14 @@ impl ColumnarFile {
         let origin = Origin::of(snapshot);
         let path =
             folder.join(format!("{}-{}-{}-{rows}{SUFFIX}", origin.generation, id.0, origin.offset));
-        Self { path, origin, id, rows, is_obsolete: AtomicBool::new(false) }
+        Self {
+            path,
+            origin,
+            id,
+            rows,
+            is_obsolete: AtomicBool::new(false),
+            footer: OnceLock::new(),
+        }
     }
 
     fn parse(path: PathBuf) -> Option<Self> {
@@ -130,7 +133,14 @@ impl ColumnarFile {
         let (id, offset, rows) =
             (StorageId(id.parse().ok()?), offset.parse().ok()?, rows.parse().ok()?);
         let origin = Origin { generation: generation.to_owned(), offset };
-        Some(Self { path, origin, id, rows, is_obsolete: AtomicBool::new(false) })
+        Some(Self {
+            path,
+            origin,
+            id,
+            rows,
+            is_obsolete: AtomicBool::new(false),
+            footer: OnceLock::new(),
+        })
     }
 }
 
@@ -160,8 +170,9 @@ impl Columnar {
         });
     }
 
-    pub(crate) fn has_file(&self, id: StorageId) -> bool {
-        self.files.read(|files| files.contains_key(&id))
+    /// Returns the number of rows in the file of a table, if it has one.
+    pub(crate) fn rows(&self, id: StorageId) -> Option<u64> {
+        self.files.read(|files| files.get(&id).map(|it| it.rows))
     }
 
     /// Returns the file that a scan can use. The cost grows with the changes since it was written.
@@ -175,12 +186,15 @@ impl Columnar {
             return Ok(None);
         };
         let keys = file.origin.changed_keys(transaction, id);
-        let keys: Vec<Bytes> = keys.take(COLUMNAR_CHANGES_MAX + 1).collect::<Result<_>>()?;
+        // With more changes than rows, reading the tree is faster.
+        let changes_max =
+            COLUMNAR_CHANGES_MAX.min(usize::try_from(file.rows).unwrap_or(usize::MAX));
+        let keys: Vec<Bytes> = keys.take(changes_max + 1).collect::<Result<_>>()?;
         if keys.len() as u64 > file.rows / COLUMNAR_CHANGES_DIVISOR && !transaction.has_changed(id)
         {
             self.build_later(scan);
         }
-        Ok((keys.len() <= COLUMNAR_CHANGES_MAX).then(|| MaskedFile {
+        Ok((keys.len() <= changes_max).then(|| MaskedFile {
             file,
             content,
             changed: Arc::new(keys.iter().map(|key| key[..].into()).collect()),
@@ -315,64 +329,61 @@ impl MaskedFile {
         keys
     }
 
-    /// Returns a plan that reads the unchanged rows.
-    pub(crate) fn scan(&self, output: &ScanOutput) -> Result<Arc<dyn ExecutionPlan>> {
-        let mut fields = by_slot(output).schema.fields().to_vec();
-        if !self.changed.is_empty() && !output.slots.contains(&None) {
-            fields.push(Arc::new(datafusion::arrow::datatypes::Field::new(
-                column_name(None),
-                DataType::Binary,
-                true,
-            )));
+    /// Returns a plan that reads the unchanged rows of the row groups in which `filters` may hold.
+    pub(crate) fn scan(
+        &self,
+        table: &str,
+        output: &ScanOutput,
+        filters: &[Expr],
+        session: &dyn Session,
+    ) -> Result<Arc<dyn ExecutionPlan>> {
+        let columns = output.slots.iter().zip(output.schema.fields());
+        let mut columns: Vec<_> = columns
+            .map(|(slot, field)| FileColumn {
+                stored: column_name(slot.map(|it| it.0)),
+                field: Arc::clone(field),
+            })
+            .collect();
+        let key = output.slots.iter().position(Option::is_none).unwrap_or(columns.len());
+        if !self.changed.is_empty() && key == columns.len() {
+            columns.push(FileColumn {
+                stored: column_name(None),
+                field: Field::new(KEY_COLUMN, DataType::Binary, true).into(),
+            });
         }
-        let (schema, path) = (Arc::new(Schema::new(fields)), &self.file.path);
-        let mut file = PartitionedFile::new("", self.content.size());
-        file.object_meta.location =
-            object_store::path::Path::from_filesystem_path(path).map_err(storage)?;
-        let rows = Precision::Inexact(usize::try_from(self.file.rows).unwrap_or(usize::MAX));
-        let batch_rows = self.file.rows * SCAN_BATCH_BYTES as u64 / file.object_meta.size.max(1);
-        let batch_rows = usize::try_from(batch_rows).unwrap_or(usize::MAX).clamp(1, 2 * BATCH_ROWS);
-        let source = ParquetSource::new(Arc::clone(&schema));
-        let source =
-            Arc::new(source.with_parquet_file_reader_factory(Arc::new(self.content.clone())));
-        let config = FileScanConfigBuilder::new(ObjectStoreUrl::local_filesystem(), source)
-            .with_file(file)
-            .with_batch_size(Some(batch_rows));
-        let config =
-            config.with_statistics(Statistics::new_unknown(&schema).with_num_rows(rows)).build();
-        let mut plan: Arc<dyn ExecutionPlan> = DataSourceExec::from_data_source(config);
-        if !self.changed.is_empty() {
-            let changed = Arc::clone(&self.changed);
-            let filter = KeyFilter::new(&changed);
-            let is_current = move |arguments: &[ColumnarValue]| {
-                let keys = ColumnarValue::values_to_arrays(arguments)?;
-                let mask = BooleanArray::from_unary(keys[0].as_binary::<i32>(), |key| {
-                    !(filter.may_contain(key) && changed.contains(key))
-                });
-                Ok(ColumnarValue::Array(Arc::new(mask)))
-            };
-            let function = create_udf(
-                "is_current",
-                vec![DataType::Binary],
-                DataType::Boolean,
-                Volatility::Volatile,
-                Arc::new(is_current),
-            );
-            let key = Arc::new(Column::new("key", schema.index_of("key").map_err(arrow)?));
-            let call = ScalarFunctionExpr::try_new(
-                Arc::new(function),
-                vec![key],
-                &schema,
-                Arc::default(),
-            )?;
-            plan = Arc::new(FilterExec::try_new(Arc::new(call), plan)?);
+        let footer = if let Some(footer) = self.file.footer.get() {
+            footer
+        } else {
+            let read = ColumnFile::new(&self.content, SCAN_BATCH_BYTES).map_err(storage)?;
+            self.file.footer.get_or_init(|| read)
+        };
+        let plan = footer.scan((table, self.content.clone()), columns, filters, session)?;
+        if self.changed.is_empty() {
+            return Ok(plan);
         }
-        let columns = output.schema.fields().iter().enumerate().map(|(index, field)| {
-            (
-                Arc::new(Column::new(schema.field(index).name(), index)) as Arc<dyn PhysicalExpr>,
-                field.name().clone(),
-            )
-        });
-        Ok(Arc::new(ProjectionExec::try_new(columns.collect::<Vec<_>>(), plan)?))
+        let changed = Arc::clone(&self.changed);
+        let filter = KeyFilter::new(&changed);
+        let is_current = move |arguments: &[ColumnarValue]| {
+            let keys = ColumnarValue::values_to_arrays(arguments)?;
+            let mask = BooleanArray::from_unary(keys[0].as_binary::<i32>(), |key| {
+                !(filter.may_contain(key) && changed.contains(key))
+            });
+            Ok(ColumnarValue::Array(Arc::new(mask)))
+        };
+        let function = create_udf(
+            "is_current",
+            vec![DataType::Binary],
+            DataType::Boolean,
+            Volatility::Volatile,
+            Arc::new(is_current),
+        );
+        let call = ScalarFunctionExpr::try_new(
+            Arc::new(function),
+            vec![Arc::new(Column::new(KEY_COLUMN, key))],
+            &plan.schema(),
+            Arc::default(),
+        )?;
+        let current = FilterExecBuilder::new(Arc::new(call), plan).with_default_selectivity(100);
+        Ok(Arc::new(current.apply_projection(Some((0..output.slots.len()).collect()))?.build()?))
     }
 }

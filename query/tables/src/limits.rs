@@ -128,8 +128,17 @@ pub const PLAN_SQL_BYTES_MAX: usize = 8 << 10;
 /// Identity values that a process reserves at once. Unused values are lost when it ends.
 pub const SEQUENCE_BLOCK_MAX: i64 = 1 << 16;
 
-/// Rows from which a table gets a Parquet file. A smaller table is scanned in a few milliseconds without one.
-pub const COLUMNAR_ROWS_MIN: u64 = 65_536;
+/// Rows from which a table gets a Parquet file. A smaller table is scanned in half a millisecond without one.
+pub const COLUMNAR_ROWS_MIN: u64 = 2048;
+
+/// Rows that a scan reads through an index, although the table has a Parquet file. They take a few dozen milliseconds.
+pub const INDEXED_ROWS_MAX: u64 = 65_536;
+
+/// The rows of a Parquet file, divided by those that a scan reads through an index in the same time.
+pub const INDEXED_ROWS_DIVISOR: u64 = 50;
+
+/// Rows that the order of joins assumes for a table that has more than [`SHORT_ROWS_MAX`], but no Parquet file yet.
+pub const UNCOUNTED_ROWS: u64 = 1_000_000;
 
 /// The rows of a Parquet file, divided by the changes after which it is written again. A changed row costs a scan as much as
 /// several hundred unchanged ones.
@@ -335,7 +344,7 @@ pub const TRIGGER_BYTES_MAX: usize = 64 << 20;
 pub const TRIGGER_TIME_MAX: Duration = Duration::from_mins(1);
 
 const _: () = assert!(2 * 6 * MODULE_BYTES_MAX < ROW_BYTES_MAX);
-const _: () = assert!(SHORT_ROWS_MAX < COLUMNAR_ROWS_MIN);
+const _: () = assert!(SHORT_ROWS_MAX < INDEXED_ROWS_MAX);
 const _: () =
     assert!(STAGING_BYTES + ((ROW_BYTES_MAX + 2 * KEY_BYTES_MAX) as u64) < APPEND_BYTES_MAX);
 const _: () = assert!(APPEND_BYTES_MAX < BUFFERED_BYTES_MAX);

@@ -12,9 +12,12 @@ use async_trait::async_trait;
 use datafusion::arrow::array::{BinaryArray, RecordBatch, RecordBatchOptions};
 use datafusion::arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use datafusion::catalog::{Session, TableProvider};
+use datafusion::common::Statistics;
+use datafusion::common::stats::Precision;
 use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::execution::{SendableRecordBatchStream, TaskContext};
 use datafusion::logical_expr::utils::split_conjunction;
+use datafusion::physical_plan::statistics::StatisticsArgs;
 use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
 use datafusion::physical_plan::streaming::{PartitionStream, StreamingTableExec};
 use datafusion::physical_plan::union::UnionExec;
@@ -32,7 +35,10 @@ use crate::databases::OpenDatabase;
 use crate::derived::rows_of;
 use crate::error::{Result, arrow};
 use crate::expression::Planner;
-use crate::limits::{COLUMNAR_ROWS_MIN, POINT_ROWS_MAX, SHORT_ROWS_MAX};
+use crate::limits::{
+    COLUMNAR_ROWS_MIN, INDEXED_ROWS_DIVISOR, INDEXED_ROWS_MAX, POINT_ROWS_MAX, SHORT_ROWS_MAX,
+    UNCOUNTED_ROWS,
+};
 use crate::rows;
 use crate::storage::{Entries, Isolation, Transaction};
 
@@ -69,6 +75,8 @@ struct RowStream {
 #[derive(Debug)]
 struct RowsExec {
     label: String,
+    /// The estimated number of rows.
+    count: u64,
     inner: StreamingTableExec,
 }
 
@@ -181,34 +189,56 @@ impl TableScan {
             guard_all();
             let (label, view) =
                 (format!("SearchExec: table={}, index={index}", table.name), transaction.clone());
-            return output.stream(label, 1, move || rows_of(&view, keys.clone()));
+            return output
+                .stream(label, 1, keys.len() as u64, move || rows_of(&view, keys.clone()));
         }
-        if mode == Some(ShortMode::Execute) && access.exceeds(transaction, SHORT_ROWS_MAX) {
+        let stored = database.columnar.rows(table.primary().id);
+        // A row costs far less in the file than in the tree.
+        let count_max = match (mode, stored) {
+            (Some(ShortMode::Describe), _) => 0,
+            (None, Some(_)) if is_whole => 0,
+            (Some(_), Some(rows)) if is_whole && rows > SHORT_ROWS_MAX => return Err(not_short()),
+            (None, Some(rows)) => INDEXED_ROWS_MAX.min(rows / INDEXED_ROWS_DIVISOR),
+            _ => SHORT_ROWS_MAX,
+        };
+        let count = access.count(transaction, count_max);
+        if mode == Some(ShortMode::Execute) && count > count_max {
             return Err(not_short());
         }
         if mode.is_none()
-            && database.columnar.has_file(table.primary().id)
-            && (is_whole || access.exceeds(transaction, COLUMNAR_ROWS_MIN))
+            && count > count_max
             && let Some(file) = database.columnar.find(self)?
         {
             guard_all();
-            let (stored, view) = (file.scan(output)?, transaction.clone());
-            // The stream owns the file, which therefore outlives the plan.
+            let (plan, view, keys) = (
+                file.scan(&table.name, output, filters, session)?,
+                transaction.clone(),
+                file.changed_keys(),
+            );
+            if keys.is_empty() {
+                return Ok(plan);
+            }
             let label = format!("ChangedRowsExec: table={}", table.name);
-            let changed = output.stream(label, 1, move || rows_of(&view, file.changed_keys()))?;
-            return Ok(UnionExec::try_new(vec![stored, changed])?);
+            let changed =
+                output.stream(label, 1, keys.len() as u64, move || rows_of(&view, keys.clone()))?;
+            return Ok(UnionExec::try_new(vec![plan, changed])?);
         }
+        let count = if count > count_max { stored.unwrap_or(UNCOUNTED_ROWS) } else { count };
         let scan = self.clone();
         // For fewer partitions than threads, the optimizer adds a repartitioning step. That buffers thousands of rows for each
         // thread, however wide they are, and saves little because reading the tree takes most of the time.
-        let partitions = if is_whole && mode.is_none() { config.target_partitions() } else { 1 };
-        output.stream(label, partitions, move || {
+        let partitions = if is_whole && mode.is_none() && count > SHORT_ROWS_MAX {
+            config.target_partitions()
+        } else {
+            1
+        };
+        output.stream(label, partitions, count, move || {
             let (scan, rows) = (
                 scan.clone(),
                 access.read(&scan.transaction, &scan.table, scan.transaction.isolation),
             );
             Box::new((1..).zip(rows).map(move |(number, row)| {
-                if is_whole && number == COLUMNAR_ROWS_MIN {
+                if is_whole && mode.is_none() && number == COLUMNAR_ROWS_MIN {
                     scan.database.columnar.build_later(&scan);
                 }
                 row
@@ -234,11 +264,12 @@ impl ScanOutput {
         Ok(Self { slots, schema: Arc::new(self.schema.project(positions).map_err(arrow)?) })
     }
 
-    /// Returns a plan that decodes `rows` into the first of its partitions. `EXPLAIN` shows it as `label`.
+    /// Returns a plan that decodes about `count` rows into the first of its partitions. `EXPLAIN` shows it as `label`.
     fn stream(
         &self,
         label: String,
         partitions: usize,
+        count: u64,
         rows: impl Fn() -> Entries + Send + Sync + 'static,
     ) -> Result<Arc<dyn ExecutionPlan>> {
         let empty = (1..partitions).map(|_| self.partition(|| Box::new(std::iter::empty())));
@@ -250,7 +281,7 @@ impl ScanOutput {
             false,
             None,
         )?;
-        Ok(Arc::new(RowsExec { label, inner }))
+        Ok(Arc::new(RowsExec { label, count, inner }))
     }
 
     pub(crate) fn partition(
@@ -311,6 +342,15 @@ impl ExecutionPlan for RowsExec {
         context: Arc<TaskContext>,
     ) -> datafusion::common::Result<SendableRecordBatchStream> {
         self.inner.execute(partition, context)
+    }
+
+    fn statistics_from_inputs(
+        &self,
+        _: &[Arc<Statistics>],
+        _: &StatisticsArgs,
+    ) -> datafusion::common::Result<Arc<Statistics>> {
+        let rows = Precision::Inexact(usize::try_from(self.count).unwrap_or(usize::MAX));
+        Ok(Arc::new(Statistics::new_unknown(&self.schema()).with_num_rows(rows)))
     }
 }
 

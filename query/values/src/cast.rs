@@ -6,11 +6,15 @@ use std::sync::Arc;
 
 use arrow_array::builder::StringViewBuilder;
 use arrow_array::cast::AsArray as _;
-use arrow_array::{Array as _, ArrayRef};
+use arrow_array::types::{Date32Type, Int32Type, Int64Type, TimestampMicrosecondType};
+use arrow_array::{Array as _, ArrayRef, Decimal128Array, TimestampMicrosecondArray};
 use arrow_cast::{CastOptions, cast_with_options};
 
 use crate::column::{self, Builder, Reader};
-use crate::{Category, Datum, Declared, Environment, Modifier, OidKind, Result, Type, mixed, text};
+use crate::limits::NARROW_DECIMAL_DIGITS_MAX;
+use crate::{
+    Category, Datum, Declared, Environment, Modifier, OidKind, Result, Type, mixed, text, time,
+};
 use Context::{Assignment, Explicit, Implicit};
 pub use values::datum;
 pub(crate) use values::{encode, fit};
@@ -194,6 +198,27 @@ fn by_row<'a>(
     Ok(results.finish())
 }
 
+/// Casts texts of timestamps to `timestamptz`.
+fn instants(values: &ArrayRef, zone: time::Zone) -> Option<ArrayRef> {
+    let (texts, mut reader) = (values.as_string_view_opt()?, time::InstantReader::new(zone));
+    let mut instants = vec![0; texts.len()];
+    for (row, instant) in instants.iter_mut().enumerate().filter(|it| texts.is_valid(it.0)) {
+        *instant = i64::try_from(reader.read(texts.value(row))? + 500).ok()?.div_euclid(1000);
+    }
+    let instants = TimestampMicrosecondArray::new(instants.into(), texts.nulls().cloned());
+    Some(Arc::new(instants.with_data_type(Type::TimestampTz.arrow())))
+}
+
+/// Casts finite timestamps to their dates in a zone.
+fn dates(values: &ArrayRef, zone: time::Zone) -> Option<ArrayRef> {
+    let day = |instant| {
+        let local = zone.local(instant).ok().filter(|it| time::is_finite(*it)).ok_or(())?;
+        local.div_euclid(time::DAY_US).try_into().map_err(drop)
+    };
+    let instants = values.as_primitive_opt::<TimestampMicrosecondType>()?;
+    Some(Arc::new(instants.try_unary::<_, Date32Type, _>(day).ok()?))
+}
+
 /// Returns `None` if the rows must be cast one by one. That includes all failures, because a list or a record can hide values
 /// that no row has, and because Arrow's errors have other codes.
 fn vectorized(
@@ -217,6 +242,24 @@ fn vectorized(
         _ if is_free(from, target) => Some(Arc::clone(values)),
         (Type::Mixed, Type::Text | Type::Varchar(None)) => Some(mixed::texts(values)),
         (Type::Real, Type::Double) => kernel(),
+        (Type::TimestampText, Type::TimestampTz) => instants(values, env.zone),
+        // A local time is a round trip from its instant, unless the offset changes.
+        (Type::TimestampText, Type::Date) if env.zone.is_fixed() => {
+            dates(&instants(values, env.zone)?, env.zone)
+        }
+        (Type::Timestamp, Type::Date) => dates(values, time::Zone::UTC),
+        (Type::TimestampTz, Type::Date) => dates(values, env.zone),
+        (
+            Type::BigInt | Type::Integer,
+            &Type::Decimal(precision @ ..=NARROW_DECIMAL_DIGITS_MAX, scale),
+        ) if from.digits()?.0 <= (precision - scale).into() => {
+            let factor = 10_i128.pow(scale.into());
+            let decimals: Decimal128Array = match values.as_primitive_opt::<Int64Type>() {
+                Some(integers) => integers.unary(|it| i128::from(it) * factor),
+                None => values.as_primitive_opt::<Int32Type>()?.unary(|it| i128::from(it) * factor),
+            };
+            Some(Arc::new(decimals.with_data_type(target.arrow())))
+        }
         _ if from.is_integer()
             && (target.is_integer() || matches!(target, Type::Real | Type::Double)) =>
         {

@@ -92,6 +92,8 @@ pub fn array(
             Arc::new(lengths.with_data_type(key.arrow()))
         }
         _ => {
+            let mut instants = time::InstantReader::new(env.zone);
+            let times = values.as_string_view_opt().filter(|_| *sql_type == Type::TimestampText);
             // The key of a `numeric` is made from its text, without parsing it.
             let reader = Reader::new(
                 if *sql_type == Type::Numeric { &Type::Text } else { sql_type },
@@ -101,7 +103,13 @@ pub fn array(
                 (Vec::with_capacity(16 * values.len()), Vec::with_capacity(values.len() + 1));
             offsets.push(0);
             for row in 0..values.len() {
-                write(sql_type, &reader.get(row), env, &mut bytes);
+                match times
+                    .filter(|it| it.is_valid(row))
+                    .and_then(|it| instants.read(it.value(row)))
+                {
+                    Some(instant) => push_instant(instant, &mut bytes),
+                    None => write(sql_type, &reader.get(row), env, &mut bytes),
+                }
                 offsets.push(
                     i32::try_from(bytes.len())
                         .map_err(|_| Error::new("54000", "the keys are too large"))?,
@@ -203,12 +211,15 @@ pub fn compare(
     }
 }
 
-/// Appends the key of a timestamp in a string. 80 bits hold the nanoseconds of 19 million years.
+/// Appends the key of a string, if it is a timestamp.
 fn write_instant(text: &str, env: &Environment, out: &mut Vec<u8>) -> bool {
-    let Some(instant) = time::text_instant(text, env.zone) else { return false };
-    out.push(INSTANT);
-    out.extend_from_slice(&(instant + (1 << 79)).to_be_bytes()[6..]);
-    true
+    time::text_instant(text, env.zone).map(|it| push_instant(it, out)).is_some()
+}
+
+/// Appends the key of an instant. 80 bits hold the nanoseconds of 19 million years.
+#[inline]
+fn push_instant(instant: i128, out: &mut Vec<u8>) {
+    out.extend_from_slice(&(instant + (1 << 79) + (i128::from(INSTANT) << 80)).to_be_bytes()[5..]);
 }
 
 /// Appends bytes and two zeros. Each zero among the bytes is followed by 255.

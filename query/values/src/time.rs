@@ -23,7 +23,7 @@ pub use interval::{
     new_interval, scale_interval,
 };
 pub use output::{write, write_iso};
-pub use strings::{is_timestamp, text_instant};
+pub use strings::{InstantReader, is_timestamp, text_instant};
 pub use unit::Unit;
 pub use zone::Zone;
 

@@ -12,7 +12,7 @@ from .script import Scripts
 
 @cache
 def duckdb() -> Python:
-    tools = python("duckdb", "duckdb==2.0.1 tpchgen-cli==4.0.0")
+    tools = python("duckdb", "duckdb==2.0.1 psycopg[binary]==3.3.11 pytz==2026.6 tpchgen-cli==4.0.0")
     tools.check_types("query/judge")
     return tools
 

@@ -51,7 +51,8 @@ fn search_passes_a_query_with_quoted_arguments() {
     let output = installed(folder.path()).args(arguments).output().unwrap();
     assert_eq!(
         String::from_utf8(output.stdout).unwrap(),
-        "--follow|SELECT _partition, _offset, _time, value FROM \"my-app\" \
-         WHERE match(\"http\".\"path\", '-it''s', 'default') AND _time >= now() - INTERVAL '2000 milliseconds'|"
+        "--follow|--existing|SELECT _partition, _offset, _time, value FROM \"my-app\" \
+         WHERE match(\"http\".\"path\", '-it''s', 'default') AND _time >= now() - INTERVAL '2000 milliseconds' \
+         ORDER BY _time, _partition, _offset|"
     );
 }

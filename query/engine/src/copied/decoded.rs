@@ -1,4 +1,4 @@
-//! Decodes the columns of a copy, and keeps them in memory for later queries.
+//! Decodes the columns of a copy or of the file of a table, and keeps them in memory for later queries.
 //!
 //! A full cache evicts columns at random. If it evicted the least recently used one, repeated scans of a log that is slightly larger
 //! than the cache would never find a column.
@@ -18,9 +18,7 @@ use datafusion::parquet::arrow::arrow_reader::{
 
 use crate::bridge::SharedCell;
 use crate::derived::{DerivedReader, hash};
-use crate::limits::{BATCH_BYTES_MAX, DECODED_COLUMN_BYTES_MAX};
-use crate::operators::{BatchSize, row_bytes};
-use crate::scan::BATCH_ROWS;
+use crate::limits::DECODED_COLUMN_BYTES_MAX;
 
 /// A whole column. The size of its batches depends only on the file, so the columns from different readers match.
 type Batches = Arc<[ArrayRef]>;
@@ -28,7 +26,7 @@ type Batches = Arc<[ArrayRef]>;
 /// A cache of decoded columns. Clones share their content. The default one keeps nothing.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ColumnCache {
-    bytes_max: usize,
+    pub(super) bytes_max: usize,
     content: SharedCell<CachedColumns>,
 }
 
@@ -54,8 +52,8 @@ pub(super) struct ColumnReader {
     cache: ColumnCache,
     columns: Vec<(ColumnKey, ColumnState)>,
     decoder: Option<ParquetRecordBatchReader>,
-    /// The number of rows that have been returned.
     batch_rows: usize,
+    /// The number of rows that have been returned.
     position: usize,
     /// The number of rows in the selected row groups.
     pub(super) rows: usize,
@@ -98,12 +96,14 @@ impl ColumnCache {
 }
 
 impl ColumnReader {
-    /// Creates a reader for the top-level or nested columns at `paths`. Returns `None` if the file is not valid.
+    /// Creates a reader for the top-level or nested columns at `paths`. All readers of a file must have the same
+    /// `batch_rows`. Returns `None` if the file is not valid.
     pub(super) fn new(
         cache: &ColumnCache,
         (file, builder): (&FileVersion, ParquetRecordBatchReaderBuilder<DerivedReader>),
         row_groups: Vec<usize>,
         paths: &[&[String]],
+        batch_rows: usize,
     ) -> Option<Self> {
         let columns = paths.iter().map(|path| {
             let (file, row_groups) = (file.clone(), row_groups.clone());
@@ -120,8 +120,6 @@ impl ColumnReader {
             leaves.filter(|(_, leaf)| is_missing(leaf.path().parts())).map(|it| it.0).collect();
         let rows = row_groups.iter().map(|it| builder.metadata().row_group(*it).num_rows());
         let rows = usize::try_from(rows.sum::<i64>()).ok()?;
-        let size = BatchSize { rows: BATCH_ROWS, bytes: BATCH_BYTES_MAX / 2 };
-        let batch_rows = size.rows_of(row_bytes(builder.metadata(), &|_| true));
         let decoder = if leaves.is_empty() {
             None
         } else {
@@ -152,7 +150,7 @@ impl ColumnReader {
             })?;
             if let ColumnState::Collected(batches) = state {
                 batches.push(Arc::clone(array));
-                if size_of_column(batches) > bytes_max {
+                if bytes_max == 0 || size_of_column(batches) > bytes_max {
                     *state = ColumnState::Uncached;
                 } else if self.position == self.rows {
                     self.cache.insert(key.clone(), std::mem::take(batches).into());

@@ -21,6 +21,8 @@ struct FieldInstants {
     /// Microseconds since 1970, if a time without an offset is in UTC.
     times: Range<i64>,
     has_local_times: bool,
+    /// Whether a row has null, or text that is not a time.
+    has_others: bool,
 }
 
 impl Instants {
@@ -39,11 +41,21 @@ impl Instants {
         } else if let (Type::TimestampText, Some(texts)) = (sql_type, column.as_string_view_opt()) {
             let known = self.0.iter().position(|it| it.path == path).unwrap_or_else(|| {
                 let times = Range { start: i64::MAX, end: i64::MIN };
-                self.0.push(FieldInstants { path, times, has_local_times: false });
+                self.0.push(FieldInstants {
+                    path,
+                    times,
+                    has_local_times: false,
+                    has_others: false,
+                });
                 self.0.len() - 1
             });
-            texts.iter().flatten().for_each(|it| self.0[known].add(it));
+            texts.iter().for_each(|it| self.0[known].add(it.unwrap_or_default()));
         }
+    }
+
+    /// Returns whether every row has a time in the column at `path`.
+    pub(crate) fn are_complete(&self, path: &[String]) -> bool {
+        self.0.iter().any(|it| it.path == path && !it.has_others)
     }
 
     /// Returns whether no row can have a time that a query requires of the column at `path`.
@@ -58,7 +70,10 @@ impl Instants {
 
 impl FieldInstants {
     fn add(&mut self, text: &str) {
-        let Some(ns) = text_instant(text, Zone::UTC) else { return };
+        let Some(ns) = text_instant(text, Zone::UTC) else {
+            self.has_others = true;
+            return;
+        };
         self.has_local_times = self.has_local_times
             || !text.ends_with('Z') && text_instant(text, Zone::fixed(1_000_000)) != Some(ns);
         let us = i64::try_from(ns.div_euclid(1000)).expect("a year has four digits");

@@ -9,16 +9,9 @@ use std::ops::Range;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::SystemTime;
 
 use bytes::Bytes;
-use datafusion::datasource::listing::PartitionedFile;
-use datafusion::datasource::physical_plan::ParquetFileReaderFactory;
-use datafusion::parquet::arrow::arrow_reader::ArrowReaderOptions;
-use datafusion::parquet::arrow::async_reader::AsyncFileReader;
-use datafusion::parquet::errors::ParquetError;
-use datafusion::parquet::file::metadata::{ParquetMetaData, ParquetMetaDataReader};
-use datafusion::physical_plan::metrics::ExecutionPlanMetricsSet;
-use futures_util::future::BoxFuture;
 use pyralog_search::checksum;
 
 /// The unit of checksums, which is that of the page cache.
@@ -29,7 +22,7 @@ const BLOCK: u64 = BLOCK_BYTES as u64;
 #[derive(Clone, Debug)]
 pub struct CheckedFile {
     path: Arc<Path>,
-    pub(crate) content: Arc<File>,
+    content: Arc<File>,
     checksums: Arc<File>,
     len: u64,
 }
@@ -124,6 +117,11 @@ impl CheckedFile {
         self.len
     }
 
+    /// Returns the path, the length and the modification time. They change when the file is written again.
+    pub(crate) fn version(&self) -> io::Result<(PathBuf, u64, SystemTime)> {
+        Ok((self.path.to_path_buf(), self.len, self.content.metadata()?.modified()?))
+    }
+
     /// Returns a range of bytes, or the part of it that is within the file.
     pub(crate) fn read(&self, range: Range<u64>) -> io::Result<Bytes> {
         let (start, end) = (range.start, range.end.min(self.len));
@@ -148,33 +146,6 @@ impl CheckedFile {
         let path = self.path.display();
         let text = format!("{path} was corrupt and has been removed: run the query again");
         io::Error::new(io::ErrorKind::InvalidData, text)
-    }
-}
-
-impl ParquetFileReaderFactory for CheckedFile {
-    fn create_reader(
-        &self,
-        _: usize,
-        _: PartitionedFile,
-        _: Option<usize>,
-        _: &ExecutionPlanMetricsSet,
-    ) -> datafusion::common::Result<Box<dyn AsyncFileReader + Send>> {
-        Ok(Box::new(self.clone()))
-    }
-}
-
-impl AsyncFileReader for CheckedFile {
-    fn get_bytes(&mut self, range: Range<u64>) -> BoxFuture<'_, Result<Bytes, ParquetError>> {
-        Box::pin(async move { Ok(self.read(range)?) })
-    }
-
-    fn get_metadata<'a>(
-        &'a mut self,
-        options: Option<&'a ArrowReaderOptions>,
-    ) -> BoxFuture<'a, Result<Arc<ParquetMetaData>, ParquetError>> {
-        let (reader, len) =
-            (ParquetMetaDataReader::new().with_arrow_reader_options(options), self.len);
-        Box::pin(async move { reader.load_and_finish(self, len).await.map(Arc::new) })
     }
 }
 

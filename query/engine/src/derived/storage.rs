@@ -150,6 +150,13 @@ pub(crate) struct DerivedReader {
     position: u64,
 }
 
+impl DerivedReader {
+    /// Returns the reader of a file that is not encrypted.
+    pub(crate) fn plain(file: CheckedFile) -> Self {
+        Self { file, root: DerivedRoot::shared("".as_ref()), position: 0 }
+    }
+}
+
 impl Read for DerivedReader {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let len = match &self.root.secret {

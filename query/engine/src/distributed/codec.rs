@@ -61,6 +61,11 @@ pub(super) struct PlanCodec {
     pub(super) context: Arc<TaskContext>,
 }
 
+/// Serializes a plan without scans. Fails if it calls a function of a host.
+pub(crate) fn encode_plan(plan: &Plan, context: &Arc<TaskContext>) -> Result<Vec<u8>> {
+    PlanCodec { logs: BTreeMap::new(), context: Arc::clone(context) }.encode(plan)
+}
+
 impl PlanCodec {
     pub(super) fn encode(&self, plan: &Plan) -> Result<Vec<u8>> {
         Ok(self.execution_plan_to_proto(plan, self)?.encode_to_vec())
@@ -286,7 +291,9 @@ fn named_function(name: &str) -> Option<Arc<ScalarUDF>> {
 }
 
 fn named_aggregate(name: &str) -> Option<Arc<AggregateUDF>> {
-    SessionStateDefaults::default_aggregate_functions().into_iter().find(|it| it.name() == name)
+    static ALL: LazyLock<Vec<Arc<AggregateUDF>>> =
+        LazyLock::new(SessionStateDefaults::default_aggregate_functions);
+    ALL.iter().find(|it| it.name() == name).cloned()
 }
 
 fn unknown(name: &str) -> datafusion::common::DataFusionError {

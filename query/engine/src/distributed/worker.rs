@@ -39,6 +39,7 @@ use crate::error::external;
 use crate::execution::prepare;
 use crate::failure::{Failure, Status};
 use crate::found::ResolvedTable;
+use crate::joins::add_key_filters;
 use crate::limits::JOIN_WAIT;
 use crate::log::Log;
 use crate::session::Session;
@@ -194,7 +195,7 @@ impl QueryPart {
 
     /// Makes a task available, and returns its final plan. It runs when its rows are requested.
     pub(super) fn add(self: &Arc<Self>, id: TaskId, plan: Plan) -> Result<Plan> {
-        let (plan, running) = prepare(guard_broadcast(plan)?)?;
+        let (plan, running) = prepare(add_key_filters(guard_broadcast(plan)?)?)?;
         let position = DistributedTaskContext { task_index: id.index, task_count: id.count };
         let context = self.context(self.config(None).with_extension(Arc::new(position)));
         let task = Task { plan: Arc::clone(&plan), context, _running: running };

@@ -18,7 +18,7 @@ use std::sync::{Arc, OnceLock};
 use datafusion::arrow::array::{Array as _, ArrayRef, AsArray as _, BooleanArray, RecordBatch};
 use datafusion::arrow::buffer::BooleanBuffer;
 use datafusion::arrow::compute::filter_record_batch;
-use datafusion::arrow::datatypes::Int64Type;
+use datafusion::arrow::datatypes::{Int32Type, Int64Type};
 use datafusion::common::hash_utils::{RandomState, with_hashes};
 use datafusion::common::tree_node::{Transformed, TreeNode as _, TreeNodeRecursion};
 use datafusion::common::{JoinType, Result};
@@ -97,7 +97,7 @@ fn column_index(expr: &Arc<dyn PhysicalExpr>) -> Option<usize> {
 
 /// Returns the input from which a node copies a column, and the column's index there. Removing the rows with some values
 /// from that input must remove exactly the rows with these values from the output.
-fn column_source(node: &Plan, column: usize) -> Option<(usize, usize)> {
+pub(super) fn column_source(node: &dyn ExecutionPlan, column: usize) -> Option<(usize, usize)> {
     let unprojected = |projection: Option<&[usize]>| projection.map_or(column, |it| it[column]);
     if node.fetch().is_some() {
         None
@@ -171,15 +171,23 @@ impl KeySet {
     }
 }
 
-/// Calls a function with keys that are 64-bit integers, or with the hashes of any others.
+/// Calls a function with keys that are 64-bit integers, or with the hashes of any others. A null counts as 0.
 fn as_integers<T>(keys: &ArrayRef, function: impl FnOnce(&[u64]) -> T) -> Result<T> {
-    match keys.as_primitive_opt::<Int64Type>() {
-        Some(keys) if keys.null_count() == 0 => Ok(function(keys.values().inner().typed_data())),
-        Some(keys) => {
-            Ok(function(&keys.iter().map(|it| it.unwrap_or(0).cast_unsigned()).collect::<Vec<_>>()))
-        }
-        None => with_hashes([keys], &RandomState::default(), |hashes| Ok(function(hashes))),
+    let mut integers: Vec<u64> =
+        match (keys.as_primitive_opt::<Int64Type>(), keys.as_primitive_opt::<Int32Type>()) {
+            (Some(keys), _) if keys.null_count() == 0 => {
+                return Ok(function(keys.values().inner().typed_data()));
+            }
+            (Some(keys), _) => keys.values().inner().typed_data().to_vec(),
+            (_, Some(keys)) => keys.values().iter().map(|it| it.cast_unsigned().into()).collect(),
+            _ => {
+                return with_hashes([keys], &RandomState::default(), |hashes| Ok(function(hashes)));
+            }
+        };
+    if let Some(valid) = keys.nulls() {
+        (!valid.inner()).set_indices().for_each(|row| integers[row] = 0);
     }
+    Ok(function(&integers))
 }
 
 #[derive(Clone)]
@@ -193,7 +201,7 @@ struct KeyFilter {
 
 impl KeyFilter {
     fn push_into(self, node: Plan) -> Result<Plan> {
-        let Some((input, column)) = column_source(&node, self.column) else {
+        let Some((input, column)) = column_source(&*node, self.column) else {
             let label = format!("FilterKeys: {}", node.schema().field(self.column).name());
             return Ok(step(node, label, move |it| self.clone().apply(it)));
         };

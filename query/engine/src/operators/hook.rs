@@ -17,7 +17,8 @@ type Plan = Arc<dyn ExecutionPlan>;
 type Batches = BoxStream<'static, Result<RecordBatch>>;
 type Hook = dyn Fn(&Plan, usize, Arc<TaskContext>) -> Result<Batches> + Send + Sync;
 
-/// A plan node that lets a function start each partition of its input. The function may drop rows, but must not change them.
+/// A plan node that lets a function start each partition of its input. The function may drop rows or add some, but must
+/// keep the properties of the input.
 #[derive(Clone)]
 pub(crate) struct HookExec {
     input: Plan,

@@ -176,11 +176,12 @@ impl Window {
             let partition =
                 PartitionBatchState { record_batch: partition, is_end: true, n_out_row: 0 };
             for (call, parts) in self.calls.iter_mut().zip(&mut parts) {
-                parts.push(if self.is_streaming {
-                    call.resume(&partition, &mut self.memory)?
-                } else {
+                // Only the first partition can have begun to stream. The others are faster in one piece.
+                parts.push(if call.states.is_empty() {
                     let (function, rows) = (&*call.function, &partition.record_batch);
                     self.memory.count(function, rows, || function.evaluate(rows))?
+                } else {
+                    call.resume(&partition, &mut self.memory)?
                 });
                 call.states.clear();
             }

@@ -37,7 +37,9 @@ pub(crate) fn physical_rules() -> Vec<Arc<dyn PhysicalOptimizerRule + Send + Syn
     // This is the last rule that needs statistics.
     let selection = rules.iter().position(|rule| rule.name() == "join_selection");
     let hide = Rule("hide_false_facts", hide_false_facts);
-    rules.insert(selection.expect("joins are selected") + 1, Arc::new(hide));
+    let selection = selection.expect("joins are selected");
+    rules.insert(selection + 1, Arc::new(hide));
+    rules.insert(selection, Arc::new(crate::joins::OrderJoins));
     let pushdown = rules.iter().position(|rule| rule.name() == "FilterPushdown");
     rules[pushdown.expect("filters are pushed down")] = Arc::new(FilterScans);
     for rule in rules.iter_mut().filter(|rule| rule.name() == "ProjectionPushdown") {

@@ -57,6 +57,11 @@ impl Scan {
         Self { tasks, metrics: ExecutionPlanMetricsSet::new(), ..self.clone() }
     }
 
+    /// Returns a scan of other ranges of `log`, with the same streams and metrics.
+    pub(crate) fn continued(&self, log: &Log, ranges: Vec<PartitionRange>) -> Self {
+        Self { metrics: self.metrics.clone(), ..self.of_ranges(log, ranges, usize::MAX) }
+    }
+
     /// Serializes the scan, with the conditions that `encode_condition` accepts.
     pub(crate) fn encode(
         &self,

@@ -28,7 +28,7 @@ use pyralog_search::{Effort, Method, Metric};
 use pyralog_tensor::vector::floats;
 
 use super::request::RequestFilter;
-use super::settings::SearchSettings;
+use super::settings::PlanSettings;
 use super::text::{TextSearch, scored_search};
 
 /// The functions that compute the distances of indexes.
@@ -180,7 +180,7 @@ struct Demand {
 
 /// Adds a [`Nearest`] to each scan whose rows are sorted by a distance or a score, and then limited. The plan must be optimized.
 pub(crate) fn rewrite(plan: LogicalPlan, session: &dyn Session) -> Result<LogicalPlan> {
-    let SearchSettings { ef_search, uses_indexes } = SearchSettings::of(session.config());
+    let PlanSettings { ef_search, uses_indexes, .. } = PlanSettings::of(session.config());
     let rewritten = plan.transform_down_with_subqueries(|node| {
         let LogicalPlan::Sort(sort) = &node else { return Ok(Transformed::no(node)) };
         let key = sort.expr.first().filter(|_| uses_indexes);

@@ -1,4 +1,4 @@
-//! The variables with which a session trades the speed of a vector search for its recall. They have the names that pgvector uses.
+//! The variables with which a session chooses how queries find their rows. They have the names that pgvector and `PostgreSQL` use.
 
 use std::sync::Arc;
 
@@ -11,25 +11,29 @@ use crate::failure::Failure;
 
 const EF_SEARCH_NAME: &str = "hnsw.ef_search";
 const ENABLED_NAME: &str = "enable_indexscan";
+const REUSE_NAME: &str = "enable_memoize";
 
 /// The values of the variables.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct SearchSettings {
+pub struct PlanSettings {
     /// The candidates that a search in a vector index keeps.
     pub ef_search: usize,
     /// Whether queries use search indexes. Without them, every vector search is exact.
     pub uses_indexes: bool,
+    /// Whether a repeated query on a log reuses its partial aggregates.
+    pub reuses_aggregates: bool,
 }
 
-impl Default for SearchSettings {
+impl Default for PlanSettings {
     fn default() -> Self {
-        Self { ef_search: EF_SEARCH_DEFAULT, uses_indexes: true }
+        Self { ef_search: EF_SEARCH_DEFAULT, uses_indexes: true, reuses_aggregates: true }
     }
 }
 
-impl SearchSettings {
+impl PlanSettings {
     /// The names of the variables, and their defaults.
-    pub const VARIABLES: [(&str, &str); 2] = [(EF_SEARCH_NAME, "64"), (ENABLED_NAME, "on")];
+    pub const VARIABLES: [(&str, &str); 3] =
+        [(EF_SEARCH_NAME, "64"), (ENABLED_NAME, "on"), (REUSE_NAME, "on")];
 
     /// Returns the values of a session.
     #[must_use]
@@ -53,11 +57,18 @@ impl SearchSettings {
     /// # Errors
     /// Fails if the value is invalid.
     pub fn with(self, name: &str, value: &str) -> Result<Self, Failure> {
+        let switched = |is_on| {
+            if name == REUSE_NAME {
+                Self { reuses_aggregates: is_on, ..self }
+            } else {
+                Self { uses_indexes: is_on, ..self }
+            }
+        };
         Ok(match (name, &*value.to_lowercase()) {
             (EF_SEARCH_NAME, "default") => Self { ef_search: EF_SEARCH_DEFAULT, ..self },
             (EF_SEARCH_NAME, _) => Self { ef_search: integer(name, value, &EF_SEARCH)?, ..self },
-            (_, "default" | "on" | "true" | "yes" | "1") => Self { uses_indexes: true, ..self },
-            (_, "off" | "false" | "no" | "0") => Self { uses_indexes: false, ..self },
+            (_, "default" | "on" | "true" | "yes" | "1") => switched(true),
+            (_, "off" | "false" | "no" | "0") => switched(false),
             _ => {
                 return Err(
                     Failure::usage(format!("{name} must be on or off")).with_sqlstate("22023")
@@ -67,10 +78,12 @@ impl SearchSettings {
     }
 
     /// Returns the names and the values of the variables.
-    pub(crate) fn values(self) -> [(&'static str, String); 2] {
+    pub(crate) fn values(self) -> [(&'static str, String); 3] {
+        let switch = |is_on| if is_on { "on" } else { "off" }.to_owned();
         [
             (EF_SEARCH_NAME, self.ef_search.to_string()),
-            (ENABLED_NAME, if self.uses_indexes { "on" } else { "off" }.to_owned()),
+            (ENABLED_NAME, switch(self.uses_indexes)),
+            (REUSE_NAME, switch(self.reuses_aggregates)),
         ]
     }
 }

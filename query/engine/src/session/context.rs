@@ -36,6 +36,8 @@ static CONFIG: LazyLock<SessionConfig> = LazyLock::new(|| {
     options.optimizer.enable_aggregate_dynamic_filter_pushdown = false;
     // Of two windows that look ahead, only one would get the rows after the limit.
     options.optimizer.enable_window_limits = false;
+    // A few rows are not worth distributing among threads.
+    options.execution.use_row_number_estimates_to_optimize_partitioning = true;
     // As nanoseconds, the timestamps of Spark and Hive would wrap around after the year 2262.
     options.execution.parquet.coerce_int96 = Some("us".to_owned());
     config

@@ -8,7 +8,7 @@ use pyralog_values::time::Zone;
 
 use super::{Session, sql_of};
 use crate::failure::Failure;
-use crate::search::settings::{SearchSettings, plain_text};
+use crate::search::settings::{PlanSettings, plain_text};
 
 const TIME_ZONE: &str = "timezone";
 
@@ -62,8 +62,8 @@ impl Session {
         let state = self.context.state_ref();
         if name == TIME_ZONE {
             self.set_time_zone(&value)?;
-        } else if SearchSettings::default_of(&name).is_some() {
-            let old = SearchSettings::of(state.read().config());
+        } else if PlanSettings::default_of(&name).is_some() {
+            let old = PlanSettings::of(state.read().config());
             old.with(&name, &value)?.apply_to(&self.context);
         } else if self.variables().iter().all(|it| it.0 != name) {
             return Err(unknown(&name));
@@ -78,7 +78,7 @@ impl Session {
     /// Returns the names and the values of all variables.
     pub(super) fn variables(&self) -> Vec<(String, Option<String>)> {
         let state = self.context.state();
-        let own = SearchSettings::of(state.config())
+        let own = PlanSettings::of(state.config())
             .values()
             .into_iter()
             .chain([(TIME_ZONE, self.time_zone())]);

@@ -30,7 +30,7 @@ use crate::limits::{EXPANDED_BYTES_MAX, SQL_BYTES_MAX, VARIABLE_BYTES_MAX, VARIA
 use crate::output::{Format, Printer};
 use pyralog_engine::bridge::SharedCell;
 use pyralog_engine::failure::Failure;
-use pyralog_engine::search::settings::SearchSettings;
+use pyralog_engine::search::settings::PlanSettings;
 use pyralog_engine::session::{Session, Views, Warnings, reference};
 
 const TIME_ZONE: &str = "TimeZone";
@@ -134,8 +134,8 @@ impl Variables {
                 _ => None,
             },
             "application_name" => Some(value.to_owned()),
-            name if SearchSettings::default_of(name).is_some() => {
-                SearchSettings::default().with(name, value).map(|_| Some(value.to_owned()))?
+            name if PlanSettings::default_of(name).is_some() => {
+                PlanSettings::default().with(name, value).map(|_| Some(value.to_owned()))?
             }
             _ => super::parameters::check(&name, given).map(|()| Some(value.to_owned()))?,
         };
@@ -190,8 +190,8 @@ impl Variables {
         Environment { zone: self.time_zone().parse().unwrap_or_default(), now_us }
     }
 
-    pub(super) fn search(&self) -> SearchSettings {
-        SearchSettings::VARIABLES.iter().fold(SearchSettings::default(), |all, (name, _)| {
+    pub(super) fn search(&self) -> PlanSettings {
+        PlanSettings::VARIABLES.iter().fold(PlanSettings::default(), |all, (name, _)| {
             self.get(name).and_then(|value| all.with(name, value).ok()).unwrap_or(all)
         })
     }
@@ -209,7 +209,7 @@ impl Variables {
 
 fn default_of(name: &str) -> Option<&'static str> {
     let known = REPORTED.iter().chain(&UNREPORTED).find(|it| it.0.eq_ignore_ascii_case(name));
-    known.map(|it| it.1).or(SearchSettings::default_of(name))
+    known.map(|it| it.1).or(PlanSettings::default_of(name))
 }
 
 /// The session of a connection. Clones share its state.
@@ -305,7 +305,7 @@ impl ConnectionSession {
         let is_zone = name.eq_ignore_ascii_case(TIME_ZONE);
         let has_effect = is_zone
             || name.eq_ignore_ascii_case(STATEMENT_TIMEOUT)
-            || SearchSettings::default_of(&name.to_lowercase()).is_some();
+            || PlanSettings::default_of(&name.to_lowercase()).is_some();
         if !self.is_postgres && !has_effect {
             return Ok(false);
         }

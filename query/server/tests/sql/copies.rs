@@ -245,3 +245,28 @@ fn a_range_of_times_and_the_newest_records_read_little() {
         assert!(plan.contains(&format!("rows_skipped={skipped}")), "{plan}");
     }
 }
+
+#[test]
+fn the_latest_times_of_a_field_are_found_in_any_copy() {
+    let folder = tempfile::tempdir().unwrap();
+    let served = Served::start_with(DataConfig::Dir(folder.path().join("data")));
+    served.fill("a", 1, []);
+    let query = |sql: &str| {
+        served
+            .ask_in(&mut served.session_in(Some(folder.path().into())).0, sql, Format::Csv)
+            .unwrap()
+    };
+    // The small copies of 4,096 records have the outliers.
+    let time = "timestamptz '2026-03-01Z' + CASE n WHEN 66000 THEN 999999 ELSE n END * interval '1 second'";
+    query(&format!(
+        "INSERT INTO a SELECT n, CASE WHEN n <> 70000 THEN {time} END AS at FROM generate_series(0, 89999) s (n); ANALYZE a"
+    ));
+    assert_eq!(query("SELECT n FROM a ORDER BY at DESC LIMIT 3"), "n\n70000\n66000\n89999\n");
+    assert_eq!(
+        query("SELECT n FROM a WHERE n % 2 = 1 ORDER BY at DESC NULLS LAST LIMIT 2"),
+        "n\n89999\n89997\n"
+    );
+    assert_eq!(query("SELECT n FROM a ORDER BY n % 50000 DESC, n LIMIT 2"), "n\n49999\n49998\n");
+    let plan = query("EXPLAIN ANALYZE SELECT n FROM a ORDER BY at DESC LIMIT 3");
+    assert!(!plan.contains("rows_skipped=0"), "{plan}");
+}

@@ -200,6 +200,12 @@ fn a_doubtful_column_or_row_is_kept_with_a_warning() {
             "4",
             "is skipped",
         ),
+        (
+            &*format!("a,b\n{}Total,140000\n", "x,2\n".repeat(70_000)),
+            "sum(b)",
+            "140000",
+            "is skipped",
+        ),
         ("a,b\nShell,1\nBP,2\nTotal,4\n", "sum(b)", "7", "is read as data"),
         ("x,y\nnorth,10\n\na,b,c\n1,2,3\n4,5,6\n", "sum(b)", "7", "above the header"),
         ("Monthly report\n\na,b,c\n1,2,3\n4,5,6\n", "sum(b)", "7", "above the header"),

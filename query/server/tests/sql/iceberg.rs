@@ -1,5 +1,6 @@
 //! Iceberg tables, as a reader of their files sees them. `query/iceberg/judge` checks them with other programs.
 
+mod designs;
 mod races;
 mod server;
 mod tables;
@@ -204,7 +205,7 @@ fn old_and_new_records_are_exported_once() {
 fn a_column_keeps_all_values_through_changes_of_type_and_merges() {
     let lake = Lake::new();
     lake.shop.served.fill("a", 1, []);
-    lake.create("a", "");
+    lake.create("a", "WITH (archive = false)");
     let add = |record: &str| {
         lake.shop.served.fill("a", 1, [record]);
         lake.refresh();
@@ -332,7 +333,7 @@ fn the_cleanup_spares_pending_commits_and_foreign_files() {
 fn truncation_removes_rows_and_keeps_earlier_snapshots_readable() {
     let lake = Lake::new();
     lake.append(1, 0..4);
-    lake.create("a", "");
+    lake.create("a", "WITH (archive = false)");
     lake.append(1, 4..8);
     lake.refresh();
     lake.shop.served.truncate("a", 0, 6);

@@ -179,3 +179,20 @@ fn a_with_query_can_have_the_name_of_its_log() {
         assert_eq!(text(run(&[&sql, "--format=csv", "--server", &served.address()])), expected);
     }
 }
+
+#[test]
+fn a_followed_query_can_start_with_the_existing_rows() {
+    let served = Served::start();
+    served.fill("a", 2, [r#"{"n":1}"#, r#"{"n":2}"#, r#"{"n":3}"#]);
+    let sql = "SELECT n FROM a WHERE n > 1 ORDER BY _time";
+    let mut command =
+        program(&[sql, "--follow", "--existing", "--format=csv", "--server", &served.address()]);
+    let mut child = command.stdout(std::process::Stdio::piped()).spawn().unwrap();
+    let mut lines = std::io::BufRead::lines(std::io::BufReader::new(child.stdout.take().unwrap()))
+        .map(Result::unwrap);
+    let existing: Vec<_> = lines.by_ref().take(3).collect();
+    served.fill("a", 2, [r#"{"n":4}"#]);
+    let new = lines.next();
+    child.kill().and_then(|()| child.wait()).unwrap();
+    assert_eq!((existing.join(" "), new.as_deref()), ("n 2 3".to_owned(), Some("4")));
+}

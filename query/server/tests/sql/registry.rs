@@ -206,3 +206,29 @@ fn mutated_values_are_decoded_or_rejected() {
     let sql = "SELECT count(coalesce(_decode_error, bin)) AS n FROM a";
     assert_eq!(answer(&served, sql, Format::Csv), "n\n1000\n");
 }
+
+#[test]
+fn decimals_dates_and_timestamps_keep_their_types_unless_other_records_have_the_field() {
+    let served = start();
+    append(&served, "a", &[AVRO_VALUE, AVRO_VALUE, AVRO_VALUE]);
+    let types = "SELECT pg_typeof(price) || ',' || pg_typeof(day) || ',' || pg_typeof(ts) || ',' || pg_typeof(lts) AS t FROM a LIMIT 1";
+    let types = || answer(&served, &types.replace(") ||", ")::text ||"), Format::Csv);
+    assert_eq!(
+        types(),
+        "t\n\"numeric,date,timestamp with time zone,timestamp without time zone\"\n"
+    );
+    assert_eq!(
+        answer(&served, "SELECT sum(price) AS s, max(day) + 1 AS d FROM a", Format::Csv),
+        "s,d\n-0.15,1970-01-01\n"
+    );
+    served.fill("a", 1, [r#"{"price": 1.125, "day": "soon"}"#]);
+    assert_eq!(
+        types(),
+        "t\n\"numeric,timestamp_text,timestamp with time zone,timestamp without time zone\"\n"
+    );
+    append(&served, "p", &[PROTOBUF_VALUE]);
+    assert_eq!(
+        answer(&served, "SELECT pg_typeof(at) AS t FROM p", Format::Csv),
+        "t\ntimestamp with time zone\n"
+    );
+}

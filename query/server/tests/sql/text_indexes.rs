@@ -177,3 +177,43 @@ fn a_vector_index_finds_the_nearest_records_that_pass_a_filter() {
         .concat();
     assert_eq!(shop.run(&queries), shop.run(&format!("SET enable_indexscan = off; {queries}")));
 }
+
+#[test]
+fn the_best_matches_come_from_the_index_with_the_scores_of_a_scan() {
+    let shop = Shop::new("USE shop; CREATE TABLE t (n INT PRIMARY KEY, msg TEXT)");
+    let texts = "SELECT n, CASE WHEN n % 50 > 0 THEN repeat('the ', n % 4) || 'w' || n % 7 || ' w' || n % 11 || repeat(' x', n % 13)
+        || CASE WHEN n % 97 = 0 THEN ' rare' ELSE '' END END AS msg FROM generate_series(0, 4499) s (n)";
+    shop.served.fill("a", 1, []);
+    shop.run(&format!("INSERT INTO t {texts}; INSERT INTO a {texts}")).unwrap();
+    shop.run("CREATE INDEX ON t USING inverted (msg); CREATE INDEX ON a USING inverted (msg)")
+        .unwrap();
+    shop.run("DELETE FROM t WHERE n = 97; UPDATE t SET msg = 'rare rare' WHERE n = 5").unwrap();
+    for table in ["t", "a"] {
+        let best = |query: &str, rest: &str| {
+            format!(
+                "SELECT n, bm25(msg, {query}) AS s FROM {table} WHERE match(msg, {query}) {rest} ORDER BY s DESC, n LIMIT 7;"
+            )
+        };
+        let queries = [
+            "any_word('The rare, w3?')",
+            "'the OR x'",
+            "'w1 w2 -x'",
+            "'\"w3 w4\" OR rare'",
+            "'-the'",
+            "'w* rare'",
+            "'none'",
+        ];
+        let all: String = queries
+            .iter()
+            .flat_map(|it| ["", "AND n % 5 = 1"].map(|rest| best(it, rest)))
+            .collect();
+        assert_eq!(
+            shop.run(&all).unwrap(),
+            shop.run(&format!("SET enable_indexscan = off; {all}")).unwrap()
+        );
+        let plan = shop.run(&format!("EXPLAIN ANALYZE {}", best("'the OR rare'", ""))).unwrap();
+        let filter = plan.lines().find(|it| it.contains("FilterExec")).unwrap();
+        let rows = filter.split_once("output_rows=").unwrap().1.split(',').next().unwrap();
+        assert!(rows.parse().is_ok_and(|it: u32| it < 500), "{plan}");
+    }
+}

@@ -139,12 +139,16 @@ fn number_keys(call: &Call, values: &[ColumnarValue], rows: usize) -> Result<Arr
 fn instants(call: &Call, values: &[ColumnarValue], rows: usize) -> Result<ArrayRef> {
     let (other, column) =
         ((!is_true(&values[1])).then_some(1_i128 << 100), array(&values[0], rows)?);
+    if let Some(texts) = column.as_string_view_opt() {
+        let mut reader = time::InstantReader::new(call.environment.zone);
+        let instants: Decimal128Array = texts.iter().map(|it| reader.read(it?).or(other)).collect();
+        return Ok(Arc::new(instants.with_data_type(call.result.arrow())));
+    }
     let (reader, unit) = (
         Reader::new(&call.types[0], &column),
         if call.types[0] == Type::TimestampTz { 1000 } else { 1 },
     );
     let instant = |row| match reader.get(row) {
-        Datum::Text(text) => time::text_instant(&text, call.environment.zone).or(other),
         Datum::Int(time) => Some(i128::from(time) * unit),
         _ => None,
     };

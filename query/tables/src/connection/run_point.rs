@@ -6,7 +6,7 @@ use pyralog_values::{Environment, Type};
 use std::sync::Arc;
 
 use pyralog_client::Rights;
-use pyralog_engine::search::settings::SearchSettings;
+use pyralog_engine::search::settings::PlanSettings;
 
 use super::attempts::Attempts;
 use super::{Connection, State, View};
@@ -28,7 +28,7 @@ pub struct PointRequest<'a> {
     /// The settings of the connection.
     pub environment: Environment,
     /// Its variables for searches.
-    pub search: SearchSettings,
+    pub search: PlanSettings,
     /// The rights of the user.
     pub rights: &'a Rights,
     /// A point after the statement was received. It sees the commits that were acknowledged before.

@@ -121,7 +121,7 @@ fn option(parser: &mut Parser<'_>, create: &mut CreateIcebergTable) -> Parsed<()
         ("snapshot_retention", Some(time)) => create.snapshot_retention = time,
         ("archive", _) if let Ok(flag) = value.parse() => create.is_archive = flag,
         ("mode", _) if let Ok(mode) = serde_json::from_value(value.as_str().into()) => {
-            create.design.mode = mode
+            create.design.mode = mode;
         }
         ("plaintext", _) if let Ok(flag) = value.parse() => create.allows_plaintext = flag,
         _ => {

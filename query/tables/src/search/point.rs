@@ -14,7 +14,7 @@ use datafusion::sql::sqlparser::ast::{
     BinaryOperator, Expr, LimitClause, OrderByKind, Query, SelectItem,
 };
 use pyralog_engine::search::nearest::{Target, distance};
-use pyralog_engine::search::settings::SearchSettings;
+use pyralog_engine::search::settings::PlanSettings;
 use pyralog_search::Effort;
 use pyralog_tensor::vector::floats;
 
@@ -117,7 +117,7 @@ impl NearestSelect {
         }
     }
 
-    fn search(&self, settings: SearchSettings, inputs: Inputs<'_>) -> Option<NearestSearch> {
+    fn search(&self, settings: PlanSettings, inputs: Inputs<'_>) -> Option<NearestSearch> {
         let one = [Bytes::empty()];
         let [query, limit] = [&self.query, &self.limit].map(|it| it.evaluate(inputs.on(&one)).ok());
         let query = query.filter(|_| settings.uses_indexes)?;
@@ -137,7 +137,7 @@ impl NearestSelect {
         &self,
         database: &OpenDatabase,
         table: &Table,
-        settings: SearchSettings,
+        settings: PlanSettings,
         inputs: Inputs<'_>,
     ) -> Option<EarlySearch> {
         database

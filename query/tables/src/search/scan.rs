@@ -3,7 +3,7 @@
 use datafusion::catalog::Session;
 use datafusion::logical_expr::Expr;
 use pyralog_engine::search::nearest::{Nearest, without_vector_casts};
-use pyralog_engine::search::settings::SearchSettings;
+use pyralog_engine::search::settings::PlanSettings;
 use pyralog_engine::search::text::{StatisticsRequest, TextSearch};
 use pyralog_search::Method;
 
@@ -19,8 +19,7 @@ type Candidates = Option<(String, Vec<Bytes>)>;
 impl TableScan {
     /// Returns `None` if no search index narrows the scan.
     pub(crate) fn search(&self, session: &dyn Session, filters: &[Expr]) -> Result<Candidates> {
-        if self.table.search_indexes.is_empty()
-            || !SearchSettings::of(session.config()).uses_indexes
+        if self.table.search_indexes.is_empty() || !PlanSettings::of(session.config()).uses_indexes
         {
             return Ok(None);
         }

@@ -30,6 +30,72 @@ pub fn text_instant(text: &str, zone: Zone) -> Option<i128> {
     )
 }
 
+/// Computes [`text_instant`] for the rows of a column. Neighbors mostly have the same date and offset, and then only the time of day
+/// is read.
+#[derive(Debug)]
+pub struct InstantReader<'a> {
+    zone: Zone,
+    /// The date with its separator, the text after the seconds, and the microseconds at the start of that day.
+    day: Option<(&'a [u8; 11], &'a [u8], i64)>,
+}
+
+impl<'a> InstantReader<'a> {
+    /// Creates a reader for which a time without an offset is a local time of `zone`.
+    #[must_use]
+    pub fn new(zone: Zone) -> Self {
+        Self { zone, day: None }
+    }
+
+    /// Returns the nanoseconds since 1970.
+    #[inline]
+    pub fn read(&mut self, text: &'a str) -> Option<i128> {
+        match (clock(text.as_bytes()), self.day) {
+            (Some((date, time_ns, rest)), Some((known, known_rest, start_us)))
+                if date == known && rest.iter().eq(known_rest) =>
+            {
+                Some(i128::from(start_us) * 1000 + i128::from(time_ns))
+            }
+            _ => self.read_day(text),
+        }
+    }
+
+    #[inline(never)]
+    fn read_day(&mut self, text: &'a str) -> Option<i128> {
+        let Some(Stamp { local_us, rest_ns, zone }) = scan(text.as_bytes()) else {
+            return text_instant(text, self.zone);
+        };
+        let zone = zone.unwrap_or(self.zone);
+        let instant_us = zone.instant(local_us).ok()?;
+        let parts = clock(text.as_bytes())
+            .filter(|it| zone.is_fixed() && matches!(it.0[10], b'T' | b't' | b' '));
+        self.day = parts.map(|(date, time_ns, rest)| (date, rest, instant_us - time_ns / 1000));
+        Some(i128::from(instant_us) * 1000 + i128::from(rest_ns))
+    }
+}
+
+/// Splits a text into 11 bytes, the nanoseconds of `HH:MM:SS` with any fraction, and the rest.
+#[inline]
+fn clock(text: &[u8]) -> Option<(&[u8; 11], i64, &[u8])> {
+    let (date, rest) = text.split_first_chunk()?;
+    let (time, mut rest) = rest.split_first_chunk()?;
+    // Each byte becomes its digit, and a colon becomes 0. Adding 0x7f less its maximum sets the top bit of any other byte.
+    let digits = u64::from_le_bytes(*time) ^ u64::from_le_bytes(*b"00:00:00");
+    let room = u64::from_le_bytes([2, 9, 0, 5, 9, 0, 5, 9].map(|max| 0x7f - max));
+    let is_valid = (digits | digits.wrapping_add(room)) & 0x8080_8080_8080_8080 == 0;
+    let [hour, _, _, minute, _, _, second, _] =
+        digits.wrapping_mul(10).wrapping_add(digits >> 8).to_le_bytes().map(i64::from);
+    let mut fraction_ns = 0;
+    if let [b'.' | b',', after @ ..] = rest {
+        rest = after;
+        for unit in [100_000_000, 10_000_000, 1_000_000, 100_000, 10_000, 1000, 100, 10, 1] {
+            let [digit @ b'0'..=b'9', after @ ..] = rest else { break };
+            (fraction_ns, rest) = (fraction_ns + unit * i64::from(digit - b'0'), after);
+        }
+    }
+    (is_valid && hour < 24)
+        .then(|| (date, ((hour * 60 + minute) * 60 + second) * 1_000_000_000 + fraction_ns, rest))
+}
+
 fn period(mut text: &[u8]) -> Option<Stamp> {
     let year = year(&mut text)?;
     let rest_ns = if text.is_empty() { -2 } else { -1 };
@@ -116,4 +182,29 @@ fn zone(text: &str) -> Option<Zone> {
         _ => Zone::of_offset(rest.trim_ascii_start()) == Some(zone),
     };
     is_redundant.then_some(zone)
+}
+
+#[cfg(test)]
+mod tests {
+    use quickcheck::quickcheck;
+
+    use super::*;
+
+    quickcheck! {
+        fn a_reader_agrees_with_single_texts(rows: Vec<(u8, u8, u8, u8)>, is_local: bool) -> bool {
+            let dates = ["2026-03-29T", "2026-03-29T", "2026-03-29 ", "2026/03/29t", "2026-02-30T", "2026-3-9T1"];
+            let times = ["01:59:59", "02:30:00", "23:59:60", "24:00:00", "24:00:01", "12:60:00", "1x:00:00", "12:00", "12-00-00", "09:0::00"];
+            let fractions = ["", ".", ".5", ",250", ".123456789", ".1234567891"];
+            let zones = ["Z", "Z", "Z", "", "+02:00", " Europe/Berlin", "x"];
+            let pick = |all: &[&'static str], number: u8| all[usize::from(number) % all.len()];
+            let texts = rows.iter().map(|it| [pick(&dates, it.0), pick(&times, it.1), pick(&fractions, it.2), pick(&zones, it.3)].concat());
+            let (texts, zone) = (Vec::from_iter(texts), if is_local { Zone::named("Europe/Berlin").unwrap() } else { Zone::UTC });
+            texts.iter().all(|first| {
+                texts.iter().all(|text| {
+                    let mut reader = InstantReader::new(zone);
+                    reader.read(first) == text_instant(first, zone) && reader.read(text) == text_instant(text, zone)
+                })
+            })
+        }
+    }
 }

@@ -121,6 +121,12 @@ impl Zone {
         Some(Self::fixed(if offset.starts_with('-') { west } else { -west }))
     }
 
+    /// Returns whether the offset never changes.
+    #[must_use]
+    pub fn is_fixed(self) -> bool {
+        matches!(self.0, Rules::Fixed(_))
+    }
+
     /// Returns the microseconds east of Greenwich at an instant.
     #[must_use]
     #[inline]

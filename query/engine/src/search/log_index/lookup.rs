@@ -25,7 +25,7 @@ use crate::records::{Batch, Part, ScanTask};
 use crate::scan::{Scan, picked_source};
 use crate::schema::TableColumn;
 use crate::search::nearest::{Nearest, RowCondition, Target, without_vector_casts};
-use crate::search::settings::SearchSettings;
+use crate::search::settings::PlanSettings;
 use crate::search::text::{StatisticsRequest, TextSearch};
 
 /// A scan of a log that is being planned.
@@ -131,7 +131,7 @@ impl ScanRequest<'_> {
         is_suitable: impl Fn(Method) -> bool,
     ) -> Option<ChosenIndex> {
         let (indexes, derived) = log.indexes.as_ref().zip(log.derived.as_ref())?;
-        SearchSettings::of(self.session.config()).uses_indexes.then_some(())?;
+        PlanSettings::of(self.session.config()).uses_indexes.then_some(())?;
         // The text of a mixed value has the same words.
         let operand = match Call::of(operand) {
             Some((call, [value]))

@@ -36,7 +36,7 @@ fn update_after(lake: &Lake, pause: impl FnOnce()) -> Result<(), Failure> {
 fn lake_with_backlog() -> Lake {
     let lake = Lake::new();
     lake.append(1, 0..2);
-    lake.create("a", "");
+    lake.create("a", "WITH (archive = false)");
     lake.append(1, 2..6);
     lake
 }
