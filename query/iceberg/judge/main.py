@@ -21,7 +21,8 @@ from lake import Lake, Server, wait
 from readers import SPARK_JAR, Duckdb, Pyiceberg, Reader, Row, Spark
 
 MANUAL = Path(__file__).parents[3] / "docs/clients/iceberg.md"
-FAST = "WITH (commit_interval = '200ms')"
+CHECKS = ["manual", "log", "table", "designs"]
+FAST = "WITH (commit_interval = '200ms', archive = false)"
 # The conditions make readers skip files by their bounds.
 CONDITIONS: dict[str, Callable[[Row], bool]] = {
     "true": lambda _: True,
@@ -35,6 +36,10 @@ def without_nulls(value: object) -> object:
     if isinstance(value, datetime):
         return value.astimezone(UTC)
     return bytes(value) if isinstance(value, bytearray) else value
+
+
+def order(row: Row) -> tuple[int, int]:
+    return row["id"], row.get("_offset", 0)
 
 
 def from_record(line: str) -> Row:
@@ -68,7 +73,7 @@ class Judge:
         self.spark = Spark(self.lake) if arguments.spark else None
         self.readers: list[Reader] = [self.pyiceberg, self.duckdb, *([self.spark] if self.spark else [])]
 
-    def produce(self, log: str, count: int, extra: Callable[[], Row] = dict) -> None:
+    def produce(self, log: str, count: int, extra: Callable[[], Row] = dict, *flags: str) -> None:
         lines = []
         for _ in range(count):
             self.produced += 1
@@ -76,16 +81,16 @@ class Judge:
             record = {"id": self.produced, "item": item, "amount": self.random.randrange(-99, 99), "user": {"age": 7}}
             lines.append(json.dumps(record | extra()))
         options = ["--format", "ndjson", "--key-field", "id", "--header", "via=a", "--header", "via=b"]
-        self.lake.run("produce", log, *options, stdin="\n".join(lines))
+        self.lake.run("produce", log, *options, *flags, stdin="\n".join(lines))
 
     def compare(self, what: str, location: str, expected: list[Row], convert: Callable[[Row], Row]) -> None:
         for reader in self.readers:
             for catalog in (None, self.lake.catalog()):
                 for condition, holds in CONDITIONS.items():
-                    wanted = [without_nulls(it) for it in sorted(expected, key=lambda it: it["id"]) if holds(it)]
+                    wanted = [without_nulls(it) for it in sorted(expected, key=order) if holds(it)]
                     # The version hint is written just after the commit.
                     for attempt, _ in enumerate(wait("the version hint", 0.5)):
-                        rows = sorted(reader.read(location, catalog, condition), key=lambda it: it["id"])
+                        rows = sorted(reader.read(location, catalog, condition), key=order)
                         found = [without_nulls(convert(it)) for it in rows]
                         if found == wanted or catalog or attempt == 4:
                             break
@@ -185,9 +190,35 @@ class Judge:
         self.lake.run("log", "truncate", log, "--partition", "0", "--before", "70", "--yes")
         self.lake.wait_for_rows(log, len(self.consume(log)))
         self.lake.sql(f"DROP ICEBERG TABLE {log}")
-        self.lake.sql(f"CREATE ICEBERG TABLE {log} FROM {log} LOCATION '{location}' WITH (snapshot_retention = '0s')")
+        options = "WITH (snapshot_retention = '0s', archive = false)"
+        self.lake.sql(f"CREATE ICEBERG TABLE {log} FROM {log} LOCATION '{location}' {options}")
         assert len(self.snapshots(Path(location))) == 1
         self.compare_log("truncation and expiry", location)
+
+    def designs(self) -> None:
+        """Check an archive with three days of records, and a table with one row per key."""
+        self.lake.run("log", "create", "days", "--partitions", "1")
+        designs = {"days": "PARTITION BY day(_time) WITH (", "keys": "PARTITION BY month(_time) WITH (mode = 'upsert', "}
+        for name, design in designs.items():
+            self.lake.sql(f"CREATE ICEBERG TABLE {name} FROM days {design}commit_interval = '200ms')")
+        rows = []
+        for amount in (1, 2.5):
+            self.produced = 0 if amount == 1 else 100
+
+            def extra(amount: float = amount) -> Row:
+                return {"amount": amount, "at": f"2026-01-{self.random.choice([1, 30, 31]):02}T23:00:00-02:00"}
+
+            self.produce("days", 200, extra, "--time-field", "at")
+            rows += self.consume("days")
+            self.lake.wait_for_rows("days", len(rows))
+            self.lake.wait_for_rows("keys", self.produced)
+            self.lake.run("log", "truncate", "days", "--partition", "0", "--before", str(len(rows)), "--yes")
+        self.compare("an archive by days", str(self.lake.root / "days"), rows, dict)
+        self.compare("upserts", str(self.lake.root / "keys"), list({it["id"]: it for it in rows}.values()), dict)
+        # Readers evaluate this condition on the partition values.
+        for reader in self.readers:
+            found = reader.read(str(self.lake.root / "days"), None, "_time >= '2026-02-01T00:00:00+00:00'")
+            assert 0 < len(found) == sum(it["_time"].month == 2 for it in rows), reader
 
     def manifests(self) -> None:
         """Check a table whose files fill a manifest that later snapshots keep."""
@@ -274,7 +305,7 @@ class Judge:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("checks", nargs="*", default=["manual", "log", "table"], help="or manifests, s3, speed")
+    parser.add_argument("checks", nargs="*", default=CHECKS, help="or manifests, s3, speed")
     parser.add_argument("--program", type=Path, default=Path("target/debug/pyralog"))
     parser.add_argument("--records", type=int, default=100_000, help="the size of the log for speed")
     parser.add_argument("--seed", type=int, default=1)

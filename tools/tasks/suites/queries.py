@@ -63,7 +63,7 @@ def judge_tables(program: Path, *arguments: str) -> None:
 
 @task("iceberg", gate="manual")
 def iceberg(*arguments: str) -> None:
-    """[manual log table manifests s3] [--spark] Reads Iceberg tables with pyiceberg, DuckDB and Spark."""
+    """[manual log table designs manifests s3] [--spark] Reads Iceberg tables with pyiceberg, DuckDB and Spark."""
     judge_iceberg(debug_program(), *arguments)
 
 
