@@ -12,7 +12,7 @@ use datafusion::common::config::ConfigOptions;
 use datafusion::common::tree_node::{Transformed, TreeNode as _};
 use datafusion::common::{JoinSide, JoinType, NullEquality, Result};
 use datafusion::logical_expr::Operator;
-use datafusion::physical_expr::expressions::{BinaryExpr, Column};
+use datafusion::physical_expr::expressions::{BinaryExpr, CastExpr, Column};
 use datafusion::physical_expr::utils::collect_columns;
 use datafusion::physical_expr::{PhysicalExpr, conjunction};
 use datafusion::physical_expr_common::physical_expr::is_volatile;
@@ -80,16 +80,32 @@ impl PhysicalOptimizerRule for OrderJoins {
 }
 
 fn order(node: Plan) -> Result<Transformed<Plan>> {
-    if inner_join(&node).is_some() {
+    if is_in_graph(&node) {
         let mut graph = JoinGraph::default();
         let outputs = graph.add(&node)?;
         if let Some(joined) = graph.join(&outputs)? {
-            let names = node.schema();
-            let names = names.fields().iter().map(|it| it.name().clone());
-            return joined.select(outputs.into_iter().zip(names)).map(Transformed::yes);
+            let schema = node.schema();
+            let named = outputs.iter().zip(schema.fields());
+            return joined.select(named).map(Transformed::yes);
         }
     }
     node.map_children(order)
+}
+
+/// Returns whether a node is an inner join, or selects and widens the columns of one. The planner computes keys in such projections.
+/// Any other expression could fail for the rows that the join has removed.
+fn is_in_graph(node: &Plan) -> bool {
+    let Some(projection) = node.downcast_ref::<ProjectionExec>() else {
+        return inner_join(node).is_some();
+    };
+    let is_safe = |expr: &Expression| match expr.downcast_ref::<CastExpr>() {
+        Some(cast) => {
+            let from = cast.expr().data_type(&projection.input().schema());
+            cast.expr().is::<Column>() && from.is_ok_and(|it| cast.is_bigger_cast(&it))
+        }
+        None => expr.is::<Column>(),
+    };
+    projection.expr().iter().all(|it| is_safe(&it.expr)) && is_in_graph(projection.input())
 }
 
 /// Returns the keys and the filter of a join that may change its place.
@@ -111,10 +127,10 @@ fn inner_join(node: &Plan) -> Option<(&[(Expression, Expression)], Option<&JoinF
 }
 
 /// Replaces each column of an expression.
-fn renumber(expr: &Expression, column: impl Fn(usize) -> Column) -> Result<Expression> {
+fn renumber(expr: &Expression, column: impl Fn(usize) -> Expression) -> Result<Expression> {
     let replaced = Arc::clone(expr).transform_up(|it| {
         Ok(match it.downcast_ref::<Column>() {
-            Some(old) => Transformed::yes(Arc::new(column(old.index())) as _),
+            Some(old) => Transformed::yes(column(old.index())),
             None => Transformed::no(it),
         })
     });
@@ -122,18 +138,17 @@ fn renumber(expr: &Expression, column: impl Fn(usize) -> Column) -> Result<Expre
 }
 
 impl JoinGraph {
-    /// Adds the joins of a node, or the node as an input. Returns the numbers of its columns.
-    fn add(&mut self, node: &Plan) -> Result<Vec<usize>> {
+    /// Adds the joins of a node, or the node as an input. Returns its columns as expressions of the graph.
+    fn add(&mut self, node: &Plan) -> Result<Vec<Expression>> {
         if let Some(projection) =
-            node.downcast_ref::<ProjectionExec>().filter(|it| inner_join(it.input()).is_some())
-            && let Some(picked) = projection
-                .expr()
-                .iter()
-                .map(|it| it.expr.downcast_ref::<Column>())
-                .collect::<Option<Vec<_>>>()
+            node.downcast_ref::<ProjectionExec>().filter(|_| is_in_graph(node))
         {
             let all = self.add(projection.input())?;
-            return Ok(picked.iter().map(|it| all[it.index()]).collect());
+            return projection
+                .expr()
+                .iter()
+                .map(|it| renumber(&it.expr, |it| Arc::clone(&all[it])))
+                .collect();
         }
         let Some((keys, filter)) = inner_join(node) else {
             let first = self.columns.len();
@@ -141,21 +156,21 @@ impl JoinGraph {
                 node.schema().fields().iter().map(|it| (self.inputs.len(), Arc::clone(it))),
             );
             self.inputs.push(Arc::clone(node));
-            return Ok((first..self.columns.len()).collect());
+            return Ok((first..self.columns.len()).map(numbered).collect());
         };
         let (left, right) = (self.add(node.children()[0])?, self.add(node.children()[1])?);
         for (a, b) in keys {
             self.keys.push([
-                renumber(a, |it| Column::new("", left[it]))?,
-                renumber(b, |it| Column::new("", right[it]))?,
+                renumber(a, |it| Arc::clone(&left[it]))?,
+                renumber(b, |it| Arc::clone(&right[it]))?,
             ]);
         }
         if let Some(filter) = filter {
             let number = |it: &ColumnIndex| {
-                if it.side == JoinSide::Left { left[it.index] } else { right[it.index] }
+                if it.side == JoinSide::Left { &left[it.index] } else { &right[it.index] }
             };
             self.filters.push(renumber(filter.expression(), |it| {
-                Column::new("", number(&filter.column_indices()[it]))
+                Arc::clone(number(&filter.column_indices()[it]))
             })?);
         }
         self.mode = self.mode.or(node.downcast_ref::<HashJoinExec>().map(|it| it.mode));
@@ -163,7 +178,7 @@ impl JoinGraph {
     }
 
     /// Joins all inputs, and keeps these columns. Returns `None` if there is no choice, or no estimate.
-    fn join(&self, outputs: &[usize]) -> Result<Option<Part>> {
+    fn join(&self, outputs: &[Expression]) -> Result<Option<Part>> {
         if !(3..=Inputs::BITS as usize).contains(&self.inputs.len()) || self.keys.is_empty() {
             return Ok(None);
         }
@@ -196,17 +211,19 @@ impl JoinGraph {
             let plan = self.join_parts(&left, &right, &applied)?;
             let joined =
                 Part { plan, inputs, columns: [left.columns, right.columns].concat(), rows };
-            let mut needed: BTreeSet<_> = edges
+            let needed: BTreeSet<_> = edges
                 .iter()
                 .flat_map(|it| &it.operands)
-                .flat_map(|it| collect_columns(&it.0))
+                .map(|it| &it.0)
+                .chain(outputs)
+                .flat_map(collect_columns)
                 .map(|it| it.index())
                 .collect();
-            needed.extend(outputs);
             let columns: Vec<_> =
                 joined.columns.iter().copied().filter(|it| needed.contains(it)).collect();
-            let plan = joined
-                .select(columns.iter().map(|it| (*it, self.columns[*it].1.name().clone())))?;
+            let kept: Vec<_> = columns.iter().copied().map(numbered).collect();
+            let plan =
+                joined.select(kept.iter().zip(columns.iter().map(|it| &self.columns[*it].1)))?;
             parts.insert(first, Part { plan, columns, ..joined });
         }
         Ok(parts.pop())
@@ -292,9 +309,14 @@ fn best_pair(parts: &[Part], edges: &[Edge], domains: &[Domain]) -> Option<(f64,
 }
 
 /// Returns the column of a schema that has a number of the graph.
-fn column_among(numbers: &[usize], schema: &Schema, number: usize) -> Column {
+fn column_among(numbers: &[usize], schema: &Schema, number: usize) -> Expression {
     let index = numbers.iter().position(|it| *it == number).expect("a needed column is kept");
-    Column::new(schema.field(index).name(), index)
+    Arc::new(Column::new(schema.field(index).name(), index))
+}
+
+/// Returns a column of the graph.
+fn numbered(number: usize) -> Expression {
+    Arc::new(Column::new("", number))
 }
 
 impl Edge {
@@ -310,15 +332,18 @@ impl Edge {
 }
 
 impl Part {
-    fn column(&self, number: usize) -> Column {
+    fn column(&self, number: usize) -> Expression {
         column_among(&self.columns, &self.plan.schema(), number)
     }
 
-    /// Returns the plan with these columns and names.
-    fn select(&self, columns: impl Iterator<Item = (usize, String)>) -> Result<Plan> {
-        let columns: Vec<_> = columns
-            .map(|(number, name)| (Arc::new(self.column(number)) as Expression, name))
-            .collect();
+    /// Returns the plan with these expressions of the graph, under the names of the fields.
+    fn select<'a>(
+        &self,
+        columns: impl Iterator<Item = (&'a Expression, &'a FieldRef)>,
+    ) -> Result<Plan> {
+        let columns = columns
+            .map(|(expr, field)| Ok((renumber(expr, |it| self.column(it))?, field.name().clone())));
+        let columns = columns.collect::<Result<Vec<_>>>()?;
         Ok(Arc::new(ProjectionExec::try_new(columns, Arc::clone(&self.plan))?))
     }
 }
