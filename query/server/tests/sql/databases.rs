@@ -152,7 +152,7 @@ fn a_transaction_beyond_memory_is_committed_and_scans_mask_later_changes() {
     let shop = Shop::new("CREATE TABLE t (id INT PRIMARY KEY, text TEXT) CLUSTER BY id");
     shop.run("INSERT INTO t SELECT value, repeat('x', 500) FROM range(70000); ANALYZE t").unwrap();
     shop.run("DELETE FROM t WHERE id = 1; UPDATE t SET id = -2 WHERE id = 2").unwrap();
-    assert!(shop.run("EXPLAIN SELECT sum(id) FROM t").unwrap().contains("parquet"));
+    assert!(shop.run("EXPLAIN SELECT sum(id) FROM t").unwrap().contains("ColumnarScanExec"));
     shop.check("SELECT count(*), sum(id) FROM t", "69999,2449964995\n");
 }
 

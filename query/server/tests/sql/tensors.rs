@@ -110,7 +110,7 @@ fn the_columnar_copy_of_a_large_table_has_its_vectors() {
     let shop = Shop::new("CREATE TABLE t (id INT PRIMARY KEY, v VECTOR(2, i8))");
     shop.run("INSERT INTO t SELECT value, CASE WHEN value > 69000 THEN [value % 100, 1] END FROM range(70000); ANALYZE t").unwrap();
     shop.run("UPDATE t SET v = '[120,0]' WHERE id = 5").unwrap();
-    assert!(shop.run("EXPLAIN SELECT sum(v) FROM t").unwrap().contains("parquet"));
+    assert!(shop.run("EXPLAIN SELECT sum(v) FROM t").unwrap().contains("ColumnarScanExec"));
     shop.check("SELECT sum(v), count(v) FROM t", "\"[49620,999]\",1000\n");
     shop.check("SELECT id FROM t ORDER BY v <-> '[119.5,0]', id LIMIT 2", "id\n5\n69099\n");
 }
