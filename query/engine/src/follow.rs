@@ -47,7 +47,7 @@ impl Sink for CollectedRows {
 pub enum FollowFrom {
     /// The oldest ones. The query may have an `ORDER BY`, which sorts the rows of each round.
     Earliest,
-    /// Those that arrive after its start.
+    /// The records that arrive after its start.
     Latest,
 }
 

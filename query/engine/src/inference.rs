@@ -151,7 +151,7 @@ async fn observe(
     progress: &Progress,
 ) -> Result<()> {
     let (mut batches, mut layouts) = (task.start(), Layouts::default());
-    // The records of each registered type are observed apart, because only that type tells what their strings and numbers are.
+    // The records of each registered type are observed apart, because only that type specifies what their strings and numbers are.
     let mut typed = Vec::<(ValueType, RecordSchema, Layouts)>::new();
     while *left > 0
         && let Some(batch) = batches.try_next().await?

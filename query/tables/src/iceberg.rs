@@ -189,7 +189,7 @@ impl IcebergCatalog<'_> {
                     "0A000",
                     "only the Iceberg table of a log can have a mode or PARTITION BY",
                 )
-                .hint("that of a table always has its current rows"));
+                .hint("the export of a table always has its current rows"));
             }
             Source::Table(table) => table.scan.database.storage.follower.folder.is_encrypted,
         };

@@ -312,12 +312,19 @@ impl Numeric {
     }
 
     /// Combines two finite numbers at their larger scale.
+    #[inline]
     fn aligned(
         &self,
         other: &Self,
         small: fn(i128, i128) -> Option<i128>,
         big: fn(&BigInt, &BigInt) -> BigInt,
     ) -> Self {
+        if let (Value::Small(a), Value::Small(b)) = (&self.value, &other.value)
+            && self.scale == other.scale
+            && let Some(it) = small(*a, *b)
+        {
+            return Self::new(it, self.scale);
+        }
         let scale = self.scale.max(other.scale);
         let [left, right] = [self, other].map(|it| it.rescale(scale, Rounding::Nearest));
         match (&left.value, &right.value) {

@@ -59,6 +59,26 @@ fn a_join_that_multiplies_rows_is_put_off() {
 }
 
 #[test]
+fn the_extremes_of_a_whole_table_are_those_of_one_group() {
+    let shop = Shop::new(TABLES);
+    let values = [
+        "nullif(a, 3)::float8 - 9",
+        "CASE a WHEN 5 THEN 'NaN'::real ELSE b END",
+        "b::numeric / (a + 1)",
+        "ARRAY[a, b]",
+        "NULL::float8",
+    ];
+    let extremes = values.map(|it| format!("min({it}), max({it})")).join(", ");
+    let grouped = shop
+        .run(&format!("SELECT {extremes}, bool_and(a > 0), bool_or(a > 39) FROM f GROUP BY id < 0"))
+        .unwrap();
+    assert_eq!(
+        shop.run(&format!("SELECT {extremes}, bool_and(a > 0), bool_or(a > 39) FROM f")).unwrap(),
+        grouped
+    );
+}
+
+#[test]
 fn expressions_and_groups_of_repeated_strings_count_each_row() {
     let shop = Shop::new(TABLES);
     let groups = "SELECT CASE WHEN name LIKE '%r 1' THEN 'one' WHEN upper(name) ~ '[23]$' THEN 'few' END, a IS NULL, count(*), sum(id)

@@ -98,6 +98,14 @@ impl Binder<'_> {
         }
     }
 
+    /// Casts a value that nothing is compared with. Our kernels widen an integer faster than Arrow's, which check each result.
+    pub(crate) fn widen(&mut self, value: Typed, to: &Type) -> Result<Typed> {
+        if value.sql_type == Type::BigInt && matches!(to, Type::Decimal(..)) {
+            return Ok(Typed::new(self.conversion("$cast", value, &to.clone().into()), to.clone()));
+        }
+        self.cast(value, to)
+    }
+
     /// Casts a value, and gives null for those that cannot be converted.
     pub(super) fn try_cast(&mut self, value: Typed, to: &Declared) -> Result<Typed> {
         let value = self.known(value)?;

@@ -233,7 +233,7 @@ fn sum(binder: &mut Binder<'_>, call: &Invocation, value: Typed) -> Result<Typed
         Type::Double => call.window.is_none(),
         _ => result.digits().is_some() && !(call.is_distinct && call.window.is_some()),
     };
-    let value = vec![binder.cast(value, &result)?];
+    let value = vec![binder.widen(value, &result)?];
     if is_native {
         native(binder, call, sum_udaf(), value, result)
     } else {

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use datafusion::arrow::array::{Array, ArrayRef, BooleanArray};
+use datafusion::arrow::array::{Array, ArrayRef, BooleanArray, make_comparator};
 use datafusion::arrow::compute::SortOptions;
 use datafusion::arrow::datatypes::{DataType, Field, FieldRef};
 use datafusion::arrow::row::{RowConverter, SortField};
@@ -15,6 +15,7 @@ use datafusion::logical_expr::{
 };
 use pyralog_tensor::Total;
 use pyralog_values::column::{self, Builder, Reader};
+use pyralog_values::key::{self, Purpose};
 use pyralog_values::{Datum, Environment, Result, Type, check_interrupt};
 use serde::{Deserialize, Serialize};
 
@@ -106,6 +107,17 @@ impl Aggregate {
             call: Arc::new(self),
         }
         .into()
+    }
+
+    /// Returns the only row of a column that can change a minimum or a maximum, which is the last of equal ones.
+    fn extreme_row(&self, column: &ArrayRef) -> Result<Option<usize>> {
+        if !matches!(self.kind, Kind::Min | Kind::Max) || column.len() < 2 {
+            return Ok(None);
+        }
+        let keys = key::array(&self.result, column, Purpose::Order, &self.environment)?;
+        let options = SortOptions { descending: self.kind == Kind::Min, nulls_first: true };
+        let order = make_comparator(&keys, &keys, options)?;
+        Ok((0..column.len()).max_by(|a, b| order(*a, *b)))
     }
 
     /// Visits the index, the arguments and the rank of each row. The columns are the arguments, followed by the sort keys.
@@ -322,7 +334,10 @@ impl<F: Fold> GroupsAccumulator for Groups<F> {
 
 impl<F: Fold> Accumulator for Groups<F> {
     fn update_batch(&mut self, columns: &[ArrayRef]) -> common::Result<()> {
-        self.update(columns, |_| 0, None)
+        match self.call.extreme_row(&columns[0]).map_err(to_datafusion)? {
+            Some(row) => self.update(&[columns[0].slice(row, 1)], |_| 0, None),
+            None => self.update(columns, |_| 0, None),
+        }
     }
 
     fn merge_batch(&mut self, columns: &[ArrayRef]) -> common::Result<()> {
