@@ -117,12 +117,14 @@ class Pyralog:
 class Flock:
     """Query servers that distribute every query. They end with the stack."""
 
+    OPTIONS = "--flock", "judge", "--distribute-records", "0"
+
     def __init__(self, stack: ExitStack, program: str, server: str) -> None:
         """Prepare a flock on the log server `server`."""
         self.stack = stack
         self.processes: list[subprocess.Popen[str]] = []
         self.command = [program, "sql", "--serve", "--listen", "127.0.0.1:0", "--server", server]
-        self.command += ["--flock", "judge", "--distribute-records", "0"]
+        self.command += self.OPTIONS
         for command in (["log", "create", "probe"], ["produce", "probe"]):
             arguments = [program, *command, "--server", server]
             subprocess.run(arguments, input=b'{"a":1}\n', check=True, stdout=subprocess.DEVNULL)

@@ -19,9 +19,9 @@ from statistics import median
 from time import monotonic, sleep
 
 import duckdb
-from judge import Flock, Pyralog, started
+from judge import Flock, started
 from speed import events, questions
-from timing import compare, log_server, reference, timed
+from timing import compare, log_server, query_server, reference, timed
 
 # The appends span three commit intervals.
 APPENDS, APPEND_SECONDS, LAG_SECONDS_MAX = 60, 0.25, 60
@@ -31,10 +31,9 @@ ROUNDS = 6
 FILE_EVENTS = 1_000_000
 
 
-def seconds(clients: list[Pyralog], sql: str) -> list[float]:
+def seconds(clients: list[Callable[[str], object]], sql: str) -> list[float]:
     """Return the best time of a query on each server. They take turns, because the speed of a host can drift."""
-    rounds = [[timed(partial(it.fetch, sql)).wall for it in clients] for _ in range(ROUNDS)]
-    assert not any(it.warnings for it in clients), [it.warnings for it in clients]
+    rounds = [[timed(partial(it, sql)).wall for it in clients] for _ in range(ROUNDS)]
     return [min(it) for it in zip(*rounds, strict=True)]
 
 
@@ -94,11 +93,12 @@ def main(program: str, count: int = 20 * FILE_EVENTS) -> None:
         for start in range(FILE_EVENTS, count, FILE_EVENTS):
             produce(min(count - start, FILE_EVENTS))
         run(program, "sql", "ANALYZE events")
-        serve = [program, "sql", "--serve", "--listen", "127.0.0.1:0", "--server", server]
-        one, both = (Pyralog(stack.enter_context(started([*it, *serve], "console"))) for it in (first, []))
-        flock = Flock(stack, program, server)
-        two, _ = flock.start(*first), flock.start(*second)
-        two.wait_for_servers(2)
+        serve, flock = [program, "sql", "--server", server], Flock(stack, program, server)
+        one, both = (stack.enter_context(query_server([*it, *serve])) for it in (first, []))
+        two = stack.enter_context(query_server([*first, *serve, *Flock.OPTIONS]))
+        flock.start(*second).wait_for_servers(2)
+        while "servers=2," not in str(two("EXPLAIN ANALYZE SELECT count(*) FROM probe")):
+            sleep(0.1)
         queries = questions("events", "date_part('hour', to_timestamp_micros(time_us))")
         times = {f"query {number}": seconds([one, two, both], sql) for number, sql in enumerate(queries, 1)}
         times["total"] = [sum(it) for it in zip(*times.values(), strict=True)]

@@ -16,8 +16,7 @@ from pathlib import Path
 from random import Random
 
 import duckdb
-from judge import Pyralog, started
-from timing import Timing, compare, log_server, reference, report, timed, total
+from timing import Timing, compare, log_server, query_server, reference, report, timed, total
 
 ROUNDS = 3
 KINDS = ["like", "like", "like", "follow", "follow", "post", "post", "share", "block"]
@@ -59,8 +58,8 @@ def measure(name: str, command: list[str], duck: duckdb.DuckDBPyConnection, tabl
     """Compare a newly started query server with this DuckDB table. Return the time of its first query."""
     ours = questions("events", "date_part('hour', to_timestamp_micros(time_us))")
     theirs = questions(table, "hour(make_timestamp(time_us))")
-    with started([*command, "--serve", "--listen", "127.0.0.1:0"], "console") as url:
-        ask, ask_duck = Pyralog(url).ask, partial(reference, duck)
+    with query_server(command) as ask:
+        ask_duck = partial(reference, duck)
         first, _ = compare(f"{name} first", partial(ask, ours[0]), partial(ask_duck, theirs[0]), 1)
         times = [
             compare(f"{name} {index + 1}", partial(ask, ours[index]), partial(ask_duck, theirs[index]), ROUNDS)

@@ -9,6 +9,7 @@ from time import clock_gettime, perf_counter, process_time
 from typing import Any, NamedTuple
 
 import duckdb
+import psycopg
 from judge import started
 
 
@@ -69,3 +70,18 @@ def log_server(program: str, folder: str) -> Iterator[str]:
     serve = [program, "serve", "--log-level", "warn", "--data-dir", f"{folder}/data", "--listen", "127.0.0.1:0"]
     with started([*serve, "--http", "off", "--redis", "off", "--kafka", "off"], "listening native") as server:
         yield server
+
+
+@contextmanager
+def query_server(command: list[str]) -> Iterator[Callable[[str], list[Any]]]:
+    """Start `pyralog sql` as a server, and yield a function that runs a query without the aggregates of earlier runs."""
+    serve = [*command, "--serve", "--listen", "127.0.0.1:0", "--postgres", "127.0.0.1:0"]
+    with (
+        started(serve, "listening postgres") as address,
+        psycopg.connect(f"postgresql://{address}/pyralog", autocommit=True, prepare_threshold=None) as connection,
+    ):
+        connection.execute("SET enable_memoize = off")
+        warnings: list[str | None] = []
+        connection.add_notice_handler(lambda it: warnings.append(it.message_primary))
+        yield lambda sql: connection.execute(sql.encode()).fetchall()
+    assert not warnings, warnings

@@ -22,8 +22,7 @@ from typing import Any
 from zipfile import ZipFile
 
 import duckdb
-from judge import Pyralog, started
-from timing import Timing, compare, log_server, reference, report, total
+from timing import Timing, compare, log_server, query_server, reference, report, total
 
 TABLES = ["region", "nation", "supplier", "customer", "part", "partsupp", "orders", "lineitem"]
 TOOLS = Path(sys.prefix)
@@ -44,7 +43,7 @@ def queries() -> Iterator[str]:
 
 def are_equal(ours: object, theirs: object) -> bool:
     """Compare two values. DuckDB computes the averages and quotients of decimals as doubles."""
-    if isinstance(theirs, float | Decimal) and isinstance(ours, int | float):
+    if isinstance(theirs, float | Decimal) and isinstance(ours, int | float | Decimal):
         return math.isclose(ours, theirs, rel_tol=1e-9)
     return str(ours) == str(theirs)
 
@@ -87,8 +86,7 @@ def main(program: str, storage: str, scale: str = "1", rounds: str = "3") -> int
         if storage == "logs":
             server = stack.enter_context(log_server(program, folder))
             load(program, server, folder, duck)
-            command += ["--serve", "--listen", "127.0.0.1:0", "--server", server]
-            fetch: Callable[[str], list[Any]] = Pyralog(stack.enter_context(started(command, "console"))).fetch
+            fetch = stack.enter_context(query_server([*command, "--server", server]))
         else:
             for table in TABLES:
                 duck.execute(f"CREATE VIEW {table} AS FROM '{folder}/{table}.parquet'")

@@ -4,7 +4,8 @@ use std::cmp::Ordering;
 use std::sync::Arc;
 
 use datafusion::arrow::array::{
-    ArrayRef, AsArray as _, BinaryBuilder, Decimal128Array, StructArray,
+    Array as _, ArrayRef, AsArray as _, BinaryBuilder, Decimal128Array, NullBufferBuilder,
+    StructArray,
 };
 use datafusion::arrow::compute::kernels::numeric;
 use datafusion::arrow::datatypes::{DataType, TimestampMicrosecondType};
@@ -141,7 +142,14 @@ fn instants(call: &Call, values: &[ColumnarValue], rows: usize) -> Result<ArrayR
         ((!is_true(&values[1])).then_some(1_i128 << 100), array(&values[0], rows)?);
     if let Some(texts) = column.as_string_view_opt() {
         let mut reader = time::InstantReader::new(call.environment.zone);
-        let instants: Decimal128Array = texts.iter().map(|it| reader.read(it?).or(other)).collect();
+        let (mut instants, mut valid) = (vec![0; texts.len()], NullBufferBuilder::new(texts.len()));
+        for (row, instant) in instants.iter_mut().enumerate() {
+            let found =
+                if texts.is_valid(row) { reader.read(texts.value(row)).or(other) } else { None };
+            valid.append(found.is_some());
+            *instant = found.unwrap_or(0);
+        }
+        let instants = Decimal128Array::new(instants.into(), valid.finish());
         return Ok(Arc::new(instants.with_data_type(call.result.arrow())));
     }
     let (reader, unit) = (

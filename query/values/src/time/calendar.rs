@@ -50,6 +50,7 @@ impl Civil {
 
     /// Returns a day, if it exists.
     #[must_use]
+    #[inline]
     pub fn new(year: i64, month: i64, day: i64) -> Option<Self> {
         let date = Self { year, month, day };
         (i32::try_from(year).is_ok()
@@ -112,6 +113,7 @@ impl Civil {
 
     /// Returns the number of days in the month.
     #[must_use]
+    #[inline]
     pub fn month_length(self) -> i64 {
         match self.month {
             2 => {

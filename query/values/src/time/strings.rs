@@ -49,6 +49,9 @@ impl<'a> InstantReader<'a> {
     /// Returns the nanoseconds since 1970.
     #[inline]
     pub fn read(&mut self, text: &'a str) -> Option<i128> {
+        if let Some(days) = plain_date(text.as_bytes()) {
+            return Some(i128::from(self.zone.instant(days * DAY_US).ok()?) * 1000);
+        }
         match (clock(text.as_bytes()), self.day) {
             (Some((date, time_ns, rest)), Some((known, known_rest, start_us)))
                 if date == known && rest.iter().eq(known_rest) =>
@@ -73,6 +76,28 @@ impl<'a> InstantReader<'a> {
     }
 }
 
+/// Returns the days since 1970 of exactly `YYYY-MM-DD`.
+#[inline]
+fn plain_date(text: &[u8]) -> Option<i64> {
+    let &[year @ .., b'-', month_0, month_1, b'-', day_0, day_1] = text.as_array::<10>()? else {
+        return None;
+    };
+    let digits =
+        u64::from_le_bytes([year[0], year[1], year[2], year[3], month_0, month_1, day_0, day_1])
+            ^ u64::from_le_bytes([b'0'; 8]);
+    let is_valid = (digits | digits.wrapping_add(u64::from_le_bytes([0x7f - 9; 8])))
+        & 0x8080_8080_8080_8080
+        == 0;
+    let year = Some(pair(digits, 0) * 100 + pair(digits, 2)).filter(|it| is_valid && *it > 0)?;
+    Some(Civil::new(year, pair(digits, 4), pair(digits, 6))?.days())
+}
+
+/// Returns the number whose two digits are the bytes at `at` and after it.
+#[inline]
+fn pair(digits: u64, at: usize) -> i64 {
+    digits.wrapping_mul(10).wrapping_add(digits >> 8).to_le_bytes()[at].into()
+}
+
 /// Splits a text into 11 bytes, the nanoseconds of `HH:MM:SS` with any fraction, and the rest.
 #[inline]
 fn clock(text: &[u8]) -> Option<(&[u8; 11], i64, &[u8])> {
@@ -80,10 +105,9 @@ fn clock(text: &[u8]) -> Option<(&[u8; 11], i64, &[u8])> {
     let (time, mut rest) = rest.split_first_chunk()?;
     // Each byte becomes its digit, and a colon becomes 0. Adding 0x7f less its maximum sets the top bit of any other byte.
     let digits = u64::from_le_bytes(*time) ^ u64::from_le_bytes(*b"00:00:00");
-    let room = u64::from_le_bytes([2, 9, 0, 5, 9, 0, 5, 9].map(|max| 0x7f - max));
+    let room = u64::from_le_bytes([0x7f; 8]) - u64::from_le_bytes([2, 9, 0, 5, 9, 0, 5, 9]);
     let is_valid = (digits | digits.wrapping_add(room)) & 0x8080_8080_8080_8080 == 0;
-    let [hour, _, _, minute, _, _, second, _] =
-        digits.wrapping_mul(10).wrapping_add(digits >> 8).to_le_bytes().map(i64::from);
+    let (hour, minute, second) = (pair(digits, 0), pair(digits, 3), pair(digits, 6));
     let mut fraction_ns = 0;
     if let [b'.' | b',', after @ ..] = rest {
         rest = after;
@@ -191,6 +215,15 @@ mod tests {
     use super::*;
 
     quickcheck! {
+        fn a_reader_agrees_on_dates(changes: [(u8, u8); 2]) -> bool {
+            let mut text = *b"2024-02-29";
+            for (at, byte) in changes {
+                text[usize::from(at) % 10] = b"0123459-/: "[usize::from(byte) % 11];
+            }
+            let (text, zone) = (str::from_utf8(&text).unwrap(), Zone::named("Europe/Berlin").unwrap());
+            InstantReader::new(zone).read(text) == text_instant(text, zone)
+        }
+
         fn a_reader_agrees_with_single_texts(rows: Vec<(u8, u8, u8, u8)>, is_local: bool) -> bool {
             let dates = ["2026-03-29T", "2026-03-29T", "2026-03-29 ", "2026/03/29t", "2026-02-30T", "2026-3-9T1"];
             let times = ["01:59:59", "02:30:00", "23:59:60", "24:00:00", "24:00:01", "12:60:00", "1x:00:00", "12:00", "12-00-00", "09:0::00"];
