@@ -66,13 +66,16 @@ pub(crate) fn wrap_marked(input: LogicalPlan) -> Result<LogicalPlan> {
     Ok(LogicalPlan::Extension(Extension { node: Arc::new(Repeated { id, input }) }))
 }
 
-/// Wraps the aggregations that occur more than once.
-fn wrap_aggregations(plan: LogicalPlan) -> Result<LogicalPlan> {
-    // Each iteration of a recursive query has other rows.
-    let next = |node: &LogicalPlan| match node {
+/// Skips a recursive query, because each of its iterations has other rows.
+fn next(node: &LogicalPlan) -> TreeNodeRecursion {
+    match node {
         LogicalPlan::RecursiveQuery(_) => TreeNodeRecursion::Jump,
         _ => TreeNodeRecursion::Continue,
-    };
+    }
+}
+
+/// Returns the aggregations that occur more than once, and an id for each.
+pub(crate) fn repeated_aggregations(plan: &LogicalPlan) -> Result<HashMap<LogicalPlan, usize>> {
     let mut found = HashMap::<_, (usize, usize)>::new();
     plan.apply_with_subqueries(|node| {
         if is_candidate(node)? {
@@ -81,11 +84,17 @@ fn wrap_aggregations(plan: LogicalPlan) -> Result<LogicalPlan> {
         }
         Ok(next(node))
     })?;
-    if found.values().all(|it| it.1 == 1) {
+    Ok(found.into_iter().filter(|(_, it)| it.1 > 1).map(|(node, it)| (node, it.0)).collect())
+}
+
+/// Wraps the aggregations that occur more than once.
+fn wrap_aggregations(plan: LogicalPlan) -> Result<LogicalPlan> {
+    let found = repeated_aggregations(&plan)?;
+    if found.is_empty() {
         return Ok(plan);
     }
     let marked = plan.transform_down_with_subqueries(|input| {
-        let Some(&(id, 2..)) = found.get(&input) else {
+        let Some(id) = found.get(&input) else {
             let next = next(&input);
             return Ok(Transformed::new(input, false, next));
         };

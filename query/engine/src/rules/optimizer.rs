@@ -20,6 +20,9 @@ pub(crate) fn optimizer_rules() -> Vec<Rule> {
     let corrected = Optimizer::new().rules.into_iter().flat_map(|rule| match rule.name() {
         "optimize_projections" => vec![Arc::new(DistinguishProjections), rule],
         "extract_equijoin_predicate" => vec![Arc::new(Corrected(rule, extract_equalities)) as Rule],
+        "common_sub_expression_eliminate" => {
+            vec![Arc::new(Corrected(rule, share_expressions)) as Rule]
+        }
         "push_down_filter" => vec![Arc::new(Corrected(rule, push_down_filter)) as Rule],
         "push_down_leaf_projections" => vec![Arc::new(Corrected(rule, push_down_fields)) as Rule],
         _ => vec![rule],
@@ -46,6 +49,16 @@ impl OptimizerRule for Corrected {
         config: &dyn OptimizerConfig,
     ) -> Result<Transformed<LogicalPlan>> {
         self.1(node, &|node| self.0.rewrite(node, config))
+    }
+}
+
+/// Computes common expressions once, unless the plan repeats an aggregation. The rule would make its occurrences differ: it gives
+/// each of them other names, and skips those in scalar subqueries.
+fn share_expressions(plan: LogicalPlan, rule: &Rewrite<'_>) -> Result<Transformed<LogicalPlan>> {
+    if crate::repeated::repeated_aggregations(&plan)?.is_empty() {
+        rule(plan)
+    } else {
+        Ok(Transformed::no(plan))
     }
 }
 

@@ -90,3 +90,14 @@ fn expressions_and_groups_of_repeated_strings_count_each_row() {
     shop.check("SELECT count(*) FROM f WHERE name LIKE '%r 1'", "\n1334\n");
     shop.check("ALTER TABLE f ADD COLUMN later INT; SELECT count(*), count(later) FROM f WHERE later IS NULL", "\n12000,0\n");
 }
+
+#[test]
+fn a_repeated_aggregation_with_a_common_expression_is_computed_once() {
+    let sums =
+        "SELECT a, sum(b::float8) AS total FROM f WHERE length(name) BETWEEN 3 AND 30 GROUP BY a";
+    let sql = format!(
+        "EXPLAIN WITH s AS ({sums}) SELECT a FROM s WHERE total = (SELECT max(total) FROM s)"
+    );
+    let plan = Shop::new(TABLES).run(&sql).unwrap();
+    assert_eq!(plan.matches("RepeatedExec").count(), 2, "{plan}");
+}
