@@ -74,7 +74,7 @@ def log_server(program: str, folder: str) -> Iterator[str]:
 
 @contextmanager
 def query_server(command: list[str]) -> Iterator[Callable[[str], list[Any]]]:
-    """Start `pyralog sql` as a server, and yield a function that runs a query without the aggregates of earlier runs."""
+    """Start `pyralog sql` as a server, and yield a function that runs a query without reusing aggregates."""
     serve = [*command, "--serve", "--listen", "127.0.0.1:0", "--postgres", "127.0.0.1:0"]
     with (
         started(serve, "listening postgres") as address,

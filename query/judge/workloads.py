@@ -1,8 +1,8 @@
 """Time the queries in `workloads` on Pyralog and on DuckDB's own tables, and compare their results.
 
-`weblog` analyzes an access log, and `parcels` a star schema. Pyralog reads the same rows from logs of JSON records, from tables, or
-from Parquet files. With files, DuckDB reads them too, and Pyralog's times include the start of `pyralog sql`. `dashboard` repeats
-some queries on the access log while it grows. PROGRAM is as in speed.py.
+`weblog` analyzes an access log, and `parcels` a star schema. Pyralog reads the same rows from logs of JSON records,
+from tables, or from Parquet files. With files, DuckDB reads them too, and Pyralog's times include the start of `pyralog
+sql`. `dashboard` repeats some queries on the access log while it grows. PROGRAM is as in speed.py.
 """
 
 import argparse

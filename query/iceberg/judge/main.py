@@ -198,9 +198,9 @@ class Judge:
     def designs(self) -> None:
         """Check an archive with three days of records, and a table with one row per key."""
         self.lake.run("log", "create", "days", "--partitions", "1")
-        designs = {"days": "PARTITION BY day(_time) WITH (", "keys": "PARTITION BY month(_time) WITH (mode = 'upsert', "}
+        designs = {"days": "day(_time) WITH (", "keys": "month(_time) WITH (mode = 'upsert', "}
         for name, design in designs.items():
-            self.lake.sql(f"CREATE ICEBERG TABLE {name} FROM days {design}commit_interval = '200ms')")
+            self.lake.sql(f"CREATE ICEBERG TABLE {name} FROM days PARTITION BY {design}commit_interval = '200ms')")
         rows = []
         for amount in (1, 2.5):
             self.produced = 0 if amount == 1 else 100
