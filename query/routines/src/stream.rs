@@ -89,9 +89,8 @@ pub(crate) async fn run(
     let lease = acquire_lease(client, id).await?;
     // The producer comes first: it ends the transaction of the previous instance, which may change the offsets.
     let producer = client.transactional_producer(id, TransactionConfig::default()).await?;
-    let group = Box::pin(client.join_group(id, &logs.from)).await?;
-    let mut resumed: BTreeMap<_, _> = group.positions().into_iter().collect();
-    resumed.retain(|it, _| partition.is_none_or(|own| own == *it));
+    let group = Box::pin(client.join_group_for(id, &logs.from, partition.as_slice())).await?;
+    let resumed: BTreeMap<_, _> = group.positions().into_iter().collect();
     let dead_letters = logs.errors.as_deref().map(|log| DeadLetters { id, log });
     let skipped = match dead_letters.as_ref().filter(|_| is_actor) {
         Some(it) => {

@@ -98,6 +98,20 @@ impl Client {
     /// # Errors
     /// Fails with [`ClientError::UnknownLog`] if the log does not exist, or with a connection, timeout or server error.
     pub async fn join_group(&self, group: &str, log: &str) -> Result<GroupMember, ClientError> {
+        self.join_group_for(group, log, &[]).await
+    }
+
+    /// Works like [`Client::join_group`], for a group that reads only these partitions. Each committed offset costs a request, and
+    /// [`GroupMember::positions`] then omits the others. An empty list means all partitions.
+    ///
+    /// # Errors
+    /// Fails like [`Client::join_group`].
+    pub async fn join_group_for(
+        &self,
+        group: &str,
+        log: &str,
+        partitions: &[PartitionId],
+    ) -> Result<GroupMember, ClientError> {
         name::check(group).map_err(|error| ClientError::config("group", error.to_string()))?;
         let read = self.route(log).await?;
         let mut keys = self.position_keys().await?;
@@ -123,7 +137,7 @@ impl Client {
             producer,
         };
         member.write_reader(member.reader.clone()).await?;
-        member.read_positions().await?;
+        member.read_positions(partitions).await?;
         Ok(member)
     }
 
@@ -414,7 +428,7 @@ impl GroupMember {
         config.check()?;
         let (log, mut starts) = (self.log.clone(), BTreeMap::new());
         self.rewound.clear();
-        self.read_positions().await?; // A transaction may have changed them.
+        self.read_positions(&[]).await?; // A transaction may have changed them.
         for partition in config.partitions_of(&log.route) {
             let start = match (self.positions.get(&partition), config.from) {
                 (Some(next), _) if log.route.config.durability < Durability::Synced => {
@@ -547,9 +561,11 @@ impl GroupMember {
         })
     }
 
-    async fn read_positions(&mut self) -> Result<(), ClientError> {
+    async fn read_positions(&mut self, partitions: &[PartitionId]) -> Result<(), ClientError> {
         self.checked.clear();
-        for partition in ConsumerConfig::default().partitions_of(&self.log.route) {
+        let wanted =
+            ConsumerConfig { partitions: partitions.to_vec(), ..ConsumerConfig::default() };
+        for partition in wanted.partitions_of(&self.log.route) {
             let subject = Subject::Position(self.reader.log, partition);
             let next = latest(&mut self.keys, &self.group, subject, decode_position).await?;
             self.positions.extend(next.map(|next| (partition, next)));
