@@ -175,11 +175,7 @@ impl NodeServer for AllCores {
     }
 
     fn describe_replica(&self, key: PartitionKey) -> Reply<'_, Option<ReplicaDescription>> {
-        let cores = self.shard.call_all_shards(ShardRequest::Replica(key), |it| match it {
-            ShardResponse::Replica(replica) => Some(replica),
-            _ => None,
-        });
-        Box::pin(async { Ok(cores.await?.into_iter().flatten().next()) })
+        Box::pin(request::logs::describe_replica(&self.shard, key))
     }
 
     fn stats(&self) -> Reply<'_, NodeStats> {

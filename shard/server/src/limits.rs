@@ -36,6 +36,9 @@ declare_limits! {
     /// The maximum size of a fetch that is forwarded to another core. It is small because such a fetch holds its memory
     /// budget while it waits for new records.
     pub const FORWARDED_FETCH_BYTES_MAX: u32 = 1 << 20, "bytes";
+    /// The memory budget that a lookup by key reserves before it knows the size of its batch. With the largest size, the lookups of
+    /// a connection would read the disk one at a time.
+    pub const KEY_RESERVATION_BYTES: u32 = 1 << 20, "bytes";
     /// The time for which a fetch waits for memory budget on its core before it fails with `Busy`.
     pub const GRANT_WAIT: Duration = Duration::from_secs(5), "ms";
     /// The time for which a connection's reader waits for room in a partition's buffers before it queues the append.

@@ -24,7 +24,7 @@ mod fetch;
 pub(crate) mod key_placement;
 mod keys;
 pub(crate) mod large_records;
-mod logs;
+pub(crate) mod logs;
 mod mirror;
 pub(crate) mod node;
 mod proofs;
@@ -135,6 +135,9 @@ pub(crate) async fn execute_node_request(
 ) -> Result<Response, ErrorReply> {
     match request {
         Request::DescribeLog(describe) => logs::describe(shard, &describe.name, is_from_node).await,
+        Request::DescribePartition(describe) => {
+            logs::describe_standalone_partition(shard, &describe).await
+        }
         Request::MeasureLogs(measure) => logs::measure(shard, &measure.names, is_from_node).await,
         Request::SealPartitions(seal) => {
             Ok(replicas::sealed(shard.core.member().seal(seal.partitions).await))

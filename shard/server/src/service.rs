@@ -34,7 +34,9 @@ use pyralog_wire::{ErrorCode, ErrorReply, Kind, Request, Response};
 
 use crate::access::{self, Principal};
 use crate::groups;
-use crate::limits::{APPEND_WAIT, FORWARDED_FETCH_BYTES_MAX, LEADER_LOOK, LEADER_WAIT};
+use crate::limits::{
+    APPEND_WAIT, FORWARDED_FETCH_BYTES_MAX, KEY_RESERVATION_BYTES, LEADER_LOOK, LEADER_WAIT,
+};
 use crate::request::{self, append::DeferredAppend};
 use crate::sequencers::counters;
 use crate::shard::message::{Forward, ForwardedReply, Message};
@@ -56,7 +58,8 @@ fn payload_bytes_max(request: &Request) -> u32 {
         | Request::FetchEncrypted(FetchEncrypted { bytes_max, .. }) => {
             (*bytes_max).min(FORWARDED_FETCH_BYTES_MAX)
         }
-        Request::FetchKey(_) | Request::FetchBatch(_) => bytes(BATCH_BYTES_MAX),
+        Request::FetchKey(_) => KEY_RESERVATION_BYTES,
+        Request::FetchBatch(_) => bytes(BATCH_BYTES_MAX),
         Request::ReadTree(ReadTree { count, .. }) | Request::CopyTree(CopyTree { count, .. }) => {
             count.saturating_mul(bytes(NODE_BYTES))
         }
@@ -203,7 +206,8 @@ fn start(mut pending: PendingRequest, request: Request, payload: &[u8]) {
             let payload = payload.to_vec();
             let is_from_node = pending.is_from_node();
             let task = async move {
-                let answer = if matches!(RequestTarget::of(&request), RequestTarget::Cluster) {
+                let is_for_cluster = matches!(RequestTarget::of(&request), RequestTarget::Cluster);
+                let answer = if is_for_cluster && shard.core.cluster.is_some() {
                     execute_cluster_request(&shard.core, request, &payload, is_from_node).await
                 } else {
                     let answer = request::execute_node_request(&shard, request, is_from_node).await;

@@ -1,19 +1,18 @@
 //! Key lookups: finds the latest record for a key in the partition's key index, and returns the batch that contains it.
 
 use pyralog_log::ids::Offset;
-use pyralog_log::limits::BATCH_BYTES_MAX;
 use pyralog_log::partition_file::LatestKeyRecord;
 use pyralog_runtime::time;
 use pyralog_wire::Response;
 use pyralog_wire::message::{FetchKey, KeyFetched};
 
+use crate::limits::KEY_RESERVATION_BYTES;
 use crate::partitions::OwnedPartition;
 use crate::request::errors::read_error;
 use crate::request::read_level;
 use crate::service::{CoreReply, Outcome, Payload, PendingRequest};
 
-/// Looks up a key. First reserves memory budget for the largest possible batch, and then shrinks the reservation once
-/// the batch's size is known.
+/// Looks up a key. Like a small fetch, it adjusts its reservation once the size of the batch is known.
 pub(super) async fn look_up(
     pending: &PendingRequest,
     owned: &OwnedPartition,
@@ -21,8 +20,7 @@ pub(super) async fn look_up(
 ) -> Outcome {
     read_level::wait_for_read_level(pending, owned, fetch.level, Offset::ZERO).await?;
     let partition = owned.partition()?;
-    let largest = u32::try_from(BATCH_BYTES_MAX).expect("the maximum batch size fits in 32 bits");
-    let mut hold = pending.reserve_response_budget(largest).await?;
+    let mut hold = pending.reserve_response_budget(KEY_RESERVATION_BYTES).await?;
     let started = time::now();
     // Read the watermarks first, so that the lookup result is at least as new as they are.
     let watermarks = partition.watermarks();

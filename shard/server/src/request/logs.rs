@@ -5,17 +5,18 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
-use pyralog_log::ids::{LogId, PartitionId};
+use pyralog_log::ids::{Epoch, LogId, PartitionId};
+use pyralog_replication::ids::PartitionKey;
 use pyralog_runtime::time;
 use pyralog_wire::message::{
-    DescribeLog, FindReplicas, KeyDescription, ListLogs, LogDescription, LogPage, LogProperties,
-    LogRoute, LogsMeasured, MeasureLogs, Metadata, PartitionInfo, PartitionUsage, ReplicasFound,
-    Routes,
+    DescribeLog, DescribePartition, FindReplicas, KeyDescription, ListLogs, LogDescription,
+    LogPage, LogProperties, LogRoute, LogsMeasured, MeasureLogs, Metadata, PartitionDescription,
+    PartitionInfo, PartitionUsage, ReplicaDescription, ReplicasFound, Routes,
 };
 use pyralog_wire::{ErrorCode, ErrorReply, Response};
 
 use crate::catalog::LogEntry;
-use crate::catalog::replies::unknown_log;
+use crate::catalog::replies::{unknown_log, unknown_partition};
 use crate::limits::{LEADER_LOOK, LEADER_WAIT, PARTITIONS_MEASURED_MAX};
 use crate::ownership;
 use crate::ownership::shard_number;
@@ -62,6 +63,41 @@ fn route(entry: &LogEntry, shards: usize) -> LogRoute {
             .map(|partition| shard_number(ownership::owner(entry.id, partition, shards)))
             .collect(),
     }
+}
+
+/// Describes a partition of a server that belongs to no cluster, which has its only replica.
+pub(super) async fn describe_standalone_partition(
+    shard: &Rc<Shard>,
+    DescribePartition { name, partition }: &DescribePartition,
+) -> Result<Response, ErrorReply> {
+    let log = match shard.core.catalog.borrow().by_name(name) {
+        Some(entry) if partition.get() < entry.config.partitions => entry.id,
+        Some(entry) => return Err(unknown_partition(entry, *partition)),
+        None => return Err(unknown_log(name)),
+    };
+    let replica = describe_replica(shard, PartitionKey { log, partition: *partition }).await?;
+    let node = shard.core.identity.node_id;
+    Ok(Response::DescribePartition(PartitionDescription {
+        log,
+        group: 0,
+        epoch: Epoch::default(),
+        leader: Some(node),
+        quorum: 1,
+        nodes: vec![node],
+        replicas: replica.into_iter().collect(),
+    }))
+}
+
+/// Describes this node's replica of a partition, if it has one.
+pub(crate) async fn describe_replica(
+    shard: &Rc<Shard>,
+    key: PartitionKey,
+) -> Result<Option<ReplicaDescription>, ErrorReply> {
+    let cores = shard.call_all_shards(ShardRequest::Replica(key), |it| match it {
+        ShardResponse::Replica(replica) => Some(replica),
+        _ => None,
+    });
+    Ok(cores.await?.into_iter().flatten().next())
 }
 
 /// Returns the wrapped encryption key of a log.

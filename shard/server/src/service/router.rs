@@ -282,7 +282,7 @@ fn permit(kind: Kind, role: Role) -> Result<(), ErrorReply> {
 
 /// Checks that cluster requests go only to cluster members, and that inter-node requests come only from nodes.
 fn permit_in_cluster(kind: Kind, is_member: bool, is_from_node: bool) -> Result<(), ErrorReply> {
-    if kind.is_about_cluster() && !is_member {
+    if kind.is_about_cluster() && !is_member && kind != Kind::DescribePartition {
         return Err(ErrorCode::NotClustered.into());
     }
     if kind.is_for_nodes() && !is_from_node {
