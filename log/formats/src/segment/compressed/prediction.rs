@@ -30,6 +30,18 @@ const BATCH: &[Field] = &[
     (FIRST_SEQUENCE, 8, |it| {
         if u64_at(it.bytes, SESSION_ID) == 0 { 0 } else { it.after_previous(FIRST_SEQUENCE) }
     }),
+    (KAFKA_LEN, 4, |it| it.kafka_len().map_or(0, |len| (len - 12).swap_bytes().into())),
+    (KAFKA_BASE_TIME, 8, |it| it.kafka_time(BASE_CREATE_TIME)),
+    (KAFKA_MAX_TIME, 8, |it| it.kafka_time(MAX_CREATE_TIME)),
+    // The length of a single record, as a zigzag varint of two bytes.
+    (KAFKA_RECORD, 2, |it| {
+        let zigzag = it.kafka_len().map_or(0, |len| 2 * u64::from(len - 63));
+        if (1 << 7..1 << 14).contains(&zigzag) {
+            zigzag & 0x7f | 0x80 | zigzag >> 7 << 8
+        } else {
+            0
+        }
+    }),
     (KAFKA_CRC, 4, |it| it.kafka_checksum()),
     (BODY_CRC, 4, |it| it.batch().map_or(0, |batch| checksum(&batch[VERSION..]))),
     (HEADER_CRC, 4, |it| checksum(&it.bytes[BASE_OFFSET..HEADER_BYTES])),
@@ -52,8 +64,12 @@ const MARK: &[Field] = &[
     (mark::CRC, 4, |it| checksum(&it.bytes[mark::STAMP..MARK_BYTES])),
 ];
 
-/// The position of the big-endian checksum of a Kafka body. It covers all that follows it.
+// The positions in a Kafka body. Its numbers are big-endian, and its checksum covers all that follows it.
+const KAFKA_LEN: usize = HEADER_BYTES + 8;
 const KAFKA_CRC: usize = HEADER_BYTES + 17;
+const KAFKA_BASE_TIME: usize = HEADER_BYTES + 27;
+const KAFKA_MAX_TIME: usize = HEADER_BYTES + 35;
+const KAFKA_RECORD: usize = HEADER_BYTES + 61;
 
 /// A commit mark or a batch, with all that its predictions may read.
 struct Item<'a> {
@@ -142,6 +158,16 @@ impl Item<'_> {
     /// Returns the header and the body, unless the batch continues in the next block.
     fn batch(&self) -> Option<&[u8]> {
         self.bytes.get(..HEADER_BYTES + u32_at(self.bytes, BODY_LEN) as usize)
+    }
+
+    /// Returns the length of a Kafka body that is within the block, and fills at least one cell.
+    fn kafka_len(&self) -> Option<u32> {
+        let batch = self.batch().filter(|it| it[BODY_KIND] == BodyKind::Kafka.code())?;
+        (batch.len() >= HEADER_BYTES + ALIGNMENT).then(|| u32_at(batch, BODY_LEN))
+    }
+
+    fn kafka_time(&self, own: usize) -> u64 {
+        self.kafka_len().map_or(0, |_| (u64_at(self.bytes, own) / 1000).swap_bytes())
     }
 
     fn kafka_checksum(&self) -> u64 {
