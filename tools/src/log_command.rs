@@ -128,6 +128,9 @@ fn describe(session: &Session, name: &str, client: &ClientArgs) -> Result<(), Fa
         if let Some(codec) = LogProperty::codec(&properties) {
             document["compression"] = codec.name().into();
         }
+        if let Some(field) = LogProperty::time_field(&properties) {
+            document["time_field"] = field.into();
+        }
         if let Some(rate) = LogProperty::public_rate(&properties) {
             document["public_rate"] = rate.into();
         }
@@ -321,6 +324,9 @@ fn print(
     }
     if let Some(codec) = LogProperty::codec(properties) {
         output.line(&format!("compression: {}", codec.name()))?;
+    }
+    if let Some(field) = LogProperty::time_field(properties) {
+        output.line(&format!("time field: {field}"))?;
     }
     if let Some(rate) = LogProperty::public_rate(properties) {
         output.line(&format!(

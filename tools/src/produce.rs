@@ -87,7 +87,12 @@ pub(crate) fn run(session: &Session, args: &ProduceArgs) -> Result<(), Failure> 
     let config = producer_config(args)?;
     let mut client = connected.client.with_acks(args.acks.into());
     // If this request fails, creating the producer reports the cause.
-    if client.log_properties(&args.log).is_ok_and(|it| LogProperty::allow_large_records(&it)) {
+    let described = client.log_properties(&args.log);
+    let properties = described.as_deref().unwrap_or_default();
+    if let Some(field) = LogProperty::time_field(properties) {
+        layout.default_time_field(field)?;
+    }
+    if LogProperty::allow_large_records(properties) {
         (client, layout.record_bytes_max) = (client.with_large_records(), LARGE_BATCH_BYTES_MAX);
     }
     if args.key_field.is_some() {
@@ -100,6 +105,7 @@ pub(crate) fn run(session: &Session, args: &ProduceArgs) -> Result<(), Failure> 
         None => client.producer(&args.log, config),
     };
     let producer = producer.map_err(|error| explain(&error))?;
+    described.map_err(|error| explain(&error))?;
     let mut work = ProduceLoop {
         args,
         output: session.output,

@@ -3,6 +3,7 @@
 use clap::{Args, Subcommand, ValueEnum};
 use pyralog_client::{Quorums, ReplicationMode};
 use pyralog_formats::quantity::{parse_duration, parse_size};
+use pyralog_http::json_line::KeyPath;
 
 use super::lifecycle::{IntegrityArg, LifecycleArgs};
 use super::{ClientArgs, DurabilityArg, ReadConsistencyArgs};
@@ -71,6 +72,9 @@ pub(crate) struct CreateArgs {
     /// When to compress: `auto` compresses closed segments, a codec also each new batch
     #[arg(long, value_name = "MODE", value_enum)]
     pub(crate) compression: Option<LogCompression>,
+    /// Let `produce` and HTTP take each record's time from this JSON field
+    #[arg(long, value_name = "PATH")]
+    pub(crate) time_field: Option<KeyPath>,
     /// Encrypt the records at rest with this master key of the server; encryption cannot be turned on or off later
     #[arg(long, value_name = "KEY", conflicts_with = "memory")]
     pub(crate) encrypt: Option<String>,
@@ -280,6 +284,9 @@ pub(crate) struct AlterArgs {
     /// When to compress: `auto` compresses closed segments, a codec also each new batch
     #[arg(long, value_name = "MODE", value_enum)]
     pub(crate) compression: Option<LogCompression>,
+    /// Let `produce` and HTTP take the time of new records from this JSON field
+    #[arg(long, value_name = "PATH|off")]
+    pub(crate) time_field: Option<KeyPath>,
     /// Let anyone append this many records a second to each node, with a proof of work
     #[arg(long, value_name = "RATE|off", value_parser = parse_public_rate)]
     pub(crate) public: Option<u32>,

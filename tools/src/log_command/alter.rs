@@ -31,6 +31,7 @@ pub(super) fn run(session: &Session, args: &AlterArgs) -> Result<(), Failure> {
         || args.encrypt.is_some()
         || args.public.is_some()
         || args.compression.is_some()
+        || args.time_field.is_some()
         || args.large_records.is_some();
     if !has_changes && !has_others {
         return Err(Failure::usage(format!("no change was specified for {}", args.name))
@@ -76,16 +77,25 @@ pub(super) fn run(session: &Session, args: &AlterArgs) -> Result<(), Failure> {
         allowed.map_err(|it| report(&made, explain(&it)))?;
         made.push("the new record size limit".to_owned());
     }
-    if let Some(mode) = args.compression {
-        let stored = client.set_log_property(&args.name, LogProperty::COMPRESSION, mode.property());
+    let time_field =
+        args.time_field.as_ref().map(|it| Some(it.to_string()).filter(|it| it != "off"));
+    for (name, value, what) in [
+        (
+            LogProperty::COMPRESSION,
+            args.compression.map(|it| it.property().map(str::to_owned)),
+            "compression",
+        ),
+        (LogProperty::TIME_FIELD, time_field, "time field"),
+        (
+            LogProperty::PUBLIC,
+            args.public.map(|it| (it > 0).then(|| it.to_string())),
+            "public rate",
+        ),
+    ] {
+        let Some(value) = value else { continue };
+        let stored = client.set_log_property(&args.name, name, value.as_deref());
         stored.map_err(|it| report(&made, explain(&it)))?;
-        made.push("the new compression".to_owned());
-    }
-    if let Some(rate) = args.public {
-        let rate = (rate > 0).then(|| rate.to_string());
-        let stored = client.set_log_property(&args.name, LogProperty::PUBLIC, rate.as_deref());
-        stored.map_err(|it| report(&made, explain(&it)))?;
-        made.push("the new public rate".to_owned());
+        made.push(format!("the new {what}"));
     }
     set_replicas(client, &args.name, &args.replicas).map_err(|it| report(&made, it))?;
     print_change(output, "changed", &log, args.replicas.quorums())

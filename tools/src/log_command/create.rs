@@ -45,14 +45,17 @@ pub(super) fn run(session: &Session, args: &CreateArgs) -> Result<(), Failure> {
             explain(&error)
         })?;
     }
-    if let (Ok(_), Some(mode)) = (&created, args.compression) {
-        client.set_log_property(&args.name, LogProperty::COMPRESSION, mode.property()).map_err(
-            |error| {
-                output
-                    .note(&format!("{} was created, but its compression was not set:", args.name));
+    let time_field = args.time_field.as_ref().map(ToString::to_string);
+    for (name, value) in [
+        (LogProperty::COMPRESSION, args.compression.and_then(|it| it.property())),
+        (LogProperty::TIME_FIELD, time_field.as_deref()),
+    ] {
+        if created.is_ok() && value.is_some() {
+            client.set_log_property(&args.name, name, value).map_err(|error| {
+                output.note(&format!("{} was created, but {name} was not set:", args.name));
                 explain(&error)
-            },
-        )?;
+            })?;
+        }
     }
     match created {
         Ok(log) => print_change(output, "created", &log, args.replicas.quorums()),

@@ -8,6 +8,7 @@ use pyralog_http::json_line::{self, JsonRecord, KeyPath};
 use pyralog_http::json_record::{InRecord, read_record};
 use pyralog_log::limits::RECORD_BYTES_MAX;
 use pyralog_text::charset::UTF16_PROBLEM;
+use pyralog_text::exit::Failure;
 
 use super::input::Charset;
 use crate::args::{InputFormat, ProduceArgs};
@@ -63,6 +64,24 @@ impl LineFormat {
             record_bytes_max: RECORD_BYTES_MAX,
             is_log_keyed: false,
         }
+    }
+
+    /// Takes the times from the field that the log declares, unless the input or the flags have their own.
+    ///
+    /// # Errors
+    /// Fails if the lines cannot be JSON documents.
+    pub(super) fn default_time_field(&mut self, field: &str) -> Result<(), Failure> {
+        if self.key_separator.is_some() || self.tombstones {
+            let text = format!(
+                "the log takes its times from the field {field}, so each line must be a JSON document"
+            );
+            return Err(Failure::usage(text).hint("use --key-field, or --format json"));
+        }
+        if self.format != InputFormat::Json && self.time_field.is_none() {
+            (self.format, self.time_field) =
+                (InputFormat::Ndjson, Some(field.parse().map_err(Failure::usage)?));
+        }
+        Ok(())
     }
 
     /// Returns this layout with text mode enabled, for an input that was converted to UTF-8.

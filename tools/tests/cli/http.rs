@@ -371,7 +371,16 @@ fn a_field_gives_the_time_of_a_record_and_a_bad_line_costs_only_itself() {
     let found = post(&served, "/logs/posted/records?time=at&invalid=skip", &body).json();
     assert_eq!((&found["records"], &found["invalid_lines"]), (&json!(2), &json!(2)), "{found}");
     assert!(found["problems"][1].as_str().unwrap().contains("line 4"), "{found}");
-    for log in ["posted", "produced"] {
+    served.run(&["log", "create", "declared", "-p", "1", "--time-field=at"]).text();
+    let (first, second) = (b"{\"at\":\"2020-03-01T09:00Z\"}\n", b"{\"at\":1583053201.5}\n");
+    served.run_with(&["produce", "declared"], first).text();
+    served.run_with(&["produce", "declared"], b"text\n").failed(1);
+    assert_eq!(post(&served, "/logs/declared/records", b"text\n").status, 400);
+    assert_eq!(post(&served, "/logs/declared/records", second).status, 200);
+    assert!(served.run(&["log", "describe", "declared"]).text().contains("time field"));
+    served.run(&["log", "alter", "declared", "--time-field=off"]).text();
+    assert!(!served.run(&["log", "describe", "declared"]).text().contains("time field"));
+    for log in ["posted", "produced", "declared"] {
         let records = served.run(&["consume", log, "--format", "json"]).text();
         let [first, second] = records.lines().collect::<Vec<_>>()[..] else { panic!("{records}") };
         assert!(first.contains("2020-03-01T09:00:00.0"), "{first}");

@@ -52,6 +52,15 @@ impl LogProperty {
     /// maximum number of such records per second on each node.
     pub const PUBLIC: &str = "pyralog.public";
 
+    /// The name of the property that names the JSON field from which HTTP and `pyralog produce` take the time of a record.
+    pub const TIME_FIELD: &str = "pyralog.time.field";
+
+    /// Returns the value of [`Self::TIME_FIELD`].
+    #[must_use]
+    pub fn time_field(properties: &[Self]) -> Option<&str> {
+        Some(&properties.iter().find(|it| it.name == Self::TIME_FIELD)?.value)
+    }
+
     /// Returns the partitioner of a log with these properties.
     ///
     /// # Errors

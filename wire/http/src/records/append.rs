@@ -77,7 +77,12 @@ async fn append_body(
         }
         _ => LineContent::Json,
     };
-    let mut upload = Upload::start(records, records.log(log), options, content).await?;
+    let upload = Upload::start(records, records.log(log), options, content);
+    let (upload, declared) = join(upload, declared_time_field(records, log)).await;
+    let mut upload = upload?;
+    if let (None, Some(field)) = (&upload.time_field, declared?) {
+        (upload.time_field, upload.content) = (Some(field), LineContent::Json);
+    }
     let appended = async {
         let mut buffer = records.capacity.buffer(Vec::new())?;
         if may_stream && body.is_line_delimited(format, &mut buffer, &mut slot).await? {
@@ -91,6 +96,18 @@ async fn append_body(
         Ok(()) => Ok(upload.summary()),
         Err(refusal) => Err(upload.add_progress_to_error(refusal)),
     }
+}
+
+async fn declared_time_field(
+    records: &RecordsContext,
+    log: &str,
+) -> Result<Option<KeyPath>, ApiError> {
+    let (found, _) =
+        ask!(records.service, DescribeProperties, DescribeProperties { name: log.to_owned() })?;
+    LogProperty::time_field(&found.properties)
+        .map(str::parse)
+        .transpose()
+        .map_err(ApiError::invalid)
 }
 
 /// The validation that each line needs.
