@@ -125,6 +125,21 @@ impl Copy {
         Some(columns.iter().map(bounds).collect())
     }
 
+    /// Returns numbers that order like the least and the greatest value of a column of integers or times, if the range is the
+    /// whole copy.
+    pub(crate) fn extremes(&self, column: &TableColumn) -> IntegerBounds {
+        let (_, footer) = self.open().filter(|_| self.is_whole)?;
+        match (&column.source, locate(&column.source, &footer.columns)?) {
+            (Source::Field(_, Kind::Time), CopySource::Column(path)) => {
+                footer.instants.extremes(&path)
+            }
+            (Source::Offset | Source::Time | Source::Field(_, Kind::Small | Kind::Int), _) => {
+                self.integer_bounds(std::slice::from_ref(column))?.pop()?
+            }
+            _ => None,
+        }
+    }
+
     /// Returns the schema and the number of the records to read, if they are the whole copy.
     pub(crate) fn record_schema(&self) -> Option<(RecordSchema, u64)> {
         let (_, footer) = self.open().filter(|_| self.is_whole)?;

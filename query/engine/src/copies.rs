@@ -2,7 +2,7 @@
 //!
 //! A copy is a [derived file](crate::derived) in Parquet format with one *chunk* of a partition: a span of
 //! [`CHUNK_RECORDS`] offsets. A scan reads each chunk either from its copy or from the log, and filters out the rows
-//! that are outside its snapshot. `ANALYZE` also writes *small copies* of [`SPAN_RECORDS`] offsets for the incomplete last chunk,
+//! that are outside its snapshot. `ANALYZE` and query servers also write *small copies* of [`SPAN_RECORDS`] offsets for the incomplete last chunk,
 //! which every query would otherwise parse again.
 
 use std::collections::BTreeSet;
@@ -213,7 +213,7 @@ impl Session {
         };
         let Some(copies) = log.copies.clone() else {
             return Err(Failure::usage(format!("`{name}` cannot have columnar copies"))
-                .hint("copies require a cache directory, and a log that is on disk and synced"));
+                .hint("copies require a cache directory, and a log that is on disk"));
         };
         let has_indexes = Box::pin(self.update_indexes(&log)).await?;
         self.clean_copies().await?;
@@ -248,22 +248,32 @@ impl Session {
         }
     }
 
-    /// Starts copying a query's logs in the background, if the query has read at least one chunk's worth of records.
+    /// Starts copying a query's logs in the background, if the query has read many records from them.
     pub(crate) fn make_copies(&self, tables: &Tables, read: usize) {
-        for found in tables.values().filter(|_| read as u64 >= CHUNK_RECORDS) {
-            if let ResolvedTable::Log(log @ Log { copies: Some(copies), .. }, schema) = found
-                && schema.fields_cover_values()
-                && !copies.missing(&log.snapshot).is_empty()
-            {
-                // Errors are ignored, because queries read the log if there are no copies.
+        let read = read as u64;
+        for found in tables.values().filter(|_| read >= 2 * SPAN_RECORDS) {
+            let ResolvedTable::Log(log @ Log { copies: Some(copies), .. }, schema) = found else {
+                continue;
+            };
+            // Errors are ignored, because queries read the log if there are no copies.
+            let copy_here = |missing| {
+                let state = self.single_stream_state();
+                detach("log_copy", write_copies(log.clone(), copies.clone(), missing, state, 1));
+            };
+            if !schema.fields_cover_values() {
+                continue;
+            }
+            if read >= CHUNK_RECORDS && !copies.missing(&log.snapshot).is_empty() {
                 if copies.root.is_encrypted() {
-                    // Only this process has the key.
-                    let (log, copies, state) =
-                        (log.clone(), copies.clone(), self.single_stream_state());
-                    detach("log_copy", write_copies(log, copies, Copies::missing, state, 1));
+                    copy_here(Copies::missing); // Only this process has the key.
                 } else {
                     copy_in_background(self.settings(), &log.name).ok();
                 }
+            } else if self.is_served()
+                && !copies.chunks().is_empty()
+                && !copies.missing_with_small(&log.snapshot).is_empty()
+            {
+                copy_here(Copies::missing_with_small);
             }
         }
     }
@@ -280,6 +290,7 @@ async fn write_copies(
     let Some(all) = lock(&copies.root.path.join(FOLDER))? else { return Ok(0) };
     let locks = Arc::new((all, lock(&copies.files.folder)?));
     copies.files.reload();
+    let log = log.settled().await.map_err(external)?;
     let missing = copies.files.in_build_order(missing(&copies, &log.snapshot));
     let log = Log { copies: None, ..log };
     let chunks =

@@ -28,8 +28,9 @@ use futures_util::stream::BoxStream;
 use crate::bridge::run_blocking;
 use crate::conjunction::select_rows;
 use crate::joins::add_key_filters;
-use crate::operators::{drive, evaluate_per_value};
+use crate::operators::{drive, evaluate_per_value, preselect_top_rows};
 use crate::reuse::reuse_aggregates;
+use crate::scan::read_only_extremes;
 
 /// The number of batches after which a join lets another thread take over the other tasks of its thread.
 const HANDOVER_BATCHES: u64 = 256;
@@ -39,6 +40,7 @@ pub(crate) fn execute(
     plan: Arc<dyn ExecutionPlan>,
     context: Arc<TaskContext>,
 ) -> Result<BoxStream<'static, Result<RecordBatch>>> {
+    let plan = plan.transform_up(read_only_extremes)?.data;
     let (plan, running) = prepare(reuse_aggregates(add_key_filters(plan)?, &context)?)?;
     let mut builder = RecordBatchReceiverStreamBuilder::new(plan.schema(), 1);
     let (sender, mut batches) = (builder.tx(), execute_stream(plan, context)?);
@@ -56,6 +58,7 @@ pub(crate) fn prepare(
     plan: Arc<dyn ExecutionPlan>,
 ) -> Result<(Arc<dyn ExecutionPlan>, Arc<AtomicU64>)> {
     let running = Arc::new(AtomicU64::new(0));
+    let plan = plan.transform_up(preselect_top_rows)?.data;
     let plan = plan.transform_up(select_rows)?.data;
     let plan = plan.transform_up(evaluate_per_value)?.data;
     let plan = plan.transform_up(|node| interruptible(node, &running))?.data;

@@ -10,7 +10,7 @@ use futures_util::future::try_join;
 use futures_util::stream::{self, BoxStream, StreamExt as _, TryStreamExt as _};
 use pyralog_client::{
     Client, ClientError, Consumer, ConsumerConfig, Durability, FileReader, LogDescription, LogId,
-    LogStorage, Offset, PartitionId, StartFrom, Stop, Timestamp,
+    LogStorage, Offset, PartitionDescription, PartitionId, StartFrom, Stop, Timestamp,
 };
 
 use crate::bounds::ScanBounds;
@@ -42,8 +42,7 @@ pub(crate) struct Log {
     pub(crate) is_encrypted: bool,
     /// Whether an offset never gets a different record. After a crash, a log that is not synced reuses offsets.
     pub(crate) has_stable_offsets: bool,
-    /// Whether the catalog stores its schema. The field names of an encrypted or in-memory log must not reach a disk.
-    pub(crate) is_in_catalog: bool,
+    pub(crate) is_on_disk: bool,
     /// The source for derived files, or `None` if the log must not have any.
     pub(crate) derived: Option<DerivedSource>,
     /// The columnar copies, or `None` if the log must not have copies.
@@ -62,6 +61,15 @@ pub(crate) fn identity(cluster: u64, log: LogId) -> String {
 pub(crate) fn may_be_compacted(log: &LogDescription) -> bool {
     let has_run = log.partitions.iter().any(|it| it.compaction.ran != Timestamp::default());
     has_run || log.config.compaction.is_on
+}
+
+/// Returns the offset below which every replica of a partition has synced its records, and knows them to be committed.
+fn settled_end(partition: &PartitionDescription) -> u64 {
+    let ends = partition.nodes.iter().map(|node| {
+        let replica = partition.replicas.iter().find(|it| it.node == *node);
+        replica.map_or(0, |it| it.synced.min(it.committed).get())
+    });
+    ends.min().unwrap_or(0)
 }
 
 /// A range of offsets of a partition.
@@ -104,9 +112,8 @@ impl Log {
         let (snapshot, key) = try_join(snapshot, client.wrapped_key(log, route.id)).await?;
         let is_encrypted = key.is_some();
         let config = &route.config;
-        let has_stable_offsets =
-            config.storage == LogStorage::Durable && config.durability == Durability::Synced;
-        let is_in_catalog = config.storage == LogStorage::Durable && !is_encrypted;
+        let is_on_disk = config.storage == LogStorage::Durable;
+        let has_stable_offsets = is_on_disk && config.durability == Durability::Synced;
         let (client, name) = (client.clone(), log.to_owned());
         let registry = Registry::new(client.clone(), None);
         Ok(Self {
@@ -116,12 +123,31 @@ impl Log {
             snapshot,
             is_encrypted,
             has_stable_offsets,
-            is_in_catalog,
+            is_on_disk,
             derived: None,
             copies: None,
             registry,
             indexes: None,
         })
+    }
+
+    /// Returns whether the catalog stores its schema. The field names of an encrypted or in-memory log must not reach a disk.
+    pub(crate) fn is_in_catalog(&self) -> bool {
+        self.is_on_disk && !self.is_encrypted
+    }
+
+    /// Restricts the snapshot to the offsets that no crash can give to other records. Only those may be in a derived file.
+    ///
+    /// # Errors
+    /// Fails with a connection, timeout or server error.
+    pub(crate) async fn settled(mut self) -> Result<Self, ClientError> {
+        for (partition, offsets) in
+            (0_u32..).zip(&mut self.snapshot).filter(|_| !self.has_stable_offsets)
+        {
+            let described = self.client.describe_partition(&self.name, partition).await?;
+            offsets.end = settled_end(&described).clamp(offsets.start, offsets.end);
+        }
+        Ok(self)
     }
 
     /// Attaches the log's derived files in the cache directory of `settings`.
@@ -133,14 +159,13 @@ impl Log {
         settings: &Settings,
         cache: &QueryCache,
     ) -> Result<Self, ClientError> {
-        let root =
-            settings.cache.as_deref().filter(|_| self.has_stable_offsets).and_then(|folder| {
-                if self.is_encrypted {
-                    cache.encrypted_root(folder)
-                } else {
-                    Some(DerivedRoot::shared(folder))
-                }
-            });
+        let root = settings.cache.as_deref().filter(|_| self.is_on_disk).and_then(|folder| {
+            if self.is_encrypted {
+                cache.encrypted_root(folder)
+            } else {
+                Some(DerivedRoot::shared(folder))
+            }
+        });
         let Some(root) = root else { return Ok(self) };
         let segments = self.compacted_segments().await?;
         let shared = cache.shared(settings).filter(|_| !self.is_encrypted && segments.is_none());
@@ -243,7 +268,8 @@ impl Log {
 
     /// Returns a task that reads these ranges.
     pub(crate) fn task(&self, pieces: Vec<PartitionRange>) -> LogScanTask {
-        let (derived, copies) = (self.derived.clone(), self.copies.clone());
+        let derived = self.derived.clone().filter(|_| self.has_stable_offsets);
+        let copies = self.copies.clone();
         LogScanTask { derived, pieces, copies, ..self.empty_task() }
     }
 
@@ -346,6 +372,7 @@ pub(crate) fn divide_ranges(pieces: Vec<PartitionRange>, count: usize) -> Vec<Ve
 pub(crate) struct LogScanTask {
     client: Client,
     log: String,
+    /// The source for the states of materialized views.
     pub(crate) derived: Option<DerivedSource>,
     pub(crate) pieces: Vec<PartitionRange>,
     /// The offsets to read within the only piece, or `None` to read all.
@@ -509,6 +536,26 @@ mod tests {
             .map(|(partition, range)| PartitionRange::new(partition, range.clone()));
         let streams = divide_ranges(pieces.collect(), count);
         streams.iter().map(|stream| stream.iter().map(PartitionRange::len).collect()).collect()
+    }
+
+    #[test]
+    fn a_record_is_settled_once_every_replica_has_synced_it() {
+        let end = |replicas: &[(u64, u64)]| {
+            let replicas = (1..).zip(replicas).map(|(node, &(synced, committed))| {
+                let (synced, committed) = (synced.into(), committed.into());
+                pyralog_client::ReplicaDescription { node, synced, committed, ..Default::default() }
+            });
+            settled_end(&PartitionDescription {
+                log: LogId::new(1),
+                group: 1,
+                epoch: Default::default(),
+                leader: Some(1),
+                quorum: 2,
+                nodes: vec![1, 2],
+                replicas: replicas.collect(),
+            })
+        };
+        assert_eq!([end(&[(9, 9), (7, 9)]), end(&[(9, 5), (7, 9)]), end(&[(9, 9)])], [7, 5, 0]);
     }
 
     #[test]

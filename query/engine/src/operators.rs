@@ -14,13 +14,16 @@ mod parquet;
 mod per_value;
 mod repartition;
 mod sort;
+mod top_rows;
 mod unnest;
 pub(crate) mod windows;
 
 use std::sync::Arc;
 
+use datafusion::arrow::array::{ArrayRef, RecordBatch};
 use datafusion::common::Result;
 use datafusion::execution::memory_pool::UnboundedMemoryPool;
+use datafusion::physical_expr::PhysicalExpr;
 use datafusion::physical_plan::aggregates::{AggregateExec, AggregateMode};
 use datafusion::physical_plan::common::spawn_buffered;
 use datafusion::physical_plan::filter::FilterExec;
@@ -36,6 +39,7 @@ use driver::{Driver, Slot, detach};
 pub(crate) use hook::HookExec;
 pub(crate) use parquet::row_bytes;
 pub(crate) use per_value::evaluate_per_value;
+pub(crate) use top_rows::preselect_top_rows;
 
 type Plan = Arc<dyn ExecutionPlan>;
 
@@ -53,6 +57,13 @@ fn driver_for(node: &Plan) -> Result<Option<Driver>> {
         windows::driver,
     ];
     constructors.into_iter().find_map(|it| it(node).transpose()).transpose()
+}
+
+fn evaluate<'a>(
+    expressions: impl Iterator<Item = &'a Arc<dyn PhysicalExpr>>,
+    rows: &RecordBatch,
+) -> Result<Vec<ArrayRef>> {
+    expressions.map(|it| it.evaluate(rows)?.into_array(rows.num_rows())).collect()
 }
 
 fn has_variable_rows(node: &Plan) -> bool {

@@ -156,7 +156,8 @@ fn stable_ranges(scan: &Scan) -> Option<(&Arc<Log>, Vec<PartitionRange>)> {
         known.offsets.end = if is_adjacent { next.offsets.end } else { known.offsets.end };
         is_adjacent
     });
-    let is_stable = log.derived.as_ref().is_some_and(|it| it.segments.is_none());
+    let is_stable =
+        log.has_stable_offsets && log.derived.as_ref().is_some_and(|it| it.segments.is_none());
     (is_stable && ranges.iter().map(PartitionRange::len).sum::<u64>() >= CHUNK_RECORDS)
         .then_some((log, ranges))
 }

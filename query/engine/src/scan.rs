@@ -1,5 +1,6 @@
 //! The plan node that reads records and produces the columns that a query needs.
 
+mod extremes;
 mod newest;
 mod portable;
 
@@ -46,6 +47,7 @@ use crate::log::{Log, LogScanTask};
 use crate::operators::BatchSize;
 use crate::records::{Batch, Part, ScanTask};
 use crate::schema::{Source, TableColumn};
+pub(crate) use extremes::read_only_extremes;
 pub(crate) use newest::read_newest_first;
 use newest::{Backwards, Newest};
 

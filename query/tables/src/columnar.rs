@@ -115,14 +115,11 @@ impl ColumnarFile {
         let origin = Origin::of(snapshot);
         let path =
             folder.join(format!("{}-{}-{}-{rows}{SUFFIX}", origin.generation, id.0, origin.offset));
-        Self {
-            path,
-            origin,
-            id,
-            rows,
-            is_obsolete: AtomicBool::new(false),
-            footer: OnceLock::new(),
-        }
+        Self::at(path, origin, id, rows)
+    }
+
+    fn at(path: PathBuf, origin: Origin, id: StorageId, rows: u64) -> Self {
+        Self { path, origin, id, rows, is_obsolete: false.into(), footer: OnceLock::new() }
     }
 
     fn parse(path: PathBuf) -> Option<Self> {
@@ -133,14 +130,7 @@ impl ColumnarFile {
         let (id, offset, rows) =
             (StorageId(id.parse().ok()?), offset.parse().ok()?, rows.parse().ok()?);
         let origin = Origin { generation: generation.to_owned(), offset };
-        Some(Self {
-            path,
-            origin,
-            id,
-            rows,
-            is_obsolete: AtomicBool::new(false),
-            footer: OnceLock::new(),
-        })
+        Some(Self::at(path, origin, id, rows))
     }
 }
 

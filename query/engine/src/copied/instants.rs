@@ -58,6 +58,13 @@ impl Instants {
         self.0.iter().any(|it| it.path == path && !it.has_others)
     }
 
+    /// Returns the earliest and the latest microsecond in the column at `path`, if every row has a time with an offset.
+    pub(crate) fn extremes(&self, path: &[String]) -> Option<(i64, i64)> {
+        let own =
+            self.0.iter().find(|it| it.path == path && !it.has_others && !it.has_local_times)?;
+        Some((own.times.start, own.times.end - 1))
+    }
+
     /// Returns whether no row can have a time that a query requires of the column at `path`.
     pub(crate) fn exclude(&self, path: &[String], wanted: &FieldTimes) -> bool {
         self.0.iter().find(|it| it.path == path).is_some_and(|own| {

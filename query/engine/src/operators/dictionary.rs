@@ -5,7 +5,10 @@
 
 use datafusion::arrow::array::{Array as _, ArrayRef, AsArray as _, UInt32Array};
 use datafusion::arrow::buffer::ScalarBuffer;
+use datafusion::arrow::compute::take;
 use datafusion::arrow::datatypes::{ArrowNativeType, DataType};
+use datafusion::common::Result;
+use datafusion::physical_plan::aggregates::group_values::GroupValues;
 
 use crate::limits::DICTIONARY_VALUES_MAX;
 
@@ -114,12 +117,26 @@ impl Dictionary {
     }
 }
 
+/// Sets `numbers` to the group of each row. If the rows have few distinct keys, only those are hashed.
+pub(super) fn intern(
+    groups: &mut dyn GroupValues,
+    keys: &[ArrayRef],
+    numbers: &mut Vec<usize>,
+) -> Result<()> {
+    let Some(dictionary) = Dictionary::of(keys) else { return groups.intern(keys, numbers) };
+    let (rows, mut distinct) = (dictionary.representatives(), Vec::new());
+    let keys = keys.iter().map(|it| take(it, &rows, None)).collect::<Result<Vec<_>, _>>()?;
+    groups.intern(&keys, &mut distinct)?;
+    numbers.clear();
+    numbers.extend(dictionary.codes.iter().map(|it| distinct[*it as usize]));
+    Ok(())
+}
+
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
 
     use datafusion::arrow::array::{Int32Array, StringViewArray};
-    use datafusion::arrow::compute::take;
     use quickcheck::quickcheck;
 
     use super::*;

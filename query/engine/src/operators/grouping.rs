@@ -3,13 +3,9 @@
 //! `DataFusion` hashes and compares the keys of every row. This driver does so only for the [distinct keys](Dictionary) of each batch.
 //! Once there are many groups, it emits them and leaves the remaining rows to `DataFusion`'s operator, which reserves its memory.
 
-use std::sync::Arc;
-
-use datafusion::arrow::array::{ArrayRef, AsArray, RecordBatch};
-use datafusion::arrow::compute::take;
+use datafusion::arrow::array::{AsArray, RecordBatch};
 use datafusion::common::Result;
 use datafusion::logical_expr::{EmitTo, GroupsAccumulator};
-use datafusion::physical_expr::PhysicalExpr;
 use datafusion::physical_plan::aggregates::group_values::{GroupValues, new_group_values};
 use datafusion::physical_plan::aggregates::order::GroupOrdering;
 use datafusion::physical_plan::aggregates::{AggregateExec, AggregateMode};
@@ -17,9 +13,9 @@ use datafusion::physical_plan::metrics::{BaselineMetrics, RecordOutput as _};
 use datafusion::physical_plan::{ExecutionPlan as _, ExecutionPlanProperties as _};
 use futures_util::{StreamExt as _, TryFutureExt as _, TryStreamExt as _, stream};
 
-use super::Plan;
-use super::dictionary::Dictionary;
+use super::dictionary::{Dictionary, intern};
 use super::driver::{Driver, detach};
+use super::{Plan, evaluate};
 use crate::limits::{BATCH_BYTES_MIN, FEW_GROUPS_MAX};
 
 /// The groups of one stream.
@@ -76,13 +72,6 @@ pub(super) fn driver(node: &Plan) -> Result<Option<Driver>> {
     })))
 }
 
-fn evaluate<'a>(
-    expressions: impl Iterator<Item = &'a Arc<dyn PhysicalExpr>>,
-    rows: &RecordBatch,
-) -> Result<Vec<ArrayRef>> {
-    expressions.map(|it| it.evaluate(rows)?.into_array(rows.num_rows())).collect()
-}
-
 impl Groups {
     fn new(operator: AggregateExec) -> Result<Self> {
         let keys = new_group_values(
@@ -105,20 +94,7 @@ impl Groups {
 
     fn add(&mut self, rows: &RecordBatch) -> Result<()> {
         let keys = evaluate(self.operator.group_expr().expr().iter().map(|it| &it.0), rows)?;
-        if let Some(dictionary) = Dictionary::of(&keys) {
-            let (representatives, mut numbers) = (dictionary.representatives(), Vec::new());
-            self.keys.intern(
-                &keys
-                    .iter()
-                    .map(|it| take(it, &representatives, None))
-                    .collect::<Result<Vec<_>, _>>()?,
-                &mut numbers,
-            )?;
-            self.numbers.clear();
-            self.numbers.extend(dictionary.codes.iter().map(|it| numbers[*it as usize]));
-        } else {
-            self.keys.intern(&keys, &mut self.numbers)?;
-        }
+        intern(&mut *self.keys, &keys, &mut self.numbers)?;
         let calls = self.operator.aggr_expr().iter().zip(self.operator.filter_expr());
         for ((call, filter), accumulator) in calls.zip(&mut self.accumulators) {
             let (arguments, filter) =

@@ -250,7 +250,7 @@ impl Session {
 
     /// Returns the log's schema in the catalog, or `None` if the catalog cannot be used for it.
     async fn stored_schema(&self, log: &Log) -> Option<LogSchema> {
-        log.is_in_catalog.then_some(())?;
+        log.is_in_catalog().then_some(())?;
         let read = async {
             let (client, _) = self.catalog_client(Permission::Read).await.ok()??;
             Catalog::read_schema(&client, &log.identity).await.ok()
@@ -261,7 +261,7 @@ impl Session {
     /// Changes the log's schema in the catalog if possible, and removes the schemas of deleted logs.
     async fn change_stored_schema(&self, log: &Log, change: impl Fn(&mut LogSchema)) -> Option<()> {
         let allowed = self.catalog_client(Permission::Write).await.ok()?;
-        let (client, rights) = allowed.filter(|_| log.is_in_catalog)?;
+        let (client, rights) = allowed.filter(|_| log.is_in_catalog())?;
         // Only an unrestricted account sees all logs.
         let logs = if rights.are_unlimited() { client.list_logs("").await.ok() } else { None };
         let cluster = client.server().cluster;

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use pyralog_client::{LogChanges, LogConfig, ProducerConfig, Record};
+use pyralog_client::{Durability, LogChanges, LogConfig, ProducerConfig, Record};
 use pyralog_query::output::Format;
 use pyralog_shard::{DataConfig, ServerConfig};
 
@@ -269,4 +269,56 @@ fn the_latest_times_of_a_field_are_found_in_any_copy() {
     assert_eq!(query("SELECT n FROM a ORDER BY n % 50000 DESC, n LIMIT 2"), "n\n49999\n49998\n");
     let plan = query("EXPLAIN ANALYZE SELECT n FROM a ORDER BY at DESC LIMIT 3");
     assert!(!plan.contains("rows_skipped=0"), "{plan}");
+}
+
+#[test]
+fn extremes_are_read_only_from_the_copies_that_have_them() {
+    let folder = tempfile::tempdir().unwrap();
+    let served = Served::start_with(DataConfig::Dir(folder.path().join("data")));
+    let records = (0..6 * 4096 + 9).map(|n| {
+        let (m, zone) = ((n + 9000) % 20_000, if n == 5000 { "-12:00" } else { "Z" });
+        let gap = if n == 13_000 { "null".to_owned() } else { n.to_string() };
+        format!(
+            r#"{{"m":{m},"gap":{gap},"at":"2026-03-01T{:02}:{:02}{zone}"}}"#,
+            n / 3600,
+            n / 60 % 60
+        )
+    });
+    served.fill("a", 1, records.collect::<Vec<_>>().iter().map(String::as_str));
+    let (mut session, _) = served.session_in(Some(folder.path().to_owned()));
+    let mut query = |sql: &str| served.ask_in(&mut session, sql, Format::Csv).unwrap();
+    query("ANALYZE a");
+    for (rest, copied) in [
+        ("min(m), max(m) FROM a", "4.10 K"),
+        ("min(at), max(at) FROM a", "8.19 K"),
+        ("max(gap), min(_time) FROM a", "8.19 K"),
+        ("max(m), count(*) FROM a", "24.58 K"),
+        ("max(m) FILTER (WHERE gap < 9) FROM a", "24.58 K"),
+        ("max(m) FROM a WHERE gap % 9000 < 9", "24.58 K"),
+    ] {
+        let sql = format!("SELECT {rest}");
+        assert_eq!(query(&sql), served.ask(&sql, Format::Csv).unwrap(), "{sql}");
+        let plan = query(&format!("EXPLAIN ANALYZE {sql}"));
+        assert!(plan.contains(&format!("rows_copied={copied}")), "{plan}");
+    }
+}
+
+#[test]
+fn a_written_log_gets_copies_and_indexes_of_its_synced_records() {
+    let folder = tempfile::tempdir().unwrap();
+    let served = Served::start_with(DataConfig::Dir(folder.path().join("data")));
+    let config = LogConfig { durability: Durability::Written, ..LogConfig::default() };
+    served.client.create_or_open_log("a", config).unwrap();
+    let config =
+        ProducerConfig { durability: Some(Durability::Synced), ..ProducerConfig::default() };
+    let mut producer = served.client.producer("a", config).unwrap();
+    for n in 0..4100 {
+        producer.send_detached(Record::new(record(n).as_bytes())).unwrap();
+    }
+    producer.close().unwrap();
+    let (mut session, _) = served.session_in(Some(folder.path().to_owned()));
+    let mut query = |sql: &str| served.ask_in(&mut session, sql, Format::Csv).unwrap();
+    query("ANALYZE a");
+    assert!(query("EXPLAIN SELECT sum(n) FROM a").contains("(4096 copied)"));
+    assert_eq!(query("SELECT sum(n) FROM a"), "sum\n8402950\n");
 }

@@ -1,9 +1,9 @@
-//! Tests that the order of joins and the columnar scans of tables change no result.
+//! Tests that the order of joins changes no result.
 
 use crate::databases::Shop;
 use crate::files::Random;
 
-const TABLES: &str = "USE shop;
+pub(crate) const TABLES: &str = "USE shop;
     CREATE TABLE f (id INT PRIMARY KEY, a INT, b BIGINT, name TEXT);
     INSERT INTO f SELECT n, nullif(n % 41, 7), n % 300, 'a long name of number ' || n % 9 FROM generate_series(0, 11999) s (n);
     CREATE TABLE d (id INT PRIMARY KEY, a INT, b BIGINT, name TEXT);
@@ -56,48 +56,4 @@ fn a_join_that_multiplies_rows_is_put_off() {
     let plan = shop.run("EXPLAIN SELECT count(*) FROM f AS x, f AS y, f AS z WHERE x.a = y.a AND z.id = x.id AND z.b = y.id").unwrap();
     let joins: Vec<_> = plan.lines().filter(|it| it.contains("HashJoinExec")).collect();
     assert!(joins.len() == 2 && joins[0].contains("(a@") && !joins[1].contains("(a@"), "{plan}");
-}
-
-#[test]
-fn the_extremes_of_a_whole_table_are_those_of_one_group() {
-    let shop = Shop::new(TABLES);
-    let values = [
-        "nullif(a, 3)::float8 - 9",
-        "CASE a WHEN 5 THEN 'NaN'::real ELSE b END",
-        "b::numeric / (a + 1)",
-        "ARRAY[a, b]",
-        "NULL::float8",
-    ];
-    let extremes = values.map(|it| format!("min({it}), max({it})")).join(", ");
-    let grouped = shop
-        .run(&format!("SELECT {extremes}, bool_and(a > 0), bool_or(a > 39) FROM f GROUP BY id < 0"))
-        .unwrap();
-    assert_eq!(
-        shop.run(&format!("SELECT {extremes}, bool_and(a > 0), bool_or(a > 39) FROM f")).unwrap(),
-        grouped
-    );
-}
-
-#[test]
-fn expressions_and_groups_of_repeated_strings_count_each_row() {
-    let shop = Shop::new(TABLES);
-    let groups = "SELECT CASE WHEN name LIKE '%r 1' THEN 'one' WHEN upper(name) ~ '[23]$' THEN 'few' END, a IS NULL, count(*), sum(id)
-        FILTER (WHERE b < 9) FROM f WHERE name NOT ILIKE 'A%8' GROUP BY 1, 2 ORDER BY 1, 2;
-        SELECT name, a, count(*), min(b) FROM f GROUP BY 1, 2 ORDER BY 1, 2;
-        SELECT count(*), sum(n) FROM (SELECT id / 2 * b, count(*) AS n FROM f GROUP BY 1) AS many";
-    let expected = shop.run(&format!("SET datafusion.execution.target_partitions = 1; SET datafusion.execution.batch_size = 100; {groups}"));
-    assert_eq!(shop.run(groups), expected);
-    shop.check("SELECT count(*) FROM f WHERE name LIKE '%r 1'", "\n1334\n");
-    shop.check("ALTER TABLE f ADD COLUMN later INT; SELECT count(*), count(later) FROM f WHERE later IS NULL", "\n12000,0\n");
-}
-
-#[test]
-fn a_repeated_aggregation_with_a_common_expression_is_computed_once() {
-    let sums =
-        "SELECT a, sum(b::float8) AS total FROM f WHERE length(name) BETWEEN 3 AND 30 GROUP BY a";
-    let sql = format!(
-        "EXPLAIN WITH s AS ({sums}) SELECT a FROM s WHERE total = (SELECT max(total) FROM s)"
-    );
-    let plan = Shop::new(TABLES).run(&sql).unwrap();
-    assert_eq!(plan.matches("RepeatedExec").count(), 2, "{plan}");
 }

@@ -53,6 +53,7 @@ mod schemas;
 mod server;
 mod shared_cache;
 mod short;
+mod shortcuts;
 mod sorted_input;
 mod temporary;
 mod tensors;

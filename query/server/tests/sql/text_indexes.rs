@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use pyralog_client::{Durability, LogConfig};
+use pyralog_client::LogConfig;
 
 use crate::accounts::{ANN, Protocol, World, assert_refused};
 use crate::copies::derived_files;
@@ -71,8 +71,7 @@ fn an_index_narrows_a_scan_and_survives_corruption_and_truncation() {
 fn invalid_indexes_are_rejected() {
     let shop = Shop::new("CREATE TABLE t (id INT PRIMARY KEY); CREATE INDEX of_table ON t (id)");
     shop.served.fill("a", 1, [r#"{"msg":"x","n":1}"#]);
-    let config = LogConfig { durability: Durability::Written, ..LogConfig::default() };
-    shop.served.client.create_or_open_log("volatile", config).unwrap();
+    shop.served.client.create_or_open_log("volatile", LogConfig::memory()).unwrap();
     let create = "CREATE INDEX IF NOT EXISTS i ON a USING inverted (value)";
     shop.run(&format!("{create}; {create}; DROP INDEX IF EXISTS other")).unwrap();
     for (sql, message) in [
@@ -82,7 +81,7 @@ fn invalid_indexes_are_rejected() {
         ("CREATE INDEX ON a USING inverted (n)", "a field that has text"),
         ("CREATE INDEX ON a USING inverted (lower(msg))", "a field that has text"),
         ("CREATE INDEX ON a USING inverted (msg) WITH (tokenizer = 'x')", "no tokenizer"),
-        ("CREATE INDEX ON volatile USING inverted (value)", "may change"),
+        ("CREATE INDEX ON volatile USING inverted (value)", "in memory"),
         ("BEGIN; DROP INDEX i", "in a transaction"),
         ("DROP INDEX i, of_table", "not all other"),
         (

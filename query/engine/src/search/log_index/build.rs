@@ -54,6 +54,7 @@ impl IndexFiles {
     /// Writes the missing files, `threads` at a time. After a failure, it still tries the other spans.
     pub(super) async fn build(mut self, log: Log, lock: File, threads: usize) -> Result<()> {
         let (lock, mut result, mut has_oversized) = (Arc::new(lock), Ok(()), true);
+        let log = log.settled().await.map_err(external)?;
         self.files.reload();
         // The parts of an oversized span are missing in the second pass.
         while std::mem::take(&mut has_oversized) {

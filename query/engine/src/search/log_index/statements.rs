@@ -44,14 +44,12 @@ impl Session {
             ));
             return Err(failure.with_sqlstate("0A000").hint("add USING inverted or USING hnsw"));
         };
-        if !log.has_stable_offsets {
+        if !log.is_on_disk {
             let failure = Failure::usage(format!(
-                "`{}` cannot have an index, because its records may change",
+                "`{}` cannot have an index, because it is in memory",
                 log.name
             ));
-            return Err(failure
-                .with_sqlstate("0A000")
-                .hint("a log that is in memory or not synced is searched without one"));
+            return Err(failure.with_sqlstate("0A000").hint("it is searched without one"));
         }
         let client = self.index_client().await?;
         let schema = Box::pin(self.complete_schema(&log)).await.map_err(|it| explain(&it))?;
