@@ -155,7 +155,9 @@ def scaling(*arguments: str) -> None:
 
 @task("bench.tables")
 def tables(model: str = "speed", *arguments: str) -> None:
-    """[speed|graph_speed|rdf_speed|text_speed|vector_speed [OPTION...]] A data model against its peer."""
+    """[speed|graph_speed|rdf_speed|text_speed|rank_speed|vector_speed [OPTION...]] A data model against its peer."""
+    if model == "rank_speed":
+        queries.drivers().install("tantivy==0.27.0")
     if model == "vector_speed":
         queries.drivers().install("lancedb==0.42.1", "usearch==2.26.6")
     queries.judge_tables(release_program(), model, *arguments)

@@ -20,6 +20,7 @@ import migrations
 import models
 import neighbors
 import orm
+import rank_speed
 import rdf_speed
 import sparql
 import speed
@@ -35,7 +36,7 @@ from servers import start_postgres, start_pyralog
 JUDGES = {it.__name__: it.judge for it in (dml, expressions, hermitage, faults, migrations, orm, sparql, jena, cypher)}
 JUDGES |= {it.__name__: it.judge for it in (vectors, tensors, tensor_files, text)}
 JUDGES |= {it.__name__: it.judge for it in (zarr_files, neighbors, models, agreement)}
-BENCHMARKS = {it.__name__: it.judge for it in (speed, graph_speed, rdf_speed, text_speed, vector_speed)}
+BENCHMARKS = {it.__name__: it.judge for it in (speed, graph_speed, rdf_speed, text_speed, rank_speed, vector_speed)}
 
 
 def interrupt(*_: object) -> None:
@@ -62,6 +63,7 @@ def main() -> int:
         ("searches", 2, "text: the queries for each column at each stage"),
         ("lines", 10_000_000, "text_speed: the records of the log"),
         ("partitions", 1, "text_speed: its partitions"),
+        ("articles", 3000, "rank_speed: the articles of 100 words"),
         ("neighbors", 3000, "neighbors: the vectors of a table"),
         ("transactions", 1400, "faults: the number of transactions"),
         ("kills", 6, "faults, models: the number of kills; six include every process"),

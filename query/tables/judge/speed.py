@@ -65,7 +65,7 @@ def memory(system: System, rows: int) -> int:
     def first_scan() -> None:
         scan()
         for _ in wait("the Parquet file"):
-            if any(file.name.endswith(f"-{rows}.parquet") for file in server.directory.glob("cache/**/columns/*")):
+            if any(server.directory.glob(f"cache/**/columns/*-{rows}.*parquet")):
                 break
 
     execute("CREATE TABLE wide (k bigint PRIMARY KEY, code bigint, body text)")
