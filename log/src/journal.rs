@@ -25,8 +25,8 @@ use pyralog_runtime::{Class, IoError, Task, rng, spawn_durable, spawn_into, time
 
 use crate::ids::{LogId, PartitionId};
 use crate::limits::{
-    JOURNAL_FILES_IN_FLIGHT, JOURNAL_FRAME_BYTES_MAX, JOURNAL_HALF_TIME_MAX, JOURNAL_RETRY_AFTER,
-    JOURNAL_SHARE_OF_FREE,
+    JOURNAL_FILES_IN_FLIGHT, JOURNAL_FRAME_BYTES_MAX, JOURNAL_HALF_TIME_MAX, JOURNAL_RETIRE_WAIT,
+    JOURNAL_RETRY_AFTER, JOURNAL_SHARE_OF_FREE,
 };
 use crate::partition::{Completions, OpenError, WriteSample};
 use crate::segment_file::{self, SegmentFile};
@@ -76,6 +76,10 @@ pub struct Journal {
     sink: Rc<dyn Completions>,
     phase: Cell<Phase>,
     is_closing: Cell<bool>,
+    /// Whether the current file must be removed, because it may hold erased records.
+    is_retiring: Cell<bool>,
+    /// The files that could not be removed.
+    left_over: RefCell<Vec<PathBuf>>,
     demand: RefCell<Demand>,
     waiting: RefCell<VecDeque<Waiting>>,
     changed: Event,
@@ -109,6 +113,8 @@ impl Journal {
             sink,
             phase: Cell::new(Phase::Absent),
             is_closing: Cell::new(false),
+            is_retiring: Cell::new(false),
+            left_over: RefCell::default(),
             demand: RefCell::new(Demand::new(bytes)),
             waiting: RefCell::default(),
             changed: Event::new(),
@@ -195,6 +201,27 @@ impl Journal {
         }
     }
 
+    /// Completes the segments and removes the current file. Returns whether that has happened within a short time. Later groups
+    /// may start a new file.
+    ///
+    /// # Errors
+    /// Fails if a file cannot be removed.
+    pub(crate) async fn retire(&self) -> Result<bool, IoError> {
+        self.is_retiring.set(self.phase.get() != Phase::Absent);
+        self.changed.notify_all();
+        let deadline = time::now() + JOURNAL_RETIRE_WAIT;
+        while self.is_retiring.get() {
+            if time::timeout_at(deadline, self.changed.listen()).await.is_err() {
+                return Ok(false);
+            }
+        }
+        let left_over = self.left_over.borrow().clone();
+        for path in &left_over {
+            segment_file::remove_if_exists(path).await?;
+        }
+        replay::if_found(file::sync_dir(&self.dir).await).map(|_| true)
+    }
+
     /// Creates a file, fills it while it is needed, and removes it.
     async fn run(self: Rc<Self>) {
         let id = rng::entropy_u64();
@@ -219,7 +246,9 @@ impl Journal {
         // A file that remains is harmless: the next start replays and removes it.
         if !is_needed && let Err(error) = segment_file::remove_if_exists(&path).await {
             tracing::warn!(%error, "cannot remove the journal");
+            self.left_over.borrow_mut().push(path);
         }
+        self.is_retiring.set(false);
         self.demand.borrow_mut().pause(time::now());
         self.phase.set(Phase::Absent);
         self.changed.notify_all();
@@ -284,7 +313,7 @@ impl Journal {
     async fn wait_for_groups(&self, deadline: Monotonic) -> bool {
         loop {
             let left = deadline.since(time::now());
-            if self.is_closing.get() || left.is_zero() {
+            if self.is_closing.get() || self.is_retiring.get() || left.is_zero() {
                 return false;
             }
             if !self.waiting.borrow().is_empty() {

@@ -24,6 +24,7 @@ pub mod segment_writer;
 pub mod sessions;
 pub mod tier;
 
+mod erasure;
 #[cfg(test)]
 mod golden_tests;
 mod manifest_file;

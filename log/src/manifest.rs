@@ -209,12 +209,15 @@ impl Manifest {
     }
 
     /// Removes and returns the remote segments that `swap` replaces. Such segments can exist because an upload may have
-    /// completed while the new segment was being written.
+    /// completed while the new segment was being written, or because records were erased. A replica keeps them listed,
+    /// because only an agreement changes its list.
     pub(crate) fn forget_replaced(&mut self, swap: &SegmentSwap) -> Vec<RemoteSegment> {
         let is_replaced = |remote: &mut RemoteSegment| {
-            remote.base < swap.end
+            let is_replaced = remote.base < swap.end
                 && swap.first < remote.end
-                && remote.generation != swap.generation
+                && remote.generation != swap.generation;
+            remote.is_local &= !is_replaced || remote.base != swap.first;
+            is_replaced && self.replica.is_none()
         };
         self.remote.extract_if(.., is_replaced).collect()
     }

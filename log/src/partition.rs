@@ -25,6 +25,7 @@
 mod acks;
 mod append;
 mod config;
+mod erasing;
 mod group;
 mod invariants;
 mod memory;
@@ -51,6 +52,7 @@ use pyralog_runtime::time::Monotonic;
 
 pub use append::PartitionAppendRequest;
 pub use config::{OpenError, PartitionConfig, PartitionConfigChanges, Storage};
+pub use erasing::EraseError;
 pub(crate) use group::GroupPosition;
 pub use memory::MemoryOverflow;
 use memory::SharedMemory;

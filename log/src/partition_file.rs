@@ -10,6 +10,7 @@
 mod background;
 mod compaction;
 mod compression;
+mod erasure;
 mod journaling;
 mod keys;
 mod manifest;
@@ -95,6 +96,7 @@ struct PartitionFiles {
     /// The object store, if the server has one.
     tier: Option<Tier>,
     tiering: TieringState,
+    erasure: erasure::ErasureState,
     /// Held while segments are deleted or replaced.
     removing: FairLock,
 
@@ -126,6 +128,7 @@ impl PartitionFiles {
             manifest: ManifestStore::new(dir, opened.manifest),
             tier,
             tiering: TieringState::default(),
+            erasure: erasure::ErasureState::default(),
             removing: FairLock::default(),
 
             role_change: FairLock::default(),
@@ -459,8 +462,8 @@ impl Partition {
         shell.finish(true).await;
     }
 
-    /// Stops the partition immediately and deletes its files. Segment files are moved to the recycle directory while it
-    /// has room. Pending appends fail with `Closed`.
+    /// Stops the partition immediately and deletes its files. Unless it is a replica, segment files are moved to the
+    /// recycle directory while it has room. Pending appends fail with `Closed`.
     ///
     /// # Errors
     /// Fails if files cannot be moved or deleted. Calling it again resumes the deletion.
@@ -477,6 +480,10 @@ impl Partition {
         // remaining segments.
         for name in [TREE_STATE_NAME, MANIFEST_NAME, CHECKPOINT_NAME, CORRUPT_RANGES_NAME] {
             segment_file::remove_if_exists(&files.dir.join(name)).await?;
+        }
+        if shell.config.is_replica {
+            // The replica may have moved, and an erasure could not reach its records in recycled files.
+            return Ok(file::remove_dir_all(&files.dir).await?);
         }
         delete_files(&files.dir, &files.recycle).await
     }

@@ -31,9 +31,10 @@ use pyralog_runtime::time;
 use crate::batch::{ALIGNMENT, BatchHeader, HEADER_BYTES, verify_header};
 use crate::checkpoint::{CORRUPT_RANGES_NAME, Checkpoint};
 use crate::compaction::PROGRESS_NAME;
+use crate::erasure::{self, ERASED_NAME};
 use crate::ids::{Offset, Timestamp};
 use crate::index::Index;
-use crate::limits::{DAMAGES_MAX, READ_BYTES_MAX, RECORDS_PER_BATCH_MAX};
+use crate::limits::{DAMAGES_MAX, READ_BYTES_MAX, RECORDS_PER_BATCH_MAX, SMALL_FILE_BYTES_MAX};
 use crate::manifest::{MANIFEST_NAME, Manifest};
 use crate::manifest_file;
 use crate::mark::Incarnation;
@@ -208,6 +209,11 @@ impl<'a> Recovery<'a> {
             has_compaction_progress: has(PROGRESS_NAME),
         };
         recovery.reconcile_with_manifest(&names).await?;
+        if has(ERASED_NAME) {
+            let bytes = file::read_small(&dir.join(ERASED_NAME), SMALL_FILE_BYTES_MAX).await;
+            let applied = erasure::decode(&bytes.unwrap_or_default(), config.log, config.partition);
+            recovery.transactions.erasures.note_applied(applied.unwrap_or_default());
+        }
         recovery.known_corrupt_ranges = recovery.corrupt_ranges.len();
         Ok(recovery)
     }

@@ -125,8 +125,17 @@ impl SegmentWriter {
     /// # Errors
     /// Fails if the file cannot be created.
     pub async fn create(path: &Path, segment: &NewSegment) -> Result<Self, IoError> {
+        Self::create_as(path, segment, rng::entropy_u64()).await
+    }
+
+    /// Creates the file like [`Self::create`], with a generation that the caller has chosen.
+    pub(crate) async fn create_as(
+        path: &Path,
+        segment: &NewSegment,
+        generation: u64,
+    ) -> Result<Self, IoError> {
         let header = SegmentHeader {
-            generation: rng::entropy_u64(),
+            generation,
             log: segment.log,
             partition: segment.partition,
             base_offset: Some(segment.base),

@@ -36,6 +36,10 @@ impl DecodedBlocks {
         Self(RefCell::new(Cache::new((blocks * PLAIN_BLOCK_BYTES) as u64)))
     }
 
+    pub(crate) fn clear(&self) {
+        self.0.borrow_mut().clear();
+    }
+
     /// Returns `len` plain bytes at `position`, or fewer at the end of the segment. `stored` reads the file itself.
     pub(crate) async fn read<E>(
         &self,

@@ -278,6 +278,11 @@ impl Tier {
         }
     }
 
+    /// Evicts all blocks from the cache.
+    pub(crate) fn clear_cache(&self) {
+        self.shared.cache.borrow_mut().clear();
+    }
+
     /// Deletes an object.
     pub(crate) async fn delete(&self, key: &str) -> Result<(), RemoteError> {
         self.timed_request(Operation::Delete, key, self.store().delete(key)).await?;

@@ -13,6 +13,7 @@ use std::ops::Range;
 
 use self::fences::CoordinatorFences;
 use crate::batch::{BatchError, BatchHeader, Flags, Outcome, reflag};
+use crate::erasure::ErasureMarkers;
 use crate::ids::{Offset, SessionId, Timestamp};
 use crate::layout::{Builder, Fields, FormatError};
 use crate::limits::TRANSACTION_PIECES_MAX;
@@ -68,15 +69,18 @@ pub(crate) struct Transactions {
     /// The producer sessions whose open transaction accepts no more records. Only the leader tracks these sessions, and
     /// recovery checkpoints do not store them.
     fenced: BTreeSet<SessionId>,
+    /// The erasure markers, which also hide records, and are derived, rolled back and stored in the same way.
+    pub(crate) erasures: ErasureMarkers,
 }
 
 impl Transactions {
-    /// Adds a batch to the transaction state, if the batch is transactional and has not been added yet.
+    /// Adds a batch to the transaction state, if it is transactional or an erasure marker and has not been added yet.
     #[inline]
     pub(crate) fn note(&mut self, header: &BatchHeader) {
         if header.flags.contains(Flags::TRANSACTIONAL) {
             self.note_step(header);
         }
+        self.erasures.note(header);
     }
 
     fn note_step(&mut self, header: &BatchHeader) {
@@ -154,6 +158,7 @@ impl Transactions {
         }
         self.end = self.end.min(end);
         self.commit_end = self.commit_end.min(end);
+        self.erasures.roll_back(end);
         self.find_stop();
     }
 
@@ -280,6 +285,7 @@ impl Transactions {
             builder.u64(step.offsets.start.get()).u64(step.offsets.end.get());
             builder.u32(step.outcome.map_or(0, |outcome| outcome as u32 + 1));
         }
+        self.erasures.encode(builder);
     }
 
     /// Decodes the state that [`Self::encode`] wrote.
@@ -305,6 +311,7 @@ impl Transactions {
             };
             found.recent.push_back(TransactionStep { session, offsets, time, outcome });
         }
+        found.erasures = ErasureMarkers::decode(fields)?;
         found.find_stop();
         Ok(found)
     }

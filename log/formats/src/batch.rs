@@ -37,6 +37,7 @@ mod columns;
 mod compactor;
 mod compression;
 mod directory;
+mod erasure;
 mod error;
 pub(crate) mod header;
 #[cfg(feature = "kafka")]
@@ -59,6 +60,7 @@ pub use cipher::{ENCRYPTION_BYTES, Salt, SecretKey};
 pub use codec::Decoder;
 pub use compactor::BatchCompactor;
 pub use compression::compress;
+pub use erasure::{erased_ranges, erasure_marker};
 pub use error::{BatchError, ColumnFault};
 pub use header::{
     Batch, BatchHeader, Owner, Session, has_large_records, record_count, seal, seal_after_gap,

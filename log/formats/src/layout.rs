@@ -144,6 +144,12 @@ impl<'a> Fields<'a> {
         if self.rest.iter().all(|byte| *byte == 0) { Ok(()) } else { Err(FormatError::Length) }
     }
 
+    /// Returns whether no bytes remain.
+    #[must_use]
+    pub const fn is_empty(&self) -> bool {
+        self.rest.is_empty()
+    }
+
     /// Checks that no bytes remain.
     ///
     /// # Errors

@@ -43,6 +43,11 @@ declare_limits! {
     /// It equals the time before a partition retries a full disk.
     pub const JOURNAL_RETRY_AFTER: Duration = Duration::from_secs(1), "ms";
 
+    /// Time for which an erasure waits until the journal is removed, before it lets other partitions proceed.
+    ///
+    /// Completing the segments of 1,000 partitions takes 32 rounds of syncs, far less than this.
+    pub const JOURNAL_RETIRE_WAIT: Duration = Duration::from_secs(10), "ms";
+
     /// A journal is created only if the disk has this many times its size free.
     ///
     /// Records need the space of a nearly full disk more urgently.

@@ -177,7 +177,9 @@ impl PartitionStateMachine {
         let limit = self.visible().min(self.written).min(aborted);
         let is_there =
             self.watermarks().low <= from && from < limit && self.phase != PartitionPhase::Closed;
-        (is_there && self.corruption_at(from).is_none()).then(|| self.plan(from, limit))
+        let is_erasing = !self.pending_erasures().is_empty();
+        (is_there && !is_erasing && self.corruption_at(from).is_none())
+            .then(|| self.plan(from, limit))
     }
 
     /// Returns whether the plan's segment still exists unchanged. It may have been deleted or replaced since the plan

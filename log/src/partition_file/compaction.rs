@@ -82,7 +82,7 @@ pub struct RecordCount {
     /// The number of records.
     pub records: u64,
     /// Whether `records` is exact. If no compaction run has counted the records since the low watermark last moved,
-    /// `records` is only an upper bound.
+    /// or if records were erased, `records` is only an upper bound.
     pub is_exact: bool,
 }
 
@@ -142,6 +142,9 @@ impl Partition {
         let marks = self.watermarks();
         let CompactionProgress { clean, kept_records, .. } = progress;
         let offsets = marks.high.since(marks.low);
+        if self.erasure_end() > marks.low {
+            return RecordCount { records: offsets, is_exact: false };
+        }
         if clean <= marks.low {
             return RecordCount { records: offsets, is_exact: true };
         }
@@ -547,7 +550,7 @@ impl CompactionRun<'_> {
 }
 
 /// Re-encrypts a batch from which records were removed. Returns `false` if the result would be too large.
-fn encrypt_again(key: &SecretKey, batch: &mut Vec<u8>) -> bool {
+pub(super) fn encrypt_again(key: &SecretKey, batch: &mut Vec<u8>) -> bool {
     let plain = std::mem::take(batch);
     Batch::parse(&plain).and_then(|plain| key.encrypt(&plain, rng::entropy_bytes(), batch)).is_ok()
 }

@@ -109,6 +109,22 @@ impl Partition {
 
     async fn read_for(
         &self,
+        reader: Option<&mut SequentialFetch<'_>>,
+        from: Offset,
+        view: ReadView,
+        bytes_max: usize,
+    ) -> Result<PartitionReadResult, ReadError> {
+        // A marker erases only earlier records.
+        let is_erasing = self.shell.machine.borrow().pending_erasures().last() > Some(&from);
+        match self.shell.files.as_ref().filter(|_| is_erasing) {
+            Some(files) => Box::pin(self.read_erased(files, from, view, bytes_max)).await,
+            None => self.read_stored(reader, from, view, bytes_max).await,
+        }
+    }
+
+    /// Reads the batches as they are stored, including the records of pending erasures.
+    pub(super) async fn read_stored(
+        &self,
         mut reader: Option<&mut SequentialFetch<'_>>,
         from: Offset,
         view: ReadView,
@@ -145,7 +161,7 @@ impl Partition {
     }
 
     /// Returns the location of the record at `from` in its segment file, or `None` if the record does not exist or is
-    /// not in a local file. The file's content up to `end` does not change until the file is deleted or recycled.
+    /// not in a local file, or while an erasure is pending. The file's content up to `end` does not change until the file is deleted or recycled.
     /// Recycling changes the file's stamp key.
     ///
     /// # Errors

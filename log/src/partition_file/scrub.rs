@@ -22,6 +22,7 @@ use crate::segment::{FilePosition, segment_name};
 use crate::stored::StoredFile;
 pub use checksums::Checksums;
 pub use healing::ReplicaReadFn;
+pub(super) use healing::push_all;
 
 /// The result of one scrubbing pass over the closed segments of a partition.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -4,6 +4,7 @@ mod compaction;
 mod compression;
 mod config_changes;
 mod crash;
+mod erasure;
 mod explicit_offsets;
 mod full_disk;
 mod harness;

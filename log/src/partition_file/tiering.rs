@@ -13,6 +13,7 @@
 //! In a replicated partition, the replicas agree on the list of objects, and only the leader uploads and deletes: see
 //! [`replicas`].
 
+mod erasure;
 mod heal;
 mod replicas;
 mod upload;
@@ -24,6 +25,7 @@ use std::rc::Rc;
 use std::task::Poll;
 
 use pyralog_runtime::IoError;
+use pyralog_runtime::channel::FairLock;
 use pyralog_runtime::time::{self, Monotonic};
 
 use super::{Partition, PartitionFiles, PartitionShell};
@@ -109,6 +111,8 @@ pub(super) struct TieringState {
     uploaded: Cell<Option<RemoteSegment>>,
     /// Whether this node has verified that it can access the objects that other replicas uploaded.
     is_access_verified: Cell<bool>,
+    /// Held during a round, and during an erasure.
+    pub(super) round: FairLock,
 }
 
 impl Partition {
@@ -132,6 +136,7 @@ impl Partition {
             if !shell.may_tier() || !tier.is_ready() {
                 return Ok(false);
             }
+            let Some(_round) = files.tiering.round.try_take() else { return Ok(false) };
             shell.start_swap_recovery();
             if shell.can_repair_from_store(files, None) {
                 shell.repair_from_store(None).await;
@@ -279,12 +284,14 @@ impl PartitionShell {
 
     /// Returns the oldest closed segment that is ready for upload. Corrupt segments are skipped, so that the corruption
     /// does not become permanent. Uncommitted segments are skipped too. Segments with aborted records are also skipped,
-    /// because a replica that reads the object could not identify the aborted records.
+    /// because a replica that reads the object could not identify the aborted records. Nothing is uploaded while an erasure
+    /// is pending, because a replica that starts its log after the objects would miss the marker.
     fn next_upload(&self, files: &PartitionFiles) -> Option<ClosedSegment> {
         let manifest = files.manifest.get();
         let machine = self.machine.borrow();
         let is_full = manifest.remote.len() >= REMOTE_SEGMENTS_MAX;
-        if is_full || manifest.swap.is_some() || self.uploaded(files).is_some() {
+        let is_erasing = !machine.pending_erasures().is_empty();
+        if is_full || is_erasing || manifest.swap.is_some() || self.uploaded(files).is_some() {
             return None;
         }
         let is_sound = |closed: &ClosedSegment| {
@@ -399,7 +406,8 @@ impl PartitionShell {
     }
 
     /// Deletes a segment's file and keeps its indexes, which let a lookup in an uploaded segment finish with one read. A
-    /// file that is still being read or written is not recycled, because another partition would overwrite it.
+    /// file that is still being read or written is not recycled, because another partition would overwrite it. Neither is
+    /// the file of a partition with objects: its records may still be in the log, and an erasure could not reach them there.
     pub(super) async fn remove_file(
         &self,
         files: &PartitionFiles,
@@ -407,7 +415,8 @@ impl PartitionShell {
     ) -> Result<(), IoError> {
         files.readers.forget(base);
         let path = files.dir.join(segment_name(base));
-        if files.readers.is_reading(base) || files.is_open_for_writing(base) {
+        let has_objects = !files.manifest.get().remote.is_empty();
+        if has_objects || files.readers.is_reading(base) || files.is_open_for_writing(base) {
             segment_file::remove_if_exists(&path).await?;
         } else {
             segment_file::discard(&path, &files.recycle).await?;

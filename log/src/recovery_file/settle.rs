@@ -83,7 +83,7 @@ impl Recovery<'_> {
         let is_staged = names.iter().any(|name| name == SWAP_NAME);
         let Some(swap) = self.manifest.swap else {
             if is_staged {
-                segment_file::discard(&staged, self.recycle).await?;
+                segment_file::remove_if_exists(&staged).await?;
             }
             return Ok(());
         };
@@ -104,7 +104,7 @@ impl Recovery<'_> {
             SwapRecoveryAction::Finished => self.drop_replaced_segments(&swap).await,
             SwapRecoveryAction::Undo => {
                 if is_staged {
-                    segment_file::discard(&staged, self.recycle).await?;
+                    segment_file::remove_if_exists(&staged).await?;
                 }
                 Ok(())
             }
@@ -175,7 +175,8 @@ impl Recovery<'_> {
     async fn remove_file(&self, base: Offset) -> Result<(), OpenError> {
         let path = self.dir.join(segment_name(base));
         tracing::info!(path = %path.display(), "deleting a segment file that the manifest records as removed");
-        segment_file::discard(&path, self.recycle).await?;
+        // The records may still be in the log, and an erasure could not reach them in a recycled file.
+        segment_file::remove_if_exists(&path).await?;
         Ok(())
     }
 

@@ -20,7 +20,7 @@ pub struct AgreedObjects {
 
 impl AgreedObjects {
     /// Removes the records before `low` and adds `objects`. An object is dropped if another object contains all its
-    /// records.
+    /// records. Of two objects with the same offsets, the one with the higher generation stays, which lets an erasure replace one.
     pub fn change(&mut self, low: Offset, objects: &[RemoteSegment]) {
         let end = self.end();
         for object in objects {
@@ -40,6 +40,7 @@ impl AgreedObjects {
         let at = self.objects.partition_point(|known| known.base < object.base);
         let before = at.checked_sub(1).map(|before| self.objects[before]);
         let beside = self.objects.get(at).copied().filter(|known| known.base == object.base);
+        let beside = beside.filter(|it| it.end != object.end || it.generation >= object.generation);
         if before.into_iter().chain(beside).any(|known| object.end <= known.end) {
             return;
         }
@@ -155,6 +156,14 @@ mod tests {
             agreed.change(Offset::ZERO, &[remote(object.0, object.1)]);
             assert_eq!(ranges(&agreed.objects), expected, "{object:?}");
         }
+    }
+
+    #[test]
+    fn a_delayed_proposal_does_not_bring_back_a_replaced_object() {
+        let (mut agreed, old) = (agreed(&[(0, 50), (40, 100), (100, 150)]), remote(40, 100));
+        let new = RemoteSegment { generation: old.generation + 1, ..old };
+        agreed.change(Offset::ZERO, &[new, old]);
+        assert_eq!(agreed.objects, [remote(0, 50), new, remote(100, 150)]);
     }
 
     #[test]

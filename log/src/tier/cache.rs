@@ -82,6 +82,10 @@ impl Cache {
         memory
     }
 
+    pub(crate) fn clear(&mut self) {
+        *self = Self::new(self.bytes_max);
+    }
+
     /// Evicts all blocks of a segment.
     pub(crate) fn forget(&mut self, generation: u64) {
         let of = |place| BlockKey { generation, start: place, end: place };

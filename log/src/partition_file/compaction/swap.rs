@@ -49,6 +49,20 @@ impl PartitionShell {
         group: &[ClosedSegment],
         written: WrittenSegment,
     ) -> Result<bool, IoError> {
+        // An uploaded segment must not be swapped, because its object would keep the old records. A later upload cannot cause
+        // this, because uploads of these offsets are rejected while the manifest contains the swap.
+        let offsets = written.closed.base..written.closed.end;
+        self.swap_unless(files, group, written, |manifest| has_stored(manifest, offsets)).await
+    }
+
+    /// Replaces segments like [`Self::swap`], but lets `is_stored` decide whether an object prevents it.
+    pub(in super::super) async fn swap_unless(
+        &self,
+        files: &PartitionFiles,
+        group: &[ClosedSegment],
+        written: WrittenSegment,
+        is_stored: impl FnOnce(&Manifest) -> bool,
+    ) -> Result<bool, IoError> {
         let staged = files.dir.join(SWAP_NAME);
         // The lock keeps retention from deleting segments during the swap.
         let turn = files.removing.take().await;
@@ -66,10 +80,7 @@ impl PartitionShell {
         self.machine.borrow().assert_durably_committed(end);
         let swap = SegmentSwap { first, end, generation: closed.generation };
         let is_named = files.manifest.update(|manifest| {
-            // An uploaded segment must not be swapped, or the manifest would list the old object as a copy of the new
-            // segment. A later upload cannot cause this, because uploads of these offsets are rejected while the
-            // manifest contains the swap.
-            let is_stored = has_stored(manifest, first..end);
+            let is_stored = is_stored(manifest);
             manifest.swap = (!is_stored).then_some(swap);
             !is_stored
         });

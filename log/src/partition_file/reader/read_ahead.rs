@@ -92,6 +92,12 @@ impl ReadAhead {
         blocks.len() < before
     }
 
+    /// Releases all blocks, including the decoded ones.
+    pub(in crate::partition_file) fn clear(&self) {
+        self.blocks.take();
+        self.decoded.clear();
+    }
+
     fn take(&self, at: ReadAheadKey) -> Option<Block> {
         let mut blocks = self.blocks.borrow_mut();
         let found = blocks.iter().position(|block| block.at == at)?;

@@ -216,7 +216,7 @@ fn is_compacted(header: &BatchHeader) -> bool {
 
 /// Writes the batches that continue the new segment, up to `end`. Batches from another replica are accepted only if
 /// they have not been compacted.
-async fn push_all(
+pub(in super::super) async fn push_all(
     writer: &mut SegmentWriter,
     batches: &[u8],
     end: Offset,

@@ -348,3 +348,33 @@ fn a_deleted_partition_leaves_nothing_in_its_successor() {
         assert!(bench.read_all(partition).await == [large]);
     }));
 }
+
+#[test]
+fn an_erasure_removes_the_journal_and_loses_no_record_of_another_partition() {
+    let (host, acknowledged) = (Host::new(1), Acknowledged::default());
+    assert!(host.run_process(|bench, _| {
+        let acknowledged = Rc::clone(&acknowledged);
+        async move {
+            let core = Core::start(&bench, &acknowledged).await;
+            core.warm_up().await;
+            assert_eq!(journals().await.len(), 1);
+            let (bench, partition) = &core.partitions[0];
+            let marker = crate::batch::erasure_marker(&[Offset::new(5)..Offset::new(WARM)]);
+            bench.append(partition, &marker, Durability::Synced).await.unwrap();
+            let pace = crate::rate_limit::BackgroundRateLimiter::new(1 << 40);
+            partition.erase(Offset::MAX, &pace, async || {}).await.unwrap();
+            assert_eq!(partition.erased_until(), partition.watermarks().end);
+        }
+    }));
+    host.lose_power();
+    assert!(host.run_process(|bench, _| {
+        let acknowledged = Rc::clone(&acknowledged);
+        async move {
+            assert_eq!(journals().await, [""; 0]);
+            for number in 1..PARTITIONS {
+                let (_, report) = fixture(&bench, PartitionId::new(number)).open().await;
+                assert_eq!(report.end.get(), acknowledged[number as usize].get());
+            }
+        }
+    }));
+}

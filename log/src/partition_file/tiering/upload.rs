@@ -1,5 +1,7 @@
 //! Uploads one segment to the object store. The segment is read once, and is verified and hashed as it is sent.
 
+use std::path::Path;
+
 use pyralog_runtime::buffer::Slice;
 use pyralog_runtime::file::DirectFile;
 use pyralog_runtime::yield_if_needed;
@@ -86,16 +88,30 @@ impl PartitionShell {
         limiter: &BackgroundRateLimiter,
         closed: &ClosedSegment,
     ) -> Result<(), TierError> {
-        let prefix = tier.prefix(self.log, self.partition);
-        let ClosedSegment { base, end, generation, .. } = *closed;
+        let ClosedSegment { base, end, .. } = *closed;
         self.machine.borrow().assert_durably_committed(end);
         let has_aborted = self.machine.borrow().transactions().has_aborted(&(base..end));
         assert!(!has_aborted, "readers of the object {base}..{end} would see aborted records");
+        let _reading = files.readers.reading(base);
+        match self.send(&files.dir.join(segment_name(base)), tier, limiter, closed).await? {
+            Some(remote) => self.note_uploaded(files, closed, remote).await,
+            None => Ok(()),
+        }
+    }
+
+    /// Uploads the segment at `path` and its index. Returns the object, or `None` if the segment is corrupt.
+    pub(super) async fn send(
+        &self,
+        path: &Path,
+        tier: &Tier,
+        limiter: &BackgroundRateLimiter,
+        closed: &ClosedSegment,
+    ) -> Result<Option<RemoteSegment>, TierError> {
+        let prefix = tier.prefix(self.log, self.partition);
+        let ClosedSegment { base, end, generation, .. } = *closed;
         let name = ObjectName { base, end, generation, epoch: self.object_epoch() };
         let key = name.segment(&prefix);
-        let _reading = files.readers.reading(base);
-        let StoredFile { file, table, .. } =
-            StoredFile::open(&files.dir.join(segment_name(base))).await?;
+        let StoredFile { file, table, .. } = StoredFile::open(path).await?;
         let len = table.as_ref().map_or(closed.end_position.get(), BlockTable::file_len);
         let upload = tier.timed_request(Operation::Put, &key, tier.store().put(&key)).await?;
         let mut sending = SegmentUploader {
@@ -116,7 +132,7 @@ impl PartitionShell {
             Ok(sound) => {
                 tier.timed_request(Operation::Abort, &key, upload.abort()).await?;
                 self.block_corrupt_upload(closed, sound.err().unwrap_or_default());
-                return Ok(());
+                return Ok(None);
             }
             Err(error) => {
                 // If the abort fails, the store's lifecycle rules or the sweep remove the uploaded parts.
@@ -131,7 +147,7 @@ impl PartitionShell {
             stats.uploads += 1;
             stats.uploaded_bytes += sent + indexed;
         });
-        let remote = RemoteSegment {
+        Ok(Some(RemoteSegment {
             base,
             end,
             generation,
@@ -141,8 +157,7 @@ impl PartitionShell {
             hash: *hasher.finalize().as_bytes(),
             is_local: true,
             epoch: name.epoch,
-        };
-        self.note_uploaded(files, closed, remote).await
+        }))
     }
 
     /// Reads and uploads a whole segment. The inner error lists its corrupt ranges.
