@@ -147,6 +147,10 @@ kinds! {
     ReadTree = 83,
     /// Rereads the closed segments of a partition to detect corruption.
     Scrub = 84,
+    /// Erases chosen records of a partition.
+    EraseRecords = 85,
+    /// Returns the newest erasure of a partition, and whether the records have been removed.
+    FindErasure = 86,
     /// Between nodes: delivers a Raft message.
     Consensus = 96,
     // 97 is retired, and must not be reused.

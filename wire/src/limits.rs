@@ -54,6 +54,9 @@ declare_limits! {
     /// Maximum number of corrupt ranges listed in a scrub response. This many ranges take 24 KiB, and an operator would
     /// not inspect more of them individually.
     pub const SCRUB_RANGES_MAX: usize = 1024, "ranges";
+
+    /// Maximum number of offset ranges in one request to erase records. They take half of a frame body.
+    pub const ERASED_RANGES_MAX: usize = 32 << 10, "ranges";
     /// Maximum number of Scarab ids in one request. At a thousand requests per second, this allows a billion ids per
     /// second. One id slot provides this many ids in an eighth of a second.
     pub const IDS_PER_REQUEST_MAX: u32 = 1 << 20, "ids";

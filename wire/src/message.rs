@@ -10,6 +10,7 @@ pub mod cluster;
 pub mod counters;
 pub mod data;
 pub mod encryption;
+pub mod erasure;
 pub mod export;
 pub mod groups;
 pub mod handshake;
@@ -54,6 +55,7 @@ pub use data::{
 pub use encryption::{
     CreateEncryptedLog, DescribeKey, FetchEncrypted, KeyDescription, RewrapKey, WrappedKey,
 };
+pub use erasure::{EraseRecords, ErasureFound, FindErasure, RecordsErased};
 pub use export::{CatalogExport, CatalogSection, ExportCatalog, ExportedCounter, ExportedLog};
 pub use groups::{
     CountMembers, GroupAssignment, GroupHeartbeat, GroupPosition, MemberCount, MemberIntent,
@@ -248,6 +250,8 @@ messages! {
     ProveConsistency => ProveConsistency, Proven;
     ReadTree => ReadTree, TreeRead;
     Scrub => Scrub, Scrubbed;
+    EraseRecords => EraseRecords, RecordsErased;
+    FindErasure => FindErasure, ErasureFound;
     Consensus => Consensus, ConsensusAnswered;
     SealPartitions => SealPartitions, PartitionsSealed;
     FollowLeader => FollowLeader, ReplicaPosition;

@@ -5,7 +5,7 @@ pub(crate) mod coordinator;
 pub(crate) mod counters;
 mod followers;
 mod partition_groups;
-mod remote_reads;
+pub(crate) mod remote_reads;
 
 use std::cell::RefCell;
 use std::rc::{Rc, Weak};

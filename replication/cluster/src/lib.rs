@@ -34,6 +34,7 @@ mod view;
 pub use cluster_core::ClusterCore;
 pub use cluster_core::coordinator::LOST_REPLICA;
 pub use cluster_core::counters::superseded;
+pub use cluster_core::remote_reads::ReplicaErasures;
 pub use config::{ClusterConfig, MemberSettings};
 pub use controller::rollback::OUTDATED;
 pub use controller::{Controller, restored};

@@ -8,6 +8,7 @@ mod aging;
 mod compaction_horizon;
 pub(crate) mod deleted_logs;
 pub(crate) mod disk_space;
+mod erasure;
 pub(crate) mod evidence;
 pub(crate) mod growth;
 pub(crate) mod housekeeping;
@@ -84,6 +85,8 @@ pub(crate) struct Partitions {
     housekeeping_due: Event,
     /// Fires when a log is altered, or a partition in memory needs a compaction run at once.
     pub(crate) compaction_due: Event,
+    /// Fires when an erasure is committed or awaited.
+    pub(crate) erasure_due: Event,
     /// Shard 0 only: fires when a deleted log has objects to remove.
     pub(crate) cleanup_due: Event,
     pub(crate) space: Rc<DiskSpaceMonitor>,
@@ -120,6 +123,7 @@ impl Partitions {
             limiter: BackgroundRateLimiter::new(core.config.housekeeping.io_bytes_per_second),
             housekeeping_due: Event::new(),
             compaction_due: Event::new(),
+            erasure_due: Event::new(),
             cleanup_due: Event::new(),
             space: Rc::default(),
             corruption_found: Event::new(),

@@ -18,6 +18,7 @@ pub(crate) mod append;
 pub(crate) mod append_fenced;
 pub(crate) mod append_if;
 pub(crate) mod append_in_transaction;
+mod erase;
 pub(crate) mod errors;
 mod export;
 mod fetch;
@@ -69,6 +70,8 @@ pub(crate) async fn execute_partition_request(
         Request::TruncateLog(truncate) => {
             truncate::truncate(&pending.shard().core, owned, truncate.before).await
         }
+        Request::EraseRecords(it) => Box::pin(erase::erase(pending, owned, it)).await,
+        Request::FindErasure(it) => Box::pin(erase::find(pending, owned, it.until)).await,
         Request::GetCheckpoint(_) => proofs::checkpoint(pending, owned).await,
         Request::ProveRecord(prove) => proofs::prove_record(pending, owned, prove).await,
         Request::ProveConsistency(prove) => proofs::prove_consistency(pending, owned, prove).await,

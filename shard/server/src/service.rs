@@ -240,7 +240,7 @@ async fn execute_cluster_request(
 /// Returns the latency class of the task that executes a request for a partition.
 const fn class_of(request: &Request) -> Class {
     match request {
-        Request::Scrub(_) => Class::Background,
+        Request::Scrub(_) | Request::EraseRecords(_) => Class::Background,
         Request::ForwardRecords(_) => Class::Replication,
         _ => Class::Foreground,
     }

@@ -144,6 +144,8 @@ waits! { Client(&self) {
     truncate_before(log: &str, partition: impl Into<PartitionId>, before: impl Into<Offset>) -> Offset;
     open_file(log: &str, partition: impl Into<PartitionId>, offset: impl Into<Offset>) -> Option<FileReader>;
     scrub(log: &str, partition: PartitionId) -> Scrubbed;
+    erase(log: &str, id: crate::LogId, offsets: &std::collections::BTreeMap<PartitionId, Vec<std::ops::Range<Offset>>>) -> ();
+    erasure_ends(log: &str) -> Vec<Offset>;
     latest(log: &str, key: &[u8]) -> Option<LatestRecord>;
     keys(log: &str) -> KeyReader as KeyReader;
     stored(log: &str, partition: PartitionId, from: Offset) -> StoredReader as StoredReader;

@@ -48,6 +48,7 @@ mod delivery;
 mod directory;
 mod dispatch;
 mod driver;
+mod erasure;
 mod error;
 mod exchange;
 mod fetch;

@@ -7,11 +7,11 @@ use crate::config::ConfigError;
 use crate::error::{ErrorCode, ErrorReply};
 use crate::kind::Kind;
 use crate::limits::{
-    CLIENT_TEXT_BYTES_MAX, COUNTER_NAME_BYTES_MAX, FETCH_BYTES_MAX, IDS_PER_REQUEST_MAX,
-    LEASE_NAME_BYTES_MAX, LEASE_TTL_MS_MAX, LEASE_TTL_MS_MIN, LEASE_WAIT_MS_MAX,
-    LIST_PAGE_COUNTERS_MAX, LIST_PAGE_LOGS_MAX, LOG_PROPERTIES_BYTES_MAX, LOGIN_BYTES_MAX,
-    NAMES_PER_REQUEST_MAX, NODE_SHARDS_MAX, NODE_TEXT_BYTES_MAX, NUMBERS_PER_REQUEST_MAX,
-    PARTITIONS_MAX, PARTITIONS_PER_REQUEST_MAX, REPLICAS_MAX,
+    CLIENT_TEXT_BYTES_MAX, COUNTER_NAME_BYTES_MAX, ERASED_RANGES_MAX, FETCH_BYTES_MAX,
+    IDS_PER_REQUEST_MAX, LEASE_NAME_BYTES_MAX, LEASE_TTL_MS_MAX, LEASE_TTL_MS_MIN,
+    LEASE_WAIT_MS_MAX, LIST_PAGE_COUNTERS_MAX, LIST_PAGE_LOGS_MAX, LOG_PROPERTIES_BYTES_MAX,
+    LOGIN_BYTES_MAX, NAMES_PER_REQUEST_MAX, NODE_SHARDS_MAX, NODE_TEXT_BYTES_MAX,
+    NUMBERS_PER_REQUEST_MAX, PARTITIONS_MAX, PARTITIONS_PER_REQUEST_MAX, REPLICAS_MAX,
 };
 use crate::message::{
     AskLease, ClusterNode, ConfigureLog, ConnectionLimits, CopyTree, CreateSpace, EpochBegan,
@@ -85,6 +85,7 @@ impl Request {
             | Self::ProveRecord(_)
             | Self::ProveConsistency(_)
             | Self::Scrub(_)
+            | Self::FindErasure(_)
             | Self::Consensus(_)
             | Self::RaftBatch(_)
             | Self::Replicate(_)
@@ -106,6 +107,9 @@ impl Request {
             | Self::ChangeMember(_) => Ok(()),
             Self::ReadTree(ReadTree { count, .. }) | Self::CopyTree(CopyTree { count, .. }) => {
                 in_range("count", (*count).into(), 1, MERKLE_NODES_READ_MAX as u64)
+            }
+            Self::EraseRecords(erase) => {
+                in_range("number of ranges", erase.ranges.len() as u64, 0, ERASED_RANGES_MAX as u64)
             }
             Self::Login(login) => {
                 in_range("bytes of message", login.message.len() as u64, 1, LOGIN_BYTES_MAX as u64)

@@ -190,6 +190,9 @@ pub enum ReplicaPart {
     /// The offset below which the replica is compacted. The payload has its newest epoch, and whether its catalog enables
     /// compaction. Needs feature level 10.
     Compacted,
+    /// The offset below which the replica has applied all erasures. The payload has the offset after the newest erasure that it
+    /// knows, and the reason why its last attempt failed, if it did. Needs feature level 10.
+    Erased,
 }
 
 /// The response to a [`ReadReplica`].

@@ -20,6 +20,7 @@ pub(super) const fn reply_bytes_max(kind: u16) -> u64 {
             | Kind::FindOffset
             | Kind::DeleteLog
             | Kind::TruncateLog
+            | Kind::FindErasure
             | Kind::Consensus
             | Kind::RaftBatch
             | Kind::FollowLeader

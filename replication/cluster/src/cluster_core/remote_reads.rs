@@ -15,7 +15,27 @@ use pyralog_wire::{Request, Response};
 use super::ClusterCore;
 use crate::ServingNode;
 
+/// The state of erasures on another replica.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ReplicaErasures {
+    /// The offset below which the replica has applied all erasures.
+    pub applied: Offset,
+    /// The offset after the newest erasure that the replica knows.
+    pub end: Offset,
+    /// The reason why its last attempt failed, or an empty text.
+    pub problem: String,
+}
+
 impl ClusterCore {
+    /// Returns the state of erasures on another node's replica, or `None` if it does not respond.
+    pub async fn read_erasures(&self, node: NodeId, key: PartitionKey) -> Option<ReplicaErasures> {
+        let all = Offset::ZERO..Offset::MAX;
+        let (applied, payload) = self.read_replica(node, key, ReplicaPart::Erased, all, 0).await?;
+        let (end, problem) = payload.split_first_chunk()?;
+        let problem = String::from_utf8_lossy(problem).into_owned();
+        Some(ReplicaErasures { applied, end: Offset::new(u64::from_le_bytes(*end)), problem })
+    }
+
     /// Reads a part of another node's replica, with at most `bytes_max` bytes of batches. Returns the next offset to read
     /// and the committed data, or `None` if the data is currently unavailable.
     pub async fn read_replica(
@@ -37,14 +57,20 @@ impl ClusterCore {
     }
 
     /// Reads committed records from any other replica. Returns the next offset, and the batches starting with the one
-    /// that contains `from`.
+    /// that contains `from`. Skips replicas that have not reached `erasure_end`, because they would return erased records.
     pub async fn read_elsewhere(
         &self,
         key: PartitionKey,
         from: Offset,
+        erasure_end: Offset,
         bytes_max: u32,
     ) -> Option<(Offset, Bytes)> {
         for node in self.directory.other_replicas(key) {
+            if from < erasure_end
+                && self.read_erasures(node, key).await.is_none_or(|it| it.end < erasure_end)
+            {
+                continue;
+            }
             let read = self
                 .read_replica(node, key, ReplicaPart::Batches, from..Offset::MAX, bytes_max)
                 .await;

@@ -108,6 +108,12 @@ impl AuditedChange {
             Request::TruncateLog(it) => {
                 format!("{}/{} before {}", catalog.get(it.log)?.name, it.partition, it.before)
             }
+            Request::EraseRecords(it) if !it.ranges.is_empty() => {
+                let offsets =
+                    it.ranges.iter().map(|it| it.end.get().saturating_sub(it.start.get()));
+                let offsets = offsets.fold(0, u64::saturating_add);
+                format!("{}/{}: {offsets} offsets", catalog.get(it.log)?.name, it.partition)
+            }
             Request::CreateCounter(create) => create.name.clone(),
             Request::RaiseCounter(raise) => format!("{} to {}", raise.name, raise.value),
             Request::AskLease(AskLease { name, action: LeaseAction::Break { fence } }) => {

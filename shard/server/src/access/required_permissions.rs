@@ -10,9 +10,10 @@ use pyralog_wire::message::{
     AccountKind, AddPartitions, AlterLog, AlterSpace, Append, AppendFenced, AppendIf,
     AppendInTransaction, CatalogSection, ChangeAccount, ConfigureLog, CreateEncryptedLog,
     CreateLog, CreateLogWith, CreateSpace, DeleteLog, DescribeKey, DescribeLog, DescribePartition,
-    DescribeProperties, FetchBatch, FetchEncrypted, FindFile, FindOffset, FindReplicas,
-    FindStableOffset, GetCheckpoint, LeaseAction, ListReplicas, MeasureLogs, Metadata,
-    ProveConsistency, ProveRecord, ReadTree, Scrub, SetReplicas, TruncateLog,
+    DescribeProperties, EraseRecords, FetchBatch, FetchEncrypted, FindErasure, FindFile,
+    FindOffset, FindReplicas, FindStableOffset, GetCheckpoint, LeaseAction, ListReplicas,
+    MeasureLogs, Metadata, ProveConsistency, ProveRecord, ReadTree, Scrub, SetReplicas,
+    TruncateLog,
 };
 use pyralog_wire::name::{AUDIT_LOG, COORDINATORS_LOG, POSITIONS_LOG, has_offsets, user_of};
 use pyralog_wire::positions::PositionKey;
@@ -164,6 +165,7 @@ impl PermissionChecker<'_> {
             }
             Request::FindOffset(FindOffset { log, .. })
             | Request::FindStableOffset(FindStableOffset { log, .. })
+            | Request::FindErasure(FindErasure { log, .. })
             | Request::FindReplicas(FindReplicas { log, .. })
             | Request::GetCheckpoint(GetCheckpoint { log, .. })
             | Request::ProveRecord(ProveRecord { log, .. })
@@ -227,9 +229,9 @@ impl PermissionChecker<'_> {
             | Request::SetReplicas(SetReplicas { name, .. })
             | Request::DeleteLog(DeleteLog { name }) => on_log(Manage)(name),
             Request::CreateReplicatedSpace(it) => on_log(Manage)(&it.space.name),
-            Request::TruncateLog(TruncateLog { log, .. }) | Request::Scrub(Scrub { log, .. }) => {
-                self.by_id(*log, on_log(Manage))
-            }
+            Request::TruncateLog(TruncateLog { log, .. })
+            | Request::EraseRecords(EraseRecords { log, .. })
+            | Request::Scrub(Scrub { log, .. }) => self.by_id(*log, on_log(Manage)),
 
             Request::DescribeCounter(it) => rights.require_any(Scope::Counter, &it.name),
             Request::TakeNumbers(it) => rights.require(Write, Scope::Counter, &it.name),

@@ -63,7 +63,7 @@ impl Partitions {
     }
 
     /// Returns the partition's epoch, and the other members that have a replica in it or are about to get one.
-    fn other_replicas(&self, key: PartitionKey) -> Option<(Epoch, BTreeSet<NodeId>)> {
+    pub(super) fn other_replicas(&self, key: PartitionKey) -> Option<(Epoch, BTreeSet<NodeId>)> {
         let directory = &self.core.member().directory;
         let members = directory.members();
         let leadership = directory.leadership(key)?;

@@ -1,7 +1,7 @@
-//! Housekeeping: segment rolling, retention, compaction and compression for the partitions of a core.
+//! Housekeeping: segment rolling, retention, compaction, compression and erasure for the partitions of a core.
 //!
-//! Each core runs three tasks. One rolls segments and removes the oldest ones, which is quick. The others compact and compress. They
-//! are separate because a run of these may take hours, and retention must free disk space meanwhile. Each task
+//! Each core runs four tasks. One rolls segments and removes the oldest ones, which is quick. The others compact, compress and
+//! erase. They are separate because a run of these may take hours, and retention must free disk space meanwhile. Each task
 //! processes one partition at a time, so the background load does not grow with the number of partitions. All record
 //! I/O is throttled by the core's `BackgroundRateLimiter`. After each round the tasks sleep for
 //! `housekeeping.interval`, or until a log is altered.
@@ -33,6 +33,7 @@ pub(crate) fn start(shard: &Rc<Shard>) {
     spawn_into(Class::Background, run_retention(Rc::clone(shard), Rc::clone(&clock))).detach();
     spawn_into(Class::Background, compact_all(Rc::clone(shard), clock)).detach();
     spawn_into(Class::Background, compress_all(Rc::clone(shard))).detach();
+    spawn_into(Class::Background, erase_all(Rc::clone(shard))).detach();
     shard.partitions.start_fitting_memory();
 }
 
@@ -68,6 +69,21 @@ async fn compact_all(shard: Rc<Shard>, clock: Rc<RefCell<AgingClock>>) {
         for (owned, partition) in opened_partitions(&shard) {
             let now = clock.borrow_mut().now(shard.core.wall(), time::now());
             compact(&shard, &owned, &partition, now).await;
+            pyralog_runtime::yield_if_needed().await;
+            if shard.core.phase() >= Phase::Quiesced {
+                return;
+            }
+        }
+        wait_for_next_round(&shard.core, due).await;
+    }
+}
+
+/// Removes the records of pending erasures.
+async fn erase_all(shard: Rc<Shard>) {
+    while shard.core.phase() < Phase::Quiesced {
+        let due = shard.partitions.erasure_due.listen();
+        for (owned, partition) in opened_partitions(&shard) {
+            shard.partitions.apply_erasures(&owned, &partition).await;
             pyralog_runtime::yield_if_needed().await;
             if shard.core.phase() >= Phase::Quiesced {
                 return;

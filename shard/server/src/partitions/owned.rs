@@ -51,6 +51,8 @@ pub(crate) struct OwnedPartition {
     pub(crate) confirmed: Cell<Option<ConfirmedWatermark>>,
     /// All replicas are known to be compacted below this offset.
     pub(super) compacted_everywhere: Cell<Offset>,
+    /// The reason why the last attempt to remove erased records failed, or an empty text.
+    pub(crate) erasure_problem: RefCell<String>,
 }
 
 #[derive(Debug, Clone)]
@@ -85,6 +87,7 @@ impl OwnedPartition {
             repair_backoff: Cell::default(),
             confirmed: Cell::default(),
             compacted_everywhere: Cell::default(),
+            erasure_problem: RefCell::default(),
         }
     }
 

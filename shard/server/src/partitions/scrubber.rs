@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use futures_util::future::select;
 use pyralog_cluster::ClusterCore;
-use pyralog_log::partition_file::{ReplicaReadFn, ScrubReport};
+use pyralog_log::partition_file::{Partition, ReplicaReadFn, ScrubReport};
 use pyralog_log::rate_limit::BackgroundRateLimiter;
 use pyralog_log::recovery::CorruptRange;
 use pyralog_replication::ids::PartitionKey;
@@ -117,7 +117,7 @@ async fn repair_partition(
     {
         return;
     }
-    let others = remote_reader(partitions.core.member(), owned.key());
+    let others = remote_reader(partitions.core.member(), owned.key(), partition.clone());
     let backoff = (owned.repair_backoff.get().1 * 2).clamp(REPAIR_BACKOFF.0, REPAIR_BACKOFF.1);
     owned.repair_backoff.set((time::now() + backoff, backoff));
     match partition.repair_from_replicas(&*others, found, &partitions.limiter).await {
@@ -136,12 +136,16 @@ async fn repair_partition(
 }
 
 /// Returns the callback with which a partition reads from other replicas when its own records are corrupt.
-fn remote_reader(cluster: &Rc<ClusterCore>, key: PartitionKey) -> Box<ReplicaReadFn> {
+fn remote_reader(
+    cluster: &Rc<ClusterCore>,
+    key: PartitionKey,
+    partition: Partition,
+) -> Box<ReplicaReadFn> {
     let cluster = Rc::clone(cluster);
     Box::new(move |from| {
-        let cluster = Rc::clone(&cluster);
+        let (cluster, erasure_end) = (Rc::clone(&cluster), partition.erasure_end());
         Box::pin(async move {
-            Some(cluster.read_elsewhere(key, from, REPAIR_READ_BYTES).await?.1.into())
+            Some(cluster.read_elsewhere(key, from, erasure_end, REPAIR_READ_BYTES).await?.1.into())
         })
     })
 }

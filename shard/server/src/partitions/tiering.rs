@@ -62,7 +62,7 @@ async fn round(partitions: &Rc<Partitions>) -> bool {
 
 async fn step(partitions: &Partitions, owned: &OwnedPartition) -> bool {
     let Ok(partition) = owned.partition() else { return false };
-    // An object is never rewritten, so a segment is compressed without delay before it is uploaded.
+    // Only an erasure rewrites an object, so a segment is compressed without delay before it is uploaded.
     if owned.config().is_tiered && compression::compressible(&partitions.core, owned).is_some() {
         compression::compress_segment(partitions, owned, &partition, Timestamp::MAX).await;
     }
@@ -79,7 +79,7 @@ async fn step(partitions: &Partitions, owned: &OwnedPartition) -> bool {
 
 /// If this node leads the partition and has new objects for it, proposes them to the partition's replicas. Returns
 /// whether the replicas agreed.
-async fn propose_objects(partitions: &Partitions, owned: &OwnedPartition) -> bool {
+pub(super) async fn propose_objects(partitions: &Partitions, owned: &OwnedPartition) -> bool {
     let Ok(partition) = owned.partition() else { return false };
     let Some(wanted) = partition.objects_to_agree() else { return false };
     let deadline = time::now() + AGREEMENT_TIMEOUT;

@@ -13,10 +13,10 @@ use pyralog_log::ids::Offset;
 use pyralog_log::partition::{AppendError, ImmediateAppendResult, PartitionAppendRequest};
 use pyralog_runtime::spawn;
 use pyralog_wire::message::Append;
-use pyralog_wire::{ErrorCode, ErrorReply};
+use pyralog_wire::{ErrorCode, ErrorReply, Kind};
 
 use super::read_level::unconfirmed_leader;
-use super::{large_records, mirror};
+use super::{erase, large_records, mirror};
 use crate::partitions::{LeaderEpoch, OwnedPartition};
 use crate::protocols::kafka::conversion;
 use crate::sequencers::ids::IdShortage;
@@ -72,6 +72,15 @@ pub(crate) fn submit_batches(
     payload: &[u8],
 ) -> Result<(), DeferredAppend> {
     let shard = Rc::clone(pending.shard());
+    let may_erase = pending.kind() == Kind::EraseRecords;
+    let harmless = match if may_erase { Ok(None) } else { erase::without_markers(payload) } {
+        Ok(harmless) => harmless,
+        Err(error) => {
+            pending.refuse(error);
+            return Ok(());
+        }
+    };
+    let payload = harmless.as_deref().unwrap_or(payload);
     let key = owned.partition().ok().and_then(|partition| partition.config().key.clone());
     let is_made = pending.has_made_batches();
     let replaced =

@@ -90,8 +90,14 @@ pub(super) async fn follow(
     let leader = History { epochs: epochs.collect(), low, end, stored };
     let partition = partitions.replica(owned)?;
     let _turn = owned.begin_opening()?;
-    let sessions =
-        async |end| partitions.core.member().read_sessions(owned.key(), epoch, end).await;
+    let sessions = async |end: Offset| {
+        // The log restarts at `end`, so the replica never sees the erasure markers before that offset.
+        if partitions.can_erase() {
+            let erased = partitions.erased_by_leader(owned).await?;
+            partition.note_erased(erased.min(end)).await.ok()?;
+        }
+        partitions.core.member().read_sessions(owned.key(), epoch, end).await
+    };
     let followed = follower::follow(&partition, epoch, &leader, sessions).await;
     if let Err(FollowError::Refused(_)) = followed {
         partitions.discard_records_without_epochs(owned, &partition).await;
@@ -122,7 +128,9 @@ pub(super) async fn fetch_elsewhere(
     let bytes_max = u32::try_from(hold.bytes()).unwrap_or(u32::MAX);
     let read = match &partitions.core.cluster {
         Some(cluster) if error.is_local_disk_error() => {
-            cluster.read_elsewhere(owned.key(), from, bytes_max).await
+            cluster
+                .read_elsewhere(owned.key(), from, owned.partition()?.erasure_end(), bytes_max)
+                .await
         }
         _ => None,
     };
@@ -155,6 +163,15 @@ pub(super) async fn read(
             let is_on = [u8::from(owned.config().compaction.is_on)];
             let payload = [&epoch.get().to_le_bytes()[..], &is_on].concat();
             (compacted, Payload::Bytes(vec![payload.into()]), None)
+        }
+        ReplicaPart::Erased => {
+            let (applied, end) = (partition.erased_until(), partition.erasure_end());
+            if applied < end {
+                pending.shard().partitions.erasure_due.notify_all();
+            }
+            let problem = owned.erasure_problem.borrow().clone();
+            let payload = [&end.get().to_le_bytes()[..], problem.as_bytes()].concat();
+            (applied, Payload::Bytes(vec![payload.into()]), None)
         }
         ReplicaPart::Batches => {
             let mut hold = pending.reserve_response_budget(bytes_max.max(1)).await?;

@@ -150,7 +150,18 @@ pub(crate) fn append_here(
     append: Append,
     batches: &[u8],
 ) -> Option<ResponseFuture> {
-    let (pending, response) = new_request(shard, None, Kind::Append);
+    append_here_as(Kind::Append, shard, owned, append, batches)
+}
+
+/// Appends like [`append_here`], as a part of a request of this kind.
+pub(crate) fn append_here_as(
+    kind: Kind,
+    shard: &Rc<Shard>,
+    owned: &OwnedPartition,
+    append: Append,
+    batches: &[u8],
+) -> Option<ResponseFuture> {
+    let (pending, response) = new_request(shard, None, kind);
     match request::append::submit_to_partition(pending, owned, append, None, batches) {
         Ok(()) => Some(response),
         Err(refused) => {

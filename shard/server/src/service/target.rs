@@ -4,10 +4,10 @@ use pyralog_log::ids::{LogId, PartitionId};
 use pyralog_wire::Request;
 use pyralog_wire::message::{
     Append, AppendFenced, AppendIf, AppendInTransaction, AskCoordinator, AskSpace, CommitRecords,
-    CopyTree, CreateCounter, DescribeCounter, Fetch, FetchBatch, FetchEncrypted, FetchKey,
-    FindFile, FindOffset, FindStableOffset, FollowLeader, ForwardRecords, GetCheckpoint,
-    KeepCheckpoint, ProbeReplica, ProveConsistency, ProveRecord, RaiseCounter, ReadReplica,
-    ReadTree, Replicate, Scrub, TakeNumbers, TruncateLog,
+    CopyTree, CreateCounter, DescribeCounter, EraseRecords, Fetch, FetchBatch, FetchEncrypted,
+    FetchKey, FindErasure, FindFile, FindOffset, FindStableOffset, FollowLeader, ForwardRecords,
+    GetCheckpoint, KeepCheckpoint, ProbeReplica, ProveConsistency, ProveRecord, RaiseCounter,
+    ReadReplica, ReadTree, Replicate, Scrub, TakeNumbers, TruncateLog,
 };
 
 use crate::ownership::{self, CATALOG_SHARD};
@@ -48,6 +48,8 @@ impl<'r> RequestTarget<'r> {
             | Request::FetchBatch(FetchBatch { log, partition, .. })
             | Request::FetchKey(FetchKey { log, partition, .. })
             | Request::TruncateLog(TruncateLog { log, partition, .. })
+            | Request::EraseRecords(EraseRecords { log, partition, .. })
+            | Request::FindErasure(FindErasure { log, partition, .. })
             | Request::GetCheckpoint(GetCheckpoint { log, partition })
             | Request::ProveRecord(ProveRecord { log, partition, .. })
             | Request::ProveConsistency(ProveConsistency { log, partition, .. })

@@ -6,6 +6,7 @@ mod chain;
 mod conditional;
 mod counters;
 mod divergence;
+mod erasure;
 mod forwarding;
 mod kafka;
 mod levels;

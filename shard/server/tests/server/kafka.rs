@@ -216,6 +216,24 @@ fn both_protocols_read_what_the_other_has_written() {
 }
 
 #[test]
+fn kafka_clients_skip_erased_records_and_their_producer_continues() {
+    let (data, any) = (tempfile::tempdir().unwrap(), SocketAddr::from((Ipv4Addr::LOCALHOST, 0)));
+    let config = support::durable_config(1, data.path());
+    let server = start(pyralog_shard::ServerConfig { kafka: Some(kafka(any)), ..config });
+    let (mut peer, mut client) = (Peer::connect(&server), Client::connect(&server));
+    let log = peer.create("orders", log_config(1)).id;
+    assert_eq!(produce(&mut client, &["one", "two", "three"], 0), (0, 0));
+    assert_eq!(produce(&mut client, &["four"], 3), (0, 3));
+    let ranges = vec![1.into()..2.into(), 3.into()..4.into()];
+    let erase = pyralog_wire::message::EraseRecords { log, partition: PartitionId::ZERO, ranges };
+    peer.ask(erase, &[]).unwrap();
+    assert_eq!(produce(&mut client, &["five"], 4), (0, 5));
+    let found: std::collections::BTreeSet<_> =
+        (0..6).flat_map(|from| fetch(&mut client, from).1).collect();
+    assert_eq!(found, [(0, "one".into()), (2, "three".into()), (5, "five".into())].into());
+}
+
+#[test]
 fn an_unknown_producer_resumes_at_the_first_batch_that_it_retries() {
     let server = serve(1);
     let mut peer = Peer::connect(&server);

@@ -7,6 +7,7 @@ mod bad_input;
 mod clients;
 mod conditional;
 mod durable;
+mod erasure;
 mod files;
 mod groups;
 mod kafka;

@@ -178,6 +178,8 @@ fn requests(log: LogId, name: &str) -> Vec<Request> {
         ProveConsistency { log, partition, first: 1, second: 1 }.into(),
         ReadTree { log, partition, from_node: 0, count: 1 }.into(),
         Scrub { log, partition }.into(),
+        pyralog_wire::message::EraseRecords { log, partition, ranges: Vec::new() }.into(),
+        pyralog_wire::message::FindErasure { log, partition, until: Offset::ZERO }.into(),
         DescribeCluster {}.into(),
         ListReplicas { name: name() }.into(),
         SetReplicas { name: name(), replicas: 1, quorum: 0 }.into(),
