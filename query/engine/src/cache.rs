@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
 
+use pyralog_client::Offset;
+
 use crate::bridge::SharedCell;
 use crate::copied::CopyCache;
 use crate::derived::{DerivedRoot, SharedCache};
@@ -19,6 +21,8 @@ use crate::settings::Settings;
 pub struct QueryCache {
     /// The schemas by log identity. They may be newer than those in the catalog.
     schemas: SharedCell<BTreeMap<String, LogSchema>>,
+    /// The newest erasures that this process has seen, by log identity.
+    erasures: SharedCell<BTreeMap<String, Vec<Offset>>>,
     pub(crate) copies: CopyCache,
     pub(crate) indexes: OpenIndexes,
     pub(crate) aggregates: ReusedAggregates,
@@ -52,6 +56,17 @@ impl QueryCache {
             .into_iter()
             .chain(self.encrypted.get().cloned().flatten())
             .collect()
+    }
+
+    /// Drops all cached records and aggregates if a log has new erasures. No query would use the outdated ones, but they may
+    /// contain erased data.
+    pub(crate) fn note_erasures(&self, log: &str, ends: &[Offset]) {
+        if self.erasures.read(|all| all.get(log).is_none_or(|known| known != ends)) {
+            self.erasures.change(|all| drop(all.insert(log.to_owned(), ends.to_vec())));
+            self.copies.clear();
+            self.indexes.clear();
+            self.aggregates.clear();
+        }
     }
 
     pub(crate) fn schema(&self, log: &str) -> LogSchema {

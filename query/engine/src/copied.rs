@@ -60,6 +60,11 @@ struct Footer {
 }
 
 impl CopyCache {
+    pub(crate) fn clear(&self) {
+        self.footers.change(BTreeMap::clear);
+        self.columns.clear();
+    }
+
     /// Creates a cache that keeps this many bytes of decoded columns.
     pub(crate) fn new(column_bytes_max: usize) -> Self {
         Self { footers: SharedCell::default(), columns: ColumnCache::new(column_bytes_max) }

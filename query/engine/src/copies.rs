@@ -55,7 +55,7 @@ use datafusion::parquet::basic::{Compression, Encoding, ZstdLevel};
 pub(crate) const SCHEMA_KEY: &str = "pyralog.schema.7";
 
 /// The name of the directory with the copies of all logs. Its lock admits one writer, which limits the background work.
-const FOLDER: &str = "copies";
+pub(crate) const FOLDER: &str = "copies";
 
 /// The copies of a log.
 #[derive(Clone, Debug)]

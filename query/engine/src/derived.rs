@@ -7,7 +7,8 @@
 //!
 //! A file is named `PARTITION-START-END-VERSION`, and there is no other index. The version is a hash of the *recipe*,
 //! which determines how the file is computed, and of the segments that hold the span in a compacted log. Compaction
-//! replaces a segment whenever it removes a record, so a file with a removed record is never found again. Records that
+//! replaces a segment whenever it removes a record, so a file with a removed record is never found again. After an erasure, a
+//! partition of any other log counts as one segment, whose id is the end of its newest erasure. Records that
 //! retention has removed are outside a query's snapshot.
 //!
 //! The files are local to a host. Hosts can exchange them through a [shared cache](shared).
@@ -27,7 +28,7 @@ use crate::log::PartitionRange;
 pub use checked::{CheckedFile, PartialFile};
 pub(crate) use shared::{SharedCache, SharedLog};
 pub use storage::remove_encrypted_files;
-pub(crate) use storage::{DerivedFile, DerivedReader, DerivedRoot, lock, remove_folders};
+pub(crate) use storage::{DerivedFile, DerivedReader, DerivedRoot, entries, lock, remove_folders};
 
 /// A range of offsets that may have a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -96,7 +97,7 @@ pub(crate) struct DerivedSource {
     pub(crate) root: Arc<DerivedRoot>,
     /// The identity of the log.
     pub(crate) log: String,
-    /// The known segments of each partition, in order and without gaps, or `None` if the log has never been compacted.
+    /// The known segments of each partition, in order and without gaps, or `None` if neither compaction nor an erasure has changed the log.
     pub(crate) segments: Option<Arc<[Vec<SegmentVersion>]>>,
     /// The log's part of the shared cache, if its files may leave this host.
     pub(crate) shared: Option<Arc<SharedLog>>,

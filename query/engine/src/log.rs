@@ -167,7 +167,7 @@ impl Log {
             }
         });
         let Some(root) = root else { return Ok(self) };
-        let segments = self.compacted_segments().await?;
+        let segments = self.segment_versions(cache).await?;
         let shared = cache.shared(settings).filter(|_| !self.is_encrypted && segments.is_none());
         let shared =
             shared.map(|it| it.log(self.client.server().cluster, &self.name, &self.identity));
@@ -176,13 +176,25 @@ impl Log {
         Ok(Self { derived: Some(source), ..self })
     }
 
-    /// Returns the segments of each partition, or `None` if the log has never been compacted.
-    async fn compacted_segments(&self) -> Result<Option<Arc<[Vec<SegmentVersion>]>>, ClientError> {
+    /// Returns the segments of each partition, or `None` if neither compaction nor an erasure has changed the log.
+    async fn segment_versions(
+        &self,
+        cache: &QueryCache,
+    ) -> Result<Option<Arc<[Vec<SegmentVersion>]>>, ClientError> {
         if self.snapshot.iter().all(|offsets| offsets.end < SPAN_RECORDS) {
             return Ok(Some(Arc::default())); // No span is complete.
         }
-        if !may_be_compacted(&self.client.describe_log(&self.name).await?) {
-            return Ok(None);
+        // The snapshot was taken first, so no file that lacks an erasure in its version has an offset after that erasure.
+        let (log, ends) =
+            try_join(self.client.describe_log(&self.name), self.client.erasure_ends(&self.name))
+                .await?;
+        let has_erasures = ends.iter().any(|end| *end > Offset::ZERO);
+        if has_erasures {
+            cache.note_erasures(&self.identity, &ends);
+        }
+        if !may_be_compacted(&log) {
+            return Ok(has_erasures
+                .then(|| ends.iter().map(|end| vec![(0..u64::MAX, end.get())]).collect()));
         }
         let mut partitions = Vec::new();
         for (partition, offsets) in (0_u32..).zip(&self.snapshot) {

@@ -46,7 +46,7 @@ use definitions::Definition;
 use plan::{MaterializedPlan, has_states};
 
 /// The name of the directory with the view states of all clusters.
-const FOLDER: &str = "views";
+pub(crate) const FOLDER: &str = "views";
 
 /// The version of the meaning of queries and of the states of their aggregates. States of another version are computed again.
 const STATE_VERSION: u32 = 2;

@@ -6,8 +6,8 @@
 //!                                         Records: 2000000..2020000
 //! ```
 //!
-//! The records of a synced log never change, unless it is compacted. Retention moves the start of the scan, so the next run reads
-//! everything again. Unlike the states of a [materialized view](crate::materialized), these cost the first run nothing, and end with
+//! The records of a synced log never change, unless it is compacted or has erasures. Retention moves the start of the scan, so the
+//! next run reads everything again. Unlike the states of a [materialized view](crate::materialized), these cost the first run nothing, and end with
 //! the process.
 
 use std::collections::VecDeque;
@@ -163,6 +163,10 @@ fn stable_ranges(scan: &Scan) -> Option<(&Arc<Log>, Vec<PartitionRange>)> {
 }
 
 impl ReusedAggregates {
+    pub(crate) fn clear(&self) {
+        self.0.change(VecDeque::clear);
+    }
+
     /// Returns the replacement of a node, if it is a suitable aggregate.
     fn resume(&self, node: &Plan, context: &Arc<TaskContext>) -> Option<Plan> {
         let aggregate = node

@@ -3,6 +3,7 @@
 mod binding;
 mod context;
 mod cost;
+mod erase;
 mod execution;
 mod host;
 mod listings;
@@ -37,11 +38,13 @@ use crate::distributed::Distribution;
 use crate::failure::Failure;
 pub use crate::file::Warnings;
 pub use crate::inference::ProgressListener;
+use crate::insert::write_count;
 use crate::limits::RUNS_MAX;
 use crate::settings::Settings;
 use crate::temporary::TemporaryTables;
 pub use crate::views::{Definition, Definitions, Views};
 pub(crate) use binding::{Names, Request};
+pub use erase::{deleted_table, erasure_query};
 pub use host::{Host, functions, reference};
 pub(crate) use listings::listing;
 pub(crate) use resolve::no_files;
@@ -292,6 +295,11 @@ impl Session {
             || Box::pin(self.create_view(statement)).await?
         {
             return Ok(());
+        }
+        if let Some(ast::Statement::Delete(delete)) = sql_of(statement)
+            && deleted_table(delete).is_some_and(|name| !self.is_temporary(name))
+        {
+            return write_count(sink, self.erase(delete).await?);
         }
         if Box::pin(self.change_temporary(statement, sink)).await? {
             return Ok(());

@@ -4,6 +4,7 @@ mod attach;
 mod attempts;
 mod compound;
 mod control;
+mod erase;
 mod graph;
 mod iceberg;
 mod locks;

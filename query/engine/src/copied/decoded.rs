@@ -72,6 +72,10 @@ impl ColumnCache {
         Self { bytes_max, content: SharedCell::default() }
     }
 
+    pub(super) fn clear(&self) {
+        self.content.change(|content| *content = CachedColumns::default());
+    }
+
     fn get(&self, key: &ColumnKey) -> Option<Batches> {
         let key = (hash(key), key.clone());
         self.content.read(|content| content.columns.get(&key).map(|it| Arc::clone(&it.0)))

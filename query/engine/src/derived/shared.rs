@@ -6,7 +6,7 @@
 //!
 //! Only spans of level 1 are shared. A smaller file is built about as fast as it is downloaded, and a larger one is merged from these.
 //! Encrypted logs are excluded, because the key of their files belongs to one process. So are compacted logs, because the ids of their
-//! segments are specific to one replica.
+//! segments are specific to one replica, and logs with erasures, so that no host can upload erased records again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write as _;
@@ -70,6 +70,16 @@ impl SharedCache {
 
     pub(crate) fn log(self: Arc<Self>, cluster: u64, name: &str, identity: &str) -> Arc<SharedLog> {
         Arc::new(SharedLog { cache: self, prefix: format!("{cluster:x}/{name}/{identity}") })
+    }
+
+    /// Fails if the store has failed recently, so that no request is sent to it.
+    pub(crate) fn require_available(&self) -> Result<(), Failure> {
+        if self.state.read(|it| is_recent(it.failed)) {
+            let text =
+                format!("the shared cache {} has failed recently, and was not cleaned", self.url);
+            return Err(Failure::new(Status::Failure, text));
+        }
+        Ok(())
     }
 
     /// Returns the store, unless it has failed recently.
@@ -201,7 +211,9 @@ impl Session {
                     Err(ClientError::UnknownLog { .. } | ClientError::Name(_)) => None,
                     described => Some(described?),
                 };
-                logs.insert(name.to_owned(), described);
+                let has_erasures = described.is_some()
+                    && client.erasure_ends(name).await?.iter().any(|end| end.get() > 0);
+                logs.insert(name.to_owned(), described.filter(|_| !has_erasures));
             }
             let current = logs[name].as_ref().filter(|it| identity(cluster, it.id) == stored);
             let is_defined =

@@ -219,7 +219,7 @@ pub fn remove_encrypted_files() {
 }
 
 /// Lists a directory. A missing directory is empty.
-pub(super) fn entries(folder: &Path) -> impl Iterator<Item = PathBuf> + use<> {
+pub(crate) fn entries(folder: &Path) -> impl Iterator<Item = PathBuf> + use<> {
     fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path())
 }
 

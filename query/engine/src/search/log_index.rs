@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::io;
 use std::ops::Range;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
@@ -30,7 +30,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::bridge::{SharedCell, within};
 use crate::catalog::Catalog;
-use crate::derived::{DerivedFile, DerivedFiles, DerivedSource, Span, hash};
+use crate::derived::{DerivedFile, DerivedFiles, DerivedSource, Span, entries, hash};
 use crate::json::Kind;
 use crate::limits::{CATALOG_WAIT, SPAN_RECORDS};
 use crate::log::PartitionRange;
@@ -94,6 +94,14 @@ impl IndexDefinition {
             _ => false,
         }
     }
+}
+
+/// Returns the directories of all present and former indexes of the log with this identity.
+pub(crate) fn folders_of(root: &Path, identity: &str) -> Vec<PathBuf> {
+    let prefix = format!("{identity}-");
+    let is_ours =
+        |it: &PathBuf| it.file_name().is_some_and(|it| it.to_string_lossy().starts_with(&prefix));
+    entries(&root.join(FOLDER)).filter(is_ours).collect()
 }
 
 impl LogIndexes {
@@ -162,6 +170,10 @@ impl IndexFiles {
 }
 
 impl OpenIndexes {
+    pub(crate) fn clear(&self) {
+        self.0.change(BTreeMap::clear);
+    }
+
     /// Calls `read` with the content of a file, and keeps that open within a total of `bytes_max`. Returns `None` if either fails. A
     /// corrupt file is removed, so that it is built again.
     fn read<T>(

@@ -11,6 +11,7 @@ mod corruption;
 mod databases;
 mod distributed;
 mod durability;
+mod erasure;
 mod export;
 mod external;
 mod external_inserts;

@@ -10,7 +10,7 @@ use datafusion::sql::sqlparser::ast::Statement as Sql;
 use pyralog_client::Rights;
 use pyralog_engine::failure::Failure;
 use pyralog_engine::moment::Moment;
-use pyralog_engine::session::{Description, Session, Sink, created_table};
+use pyralog_engine::session::{Description, Session, Sink, created_table, erasure_query};
 use pyralog_sql::ast::Expr;
 use pyralog_sql::functions::built_in;
 use pyralog_sql::limits::PARAMETERS_MAX;
@@ -99,7 +99,7 @@ impl Connection {
     }
 
     /// Attaches the tables that a statement reads. The connection stays free for other statements while it runs.
-    async fn attach_for_read(
+    pub(super) async fn attach_for_read(
         &self,
         session: &mut Session,
         statement: &EngineStatement,
@@ -154,6 +154,9 @@ impl Connection {
         );
         let (query, schema) = match sql {
             Some(Sql::Call(call)) => (arguments_query(call)?, crate::module::result_columns()),
+            Some(Sql::Delete(delete)) if Box::pin(self.is_erasure(session, delete)).await? => {
+                (Some(Box::new(erasure_query(delete)?)), no_rows())
+            }
             Some(Sql::CreateTable(create)) => (create.query.clone(), no_rows()),
             Some(sql)
                 if Clauses::of(sql).is_some()

@@ -108,6 +108,11 @@ impl Connection {
         if let Some(tag) = Box::pin(self.change_log_indexes(session, sql)).await? {
             return Ok(Some(Outcome::done(tag)));
         }
+        if let Sql::Delete(delete) = &**sql
+            && Box::pin(self.is_erasure(session, delete)).await?
+        {
+            return Box::pin(self.erase(session, delete)).await.map(Some);
+        }
         if let Some(elsewhere) = Box::pin(self.outside(session, sql)).await? {
             return match elsewhere {
                 Outside::Engine(sql) => {
