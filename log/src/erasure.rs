@@ -4,8 +4,8 @@
 //! commit until the stored copies have been rewritten, the marker is *pending*, and every read passes through a [`BatchEraser`].
 //! This module does no I/O; `partition_file::erasure` does. See `docs/internals/decisions/0066-erasure.md`.
 //!
-//! Unlike compaction, erasure never drops a batch: one that loses all its records becomes a placeholder. All copies of a partition
-//! therefore keep the same batch boundaries, whether or not they have been rewritten.
+//! Unlike compaction, erasure never drops a batch: one that loses all its records becomes a placeholder. All copies of a
+//! partition therefore keep the same batch boundaries, whether or not they have been rewritten.
 
 use std::ops::Range;
 

@@ -314,8 +314,8 @@ impl ErasureRun<'_> {
         Ok(true)
     }
 
-    /// Writes the records of a segment that are not erased to the file [`SWAP_NAME`]. Returns `None` if the segment is not settled
-    /// yet or has been deleted, or if the partition is closing.
+    /// Writes the records of a segment that are not erased to the file [`SWAP_NAME`]. Returns `None` if the segment is not
+    /// settled yet or has been deleted, or if the partition is closing.
     pub(super) async fn write(
         &self,
         closed: &ClosedSegment,

@@ -161,8 +161,8 @@ impl Partition {
     }
 
     /// Returns the location of the record at `from` in its segment file, or `None` if the record does not exist or is
-    /// not in a local file, or while an erasure is pending. The file's content up to `end` does not change until the file is deleted or recycled.
-    /// Recycling changes the file's stamp key.
+    /// not in a local file, or while an erasure is pending. The file's content up to `end` does not change until the file is
+    /// deleted or recycled. Recycling changes the file's stamp key.
     ///
     /// # Errors
     /// Fails if the file cannot be opened.

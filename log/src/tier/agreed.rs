@@ -20,7 +20,8 @@ pub struct AgreedObjects {
 
 impl AgreedObjects {
     /// Removes the records before `low` and adds `objects`. An object is dropped if another object contains all its
-    /// records. Of two objects with the same offsets, the one with the higher generation stays, which lets an erasure replace one.
+    /// records. Of two objects with the same offsets, the one with the higher generation stays, which lets an erasure replace
+    /// one.
     pub fn change(&mut self, low: Offset, objects: &[RemoteSegment]) {
         let end = self.end();
         for object in objects {

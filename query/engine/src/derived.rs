@@ -97,7 +97,8 @@ pub(crate) struct DerivedSource {
     pub(crate) root: Arc<DerivedRoot>,
     /// The identity of the log.
     pub(crate) log: String,
-    /// The known segments of each partition, in order and without gaps, or `None` if neither compaction nor an erasure has changed the log.
+    /// The known segments of each partition, in order and without gaps, or `None` if neither compaction nor an erasure has
+    /// changed the log.
     pub(crate) segments: Option<Arc<[Vec<SegmentVersion>]>>,
     /// The log's part of the shared cache, if its files may leave this host.
     pub(crate) shared: Option<Arc<SharedLog>>,

@@ -283,6 +283,6 @@ pub const REUSED_BYTES_MAX: usize = 1 << 20;
 /// The number of such queries. Together they take at most 128 MiB.
 pub const REUSED_QUERIES_MAX: usize = 128;
 
-/// The number of records that one `DELETE` erases from a log: those of a person with 250 events a day for ten years. Their offsets
-/// take at most 16 MB on each replica until the records have been removed.
+/// The number of records that one `DELETE` erases from a log: those of a person with 250 events a day for ten years. Their
+/// offsets take at most 16 MB on each replica until the records have been removed.
 pub const ERASED_RECORDS_MAX: usize = 1_000_000;

@@ -6,9 +6,9 @@
 //!                                         Records: 2000000..2020000
 //! ```
 //!
-//! The records of a synced log never change, unless it is compacted or has erasures. Retention moves the start of the scan, so the
-//! next run reads everything again. Unlike the states of a [materialized view](crate::materialized), these cost the first run nothing, and end with
-//! the process.
+//! The records of a synced log never change, unless it is compacted or has erasures. Retention moves the start of the scan, so
+//! the next run reads everything again. Unlike the states of a [materialized view](crate::materialized), these cost the first run
+//! nothing, and end with the process.
 
 use std::collections::VecDeque;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};

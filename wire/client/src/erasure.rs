@@ -59,8 +59,8 @@ impl Client {
         Ok(())
     }
 
-    /// Returns the offset after the newest erasure of each partition, or zero for a partition without one. A cache of a partition's
-    /// records must be dropped when its offset changes.
+    /// Returns the offset after the newest erasure of each partition, or zero for a partition without one. A cache of a
+    /// partition's records must be dropped when its offset changes.
     ///
     /// # Errors
     /// Fails if the log does not exist, or with a connection, timeout or server error.

@@ -1,7 +1,8 @@
 //! Replaces the objects that contain erased records.
 //!
-//! The replacement of an object has the same offsets. It is staged on the local disk, uploaded under a new name, and listed in place
-//! of the old object. All unlisted objects with erased offsets are then deleted, which includes those that a crash has left.
+//! The replacement of an object has the same offsets. It is staged on the local disk, uploaded under a new name, and listed in
+//! place of the old object. All unlisted objects with erased offsets are then deleted, which includes those that a crash has
+//! left.
 
 use pyralog_runtime::rng;
 
