@@ -4,7 +4,7 @@
 //! does. The leader then replaces the affected objects. The journal, the recycled files and the caches follow, and only then are
 //! the markers recorded as applied. A crash at any step leaves them pending, and the next run repeats the remaining work.
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
@@ -34,8 +34,6 @@ use crate::segment_writer::{SegmentWriter, WrittenSegment};
 pub(super) struct ErasureState {
     /// The offsets of some pending markers, and the offsets that they erase.
     loaded: RefCell<Option<(Vec<Offset>, Rc<ErasedOffsets>)>>,
-    /// The lowest end offset that a leader has had since this replica was opened.
-    leader_end: Cell<Option<Offset>>,
 }
 
 /// One attempt to apply the pending markers.
@@ -63,22 +61,6 @@ impl Partition {
             return self.erasure_end();
         }
         machine.transactions().erasures.applied()
-    }
-
-    /// Returns whether the partition knows all erasures that were committed before it was opened. A replica does once it has
-    /// caught up with a leader.
-    #[must_use]
-    pub fn knows_earlier_erasures(&self) -> bool {
-        let Some(files) = &self.shell.files else { return true };
-        !self.shell.config.is_replica
-            || files.erasure.leader_end.get().is_some_and(|end| end <= self.committed())
-    }
-
-    /// Notes the end offset of the leader of this replica's new epoch.
-    pub(super) fn note_leader_end(&self, end: Offset) {
-        if let Some(files) = &self.shell.files {
-            files.erasure.leader_end.update(|known| Some(known.map_or(end, |it| it.min(end))));
-        }
     }
 
     /// Records that the markers below `end` have been applied. A replica that restarts its log after those markers calls this
@@ -181,10 +163,10 @@ impl Partition {
         let Some(erased) = erased.filter(|it| it.first_in(offsets).is_some()) else {
             return Ok(read);
         };
-        let mut eraser = BatchEraser::new(&erased, self.shell.config.key.as_ref());
+        let mut filter = BatchEraser::new(&erased, self.shell.config.key.as_ref());
         let (mut kept, mut next_offset) = (Vec::new(), read.first_offset);
         for batch in batches_of(&read) {
-            let rewritten = eraser.erase(&batch, encrypt_again);
+            let rewritten = filter.erase(&batch, encrypt_again);
             let rewritten = rewritten.map_err(|offsets| ReadError::Corrupt { offsets })?;
             let bytes = rewritten.unwrap_or(batch.bytes());
             // A batch can grow, because its codec may change.
@@ -236,12 +218,12 @@ impl Partition {
         erased: &ErasedOffsets,
         mut offsets: Range<Offset>,
     ) -> Result<Option<Offset>, EraseError> {
-        let mut eraser = BatchEraser::new(erased, self.shell.config.key.as_ref());
+        let mut filter = BatchEraser::new(erased, self.shell.config.key.as_ref());
         while let Some(run) = erased.first_in(offsets.start.max(self.watermarks().low)..offsets.end)
         {
             let read = self.read_stored(None, run.start, ReadView::Appended, 1).await?;
             for batch in batches_of(&read) {
-                let rewritten = eraser.erase(&batch, encrypt_again);
+                let rewritten = filter.erase(&batch, encrypt_again);
                 if rewritten.map_err(|offsets| EraseError::Indivisible { offsets })?.is_some() {
                     return Ok(Some(batch.header().next_offset()));
                 }

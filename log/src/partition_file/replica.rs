@@ -199,7 +199,6 @@ impl Partition {
         self.enter(Role::Leader, epoch);
         self.shell.work.notify_all(); // The writer task keeps the timer for expired records.
         self.shell.complete_from.set(Offset::ZERO);
-        self.note_leader_end(start);
         Ok(())
     }
 
@@ -233,7 +232,6 @@ impl Partition {
             let begin = self.follower_begin(leader).await?;
             let complete_from =
                 if self.has_all_acknowledged_records() { Offset::ZERO } else { leader.end };
-            let leader_end = leader.end;
             // Ignore the leader's reported end offset, because its log may have grown since. All local records of this
             // epoch came from this leader.
             let leader = &History { end: Offset::MAX, ..leader.clone() };
@@ -293,7 +291,6 @@ impl Partition {
             };
             partition.enter(Role::Follower, epoch);
             partition.shell.complete_from.set(complete_from);
-            partition.note_leader_end(leader_end);
             Ok(partition)
         })
     }

@@ -6,7 +6,7 @@ use pyralog_log::ids::Offset;
 use pyralog_runtime::time;
 use pyralog_wire::message::ReadLevel;
 use pyralog_wire::name::POSITIONS_LOG;
-use pyralog_wire::{ErrorCode, ErrorReply, Integrity, Kind};
+use pyralog_wire::{ErrorCode, ErrorReply, Integrity};
 
 use super::replica_reads::wait_until_fresh;
 use crate::partitions::{LeaderEpoch, OwnedPartition};
@@ -81,7 +81,7 @@ pub(super) fn unconfirmed_leader() -> ErrorReply {
 
 /// Waits until this replica has committed the records below `after`, which the reader has already seen. A follower also
 /// waits for the records below `position`, because the reader may have reached that offset on a replica that was
-/// further ahead. A follower that may have missed an erasure while it was down serves no read.
+/// further ahead.
 async fn catch_up(
     pending: &PendingRequest,
     owned: &OwnedPartition,
@@ -92,11 +92,6 @@ async fn catch_up(
     let wanted = if leads { after } else { after.max(position) };
     if leads && partition.watermarks().end < wanted {
         return Err(ErrorCode::RecordsLost.into());
-    }
-    // The backup of a node that is cut off must work, because no other copy may be left.
-    if !leads && pending.kind() != Kind::FetchEncrypted && !partition.knows_earlier_erasures() {
-        let text = "this replica has not caught up since it was opened: read from the leader";
-        return Err(ErrorReply::new(ErrorCode::NotOwner, text));
     }
     if partition.committed() < wanted {
         let last = Offset::new(wanted.get() - 1);

@@ -89,7 +89,7 @@ fn an_erasure_returns_when_no_replica_and_no_object_has_the_records() {
 }
 
 #[test]
-fn a_replica_that_misses_an_erasure_serves_nothing_until_it_has_caught_up() {
+fn a_replica_that_misses_an_erasure_applies_it_when_it_has_caught_up() {
     let folder = tempfile::tempdir().unwrap();
     misses_an_erasure(folder.path(), false);
 }
@@ -116,9 +116,8 @@ fn misses_an_erasure(folder: &Path, is_tiered: bool) {
     }
 
     let returned = start_with(&data(2), tidy_often);
-    assert_eq!(serves_secret(&returned, log), None);
     let _other = start_with(&data(0), tidy_often);
-    assert!(!until(|| serves_secret(&returned, log)));
+    until(|| serves_secret(&returned, log).filter(|it| !it));
     until(|| traces(folder).is_empty().then_some(()));
     let _third = start_with(&data(1), tidy_often);
     lead_on(&returned);
