@@ -51,8 +51,8 @@ pub(crate) use lease::{
     LeaseBreakArgs, LeaseCommand, LeaseListArgs, LeaseRunArgs, LeaseSuperviseArgs,
 };
 pub(crate) use log::{
-    AlterArgs, CreateArgs, DeleteArgs, GetArgs, ListArgs, LogCommand, ReplicaArgs, ScrubArgs,
-    Switch, TruncateArgs,
+    AlterArgs, CreateArgs, DeleteArgs, GetArgs, ListArgs, LogCommand, LogCompression, ReplicaArgs,
+    ScrubArgs, Switch, TruncateArgs,
 };
 pub(crate) use migrate::{MigrateCommand, MigrateKafkaArgs, MigrateRedisArgs, SourceArgs};
 pub(crate) use model::{ModelCommand, ModelFolderArgs, ModelImportArgs, ModelListArgs};

@@ -7,7 +7,7 @@ use super::{
     check_replicas, describe_available, log_json, print_change, refuse_internal, set_replicas,
     summary,
 };
-use crate::args::CreateArgs;
+use crate::args::{CreateArgs, LogCompression};
 use crate::connect::{connect, explain};
 use crate::session::Session;
 
@@ -47,7 +47,7 @@ pub(super) fn run(session: &Session, args: &CreateArgs) -> Result<(), Failure> {
     }
     let time_field = args.time_field.as_ref().map(ToString::to_string);
     for (name, value) in [
-        (LogProperty::COMPRESSION, args.compression.and_then(|it| it.property())),
+        (LogProperty::COMPRESSION, args.compression.and_then(LogCompression::property)),
         (LogProperty::TIME_FIELD, time_field.as_deref()),
     ] {
         if created.is_ok() && value.is_some() {
