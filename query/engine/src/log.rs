@@ -560,7 +560,7 @@ mod tests {
             settled_end(&PartitionDescription {
                 log: LogId::new(1),
                 group: 1,
-                epoch: Default::default(),
+                epoch: pyralog_formats::ids::Epoch::default(),
                 leader: Some(1),
                 quorum: 2,
                 nodes: vec![1, 2],

@@ -10,6 +10,8 @@
 //! offsets. Some records are then read twice, but none is skipped. A commit also fails once the group has members whose
 //! partitions the server assigns, because they read the same records.
 
+mod rewind;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,12 +24,11 @@ use pyralog_wire::positions::{PositionKey, Reader, Subject, decode_position, enc
 use pyralog_wire::{ErrorCode, ErrorReply, LogConfig};
 
 use crate::client::Client;
-use crate::config::{ConsumerConfig, OnOutOfRange, ProducerConfig, StartFrom, Stop};
-use crate::consumer::{Consumer, PartitionStart};
+use crate::config::{ConsumerConfig, ProducerConfig, StartFrom, Stop};
+use crate::consumer::Consumer;
 use crate::directory::Target;
 use crate::error::ClientError;
 use crate::exchange::ReceivedReply;
-use crate::fetched::FetchedBatch;
 use crate::key_reader::KeyReader;
 use crate::producer::Producer;
 use crate::record::Record;
@@ -279,69 +280,6 @@ impl Client {
             ..ProducerConfig::default()
         };
         self.with_default_consistency().producer(POSITIONS_LOG, config).await
-    }
-
-    /// Returns the offset of the first record below `next` that was appended after `time`. If there is none, returns
-    /// `next` or the end of the partition, whichever is lower. The search uses append timestamps instead of create
-    /// timestamps, because a producer may create records before a server crash and send them after it.
-    async fn first_appended_after(
-        &self,
-        time: Timestamp,
-        log: &RoutedLog,
-        partition: PartitionId,
-        next: Offset,
-    ) -> Result<Offset, ClientError> {
-        let ends = self.find(log, partition, StartFrom::Latest).await?;
-        let mut first = next.min(ends.high);
-        let (mut low, mut high) = (ends.low.get(), first.get());
-        // Append timestamps never decrease within a partition, so a binary search works. Probe the last record first,
-        // because that usually shows that no records were lost.
-        let mut at = high.saturating_sub(1);
-        while low < high {
-            let batch = self.batch_from(log, partition, at.into()).await?;
-            match batch.as_ref().map(FetchedBatch::header) {
-                Some(header) if header.owner.base_offset.get() < high => {
-                    if header.owner.append_time > time {
-                        high = header.owner.base_offset.get().max(low);
-                        first = high.into();
-                    } else {
-                        low = header.next_offset().get();
-                    }
-                }
-                // The records from this offset on were removed by compaction or are corrupt.
-                _ => high = at,
-            }
-            at = low.midpoint(high);
-        }
-        Ok(first)
-    }
-
-    /// Returns the first readable batch with records at or after `offset`.
-    async fn batch_from(
-        &self,
-        log: &RoutedLog,
-        partition: PartitionId,
-        offset: Offset,
-    ) -> Result<Option<FetchedBatch>, ClientError> {
-        let config = ConsumerConfig {
-            bytes_max: 1,
-            stop: Stop::AtEnd,
-            on_out_of_range: OnOutOfRange::Earliest,
-            ..ConsumerConfig::default()
-        };
-        let start = PartitionStart { partition, from: StartFrom::Offset(offset), proving: None };
-        let mut consumer = Consumer::start(self, log, &config, vec![start], None);
-        let read = async {
-            loop {
-                match consumer.next().await {
-                    Err(error) => consumer.skip(&error).await.map_err(|_| error)?,
-                    batch => return batch,
-                }
-            }
-        };
-        let after = self.config().request_timeout;
-        let timeout = ClientError::Timeout { operation: "Fetch", after };
-        self.host().within(after, read).await.unwrap_or(Err(timeout))
     }
 
     async fn position_records(&self) -> Result<PositionRecords, ClientError> {
