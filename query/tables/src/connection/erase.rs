@@ -1,4 +1,4 @@
-//! Runs `DELETE` on a log, which erases records and is no part of a transaction.
+//! Runs `DELETE` on a log, which erases records outside any transaction.
 
 use datafusion::sql::parser::Statement as EngineStatement;
 use datafusion::sql::sqlparser::ast::{Delete, Statement as Sql};
