@@ -5,12 +5,15 @@ import resource
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from time import clock_gettime, perf_counter, process_time
+from time import clock_gettime, perf_counter, process_time, sleep
 from typing import Any, NamedTuple
 
 import duckdb
 import psycopg
 from judge import started
+
+# With these settings, the compression that follows a load starts before `settle` returns.
+EARLY_COMPRESSION = {"PYRALOG__HOUSEKEEPING__COMPRESSION_DELAY": "1s", "PYRALOG__HOUSEKEEPING__INTERVAL": "1s"}
 
 
 class Timing(NamedTuple):
@@ -38,6 +41,12 @@ def timed(step: Callable[[], object]) -> Timing:
     wall, cpu = perf_counter(), cpu_seconds()
     step()
     return Timing(perf_counter() - wall, cpu_seconds() - cpu)
+
+
+def settle() -> None:
+    """Wait until the servers have finished the work that follows a load, such as the compression of segments."""
+    while timed(lambda: sleep(3)).cpu > 0.1:
+        pass
 
 
 def total(timings: list[Timing]) -> Timing:

@@ -22,7 +22,7 @@ from typing import Any
 from zipfile import ZipFile
 
 import duckdb
-from timing import Timing, compare, log_server, query_server, reference, report, total
+from timing import EARLY_COMPRESSION, Timing, compare, log_server, query_server, reference, report, settle, total
 
 TABLES = ["region", "nation", "supplier", "customer", "part", "partsupp", "orders", "lineitem"]
 TOOLS = Path(sys.prefix)
@@ -79,13 +79,14 @@ def main(program: str, storage: str, scale: str = "1", rounds: str = "3") -> int
     """Generate the data and run the benchmark. Return the exit code."""
     with ExitStack() as stack:
         folder = stack.enter_context(tempfile.TemporaryDirectory())
-        os.environ["XDG_CACHE_HOME"] = folder
+        os.environ |= {"XDG_CACHE_HOME": folder, **EARLY_COMPRESSION}
         subprocess.run([TOOLS / "bin/tpchgen-cli", "parquet", "--quiet", "-s", scale, "-o", folder], check=True)
         duck = duckdb.connect(f"{folder}/duck", config={"threads": 2})
         command, tables = [program, "sql", "--max-memory", "4GiB"], ""
         if storage == "logs":
             server = stack.enter_context(log_server(program, folder))
             load(program, server, folder, duck)
+            settle()
             fetch = stack.enter_context(query_server([*command, "--server", server]))
         else:
             for table in TABLES:

@@ -25,7 +25,7 @@ from typing import Any
 import duckdb
 import psycopg
 from judge import started
-from timing import Timing, log_server, reference, timed
+from timing import EARLY_COMPRESSION, Timing, log_server, reference, settle, timed
 
 SOURCES = {"weblog": ["logs", "parquet"], "parcels": ["tables", "logs", "parquet"], "dashboard": ["logs"]}
 DASHBOARD = "totals|by-status|by-host-method|by-country|by-agent|per-hour|error-rate|like-agent|browsers|histogram"
@@ -72,7 +72,7 @@ class Bench:
 
     def __init__(self, stack: ExitStack, program: str, folder: str) -> None:
         """Start the servers."""
-        os.environ["XDG_CACHE_HOME"] = folder
+        os.environ |= {"XDG_CACHE_HOME": folder, **EARLY_COMPRESSION}
         self.program, self.folder = program, folder
         self.duck = duckdb.connect(f"{folder}/duck", config={"threads": 2})
         self.duck.execute("SET TimeZone = 'UTC'")
@@ -153,6 +153,7 @@ def run(bench: Bench, options: argparse.Namespace) -> int:
     is_dashboard = options.workload == "dashboard"
     workload = "weblog" if is_dashboard else options.workload
     fetch = bench.prepare(workload, options.source, options.scale)
+    settle()
     if not is_dashboard:
         # Each round must read the rows, as the first run of a query does.
         bench.postgres.execute("SET enable_memoize = off")
