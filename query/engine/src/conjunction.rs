@@ -19,9 +19,10 @@ use datafusion::common::{Result, ScalarValue};
 use datafusion::logical_expr::{ColumnarValue, Operator};
 use datafusion::physical_expr::expressions::{BinaryExpr, Column, Literal};
 use datafusion::physical_expr::utils::collect_columns;
-use datafusion::physical_expr::{PhysicalExpr, conjunction, split_conjunction};
+use datafusion::physical_expr::{PhysicalExpr, ScalarFunctionExpr, conjunction, split_conjunction};
 use datafusion::physical_plan::filter::{FilterExec, FilterExecBuilder};
 use datafusion::physical_plan::{ExecutionPlan, ExecutionPlanProperties as _};
+use pyralog_sql::functions::Call;
 
 type Plan = Arc<dyn ExecutionPlan>;
 type Expression = Arc<dyn PhysicalExpr>;
@@ -38,7 +39,8 @@ pub(crate) fn select_rows(node: Plan) -> Result<Transformed<Plan>> {
     if rest.len() < 2 {
         return Ok(Transformed::no(node));
     }
-    first.push(Arc::new(Conjunction(rest)));
+    let shares = rest.iter().map(|it| if compares_instants(it) { 16 } else { 2 }).collect();
+    first.push(Arc::new(Conjunction { conditions: rest, shares }));
     let builder = FilterExecBuilder::from(filter).with_predicate(conjunction(first));
     let replaced: Plan = Arc::new(builder.build()?);
     let constants = |it: &Plan| it.equivalence_properties().constants().len();
@@ -49,18 +51,36 @@ pub(crate) fn select_rows(node: Plan) -> Result<Transformed<Plan>> {
     })
 }
 
+/// Recognizes a comparison of the times in columns of text. It cannot fail, and the times of a whole batch are often cached.
+fn compares_instants(condition: &Expression) -> bool {
+    let is_leaf = |it: &Expression| it.is::<Column>() || it.is::<Literal>();
+    let is_instant = |it: &Expression| {
+        it.downcast_ref::<ScalarFunctionExpr>()
+            .and_then(|it| Some((it.fun().inner().downcast_ref::<Call>()?, it.args())))
+            .is_some_and(|(call, arguments)| {
+                call.declaration.signature.name == "$instant" && arguments.iter().all(is_leaf)
+            })
+    };
+    condition.downcast_ref::<BinaryExpr>().is_some_and(|it| {
+        is_instant(it.left()) && (is_instant(it.right()) || it.right().is::<Literal>())
+    })
+}
+
 /// Conditions that must all be true. The result is never null, so it is valid only in a filter.
 #[derive(Debug, PartialEq, Eq, Hash)]
-struct Conjunction(Vec<Expression>);
+struct Conjunction {
+    conditions: Vec<Expression>,
+    /// Each condition is evaluated for all rows if more than one in this many have passed. Copying them would take longer.
+    shares: Vec<usize>,
+}
 
 impl PhysicalExpr for Conjunction {
     fn evaluate(&self, batch: &RecordBatch) -> Result<ColumnarValue> {
         let mut passed = BooleanBuffer::new_set(batch.num_rows());
-        for condition in &self.0 {
+        for (condition, share) in self.conditions.iter().zip(&self.shares) {
             passed = match passed.count_set_bits() {
                 0 => break,
-                // Copying most rows takes longer than evaluating the others.
-                count if count > passed.len() / 2 => &passed & &passing(condition, batch)?,
+                count if count > passed.len() / share => &passed & &passing(condition, batch)?,
                 _ => passing_among(&passed, condition, batch)?,
             };
         }
@@ -76,21 +96,21 @@ impl PhysicalExpr for Conjunction {
     }
 
     fn children(&self) -> Vec<&Expression> {
-        self.0.iter().collect()
+        self.conditions.iter().collect()
     }
 
     fn with_new_children(self: Arc<Self>, children: Vec<Expression>) -> Result<Expression> {
-        Ok(Arc::new(Self(children)))
+        Ok(Arc::new(Self { conditions: children, shares: self.shares.clone() }))
     }
 
     fn fmt_sql(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        conjunction(self.0.clone()).fmt_sql(formatter)
+        conjunction(self.conditions.clone()).fmt_sql(formatter)
     }
 }
 
 impl fmt::Display for Conjunction {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        conjunction(self.0.clone()).fmt(formatter)
+        conjunction(self.conditions.clone()).fmt(formatter)
     }
 }
 

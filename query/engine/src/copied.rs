@@ -7,6 +7,7 @@ mod decoded;
 mod file_scan;
 mod instants;
 
+use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -36,7 +37,8 @@ use crate::log::PartitionRange;
 use crate::operators::{BatchSize, row_bytes};
 use crate::scan::{BATCH_ROWS, Output};
 use crate::schema::{RecordSchema, Source, TableColumn};
-use decoded::{ColumnCache, ColumnReader, FileVersion};
+pub(crate) use decoded::{ColumnCache, Conversion};
+use decoded::{ColumnReader, FileVersion};
 pub(crate) use file_scan::FileScanExec;
 pub use file_scan::{ColumnFile, FileColumn};
 pub(crate) use instants::{INSTANTS_KEY, Instants};
@@ -46,7 +48,7 @@ use pyralog_values::mixed;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct CopyCache {
     footers: SharedCell<BTreeMap<PathBuf, Arc<Footer>>>,
-    columns: ColumnCache,
+    pub(crate) columns: ColumnCache,
 }
 
 #[derive(Debug)]
@@ -142,6 +144,15 @@ impl Copy {
                 self.integer_bounds(std::slice::from_ref(column))?.pop()?
             }
             _ => None,
+        }
+    }
+
+    /// Returns whether all times of a field are before or after the wanted ones, or else `Equal`.
+    pub(crate) fn compare(&self, wanted: &FieldTimes) -> Ordering {
+        let Some((_, footer)) = self.open() else { return Ordering::Equal };
+        match locate(&Source::Field(wanted.path.clone(), Kind::Time), &footer.columns) {
+            Some(CopySource::Column(path)) => footer.instants.compare(&path, wanted),
+            _ => Ordering::Equal,
         }
     }
 
@@ -247,7 +258,7 @@ impl CopyReader {
         let rows = usize::try_from(builder.metadata().file_metadata().num_rows()).ok()?;
         let excludes = |wanted: &FieldTimes, only_times: bool| {
             let column = locate(&Source::Field(wanted.path.clone(), Kind::Time), schema);
-            matches!(column, Some(CopySource::Column(it)) if footer.instants.exclude(&it, wanted) && (only_times || footer.instants.are_complete(&it)))
+            matches!(column, Some(CopySource::Column(it)) if footer.instants.compare(&it, wanted).is_ne() && (only_times || footer.instants.are_complete(&it)))
         };
         let is_excluded = bounds.fields.iter().any(|it| excludes(it, true))
             || floor.is_some_and(|it| excludes(it, false));

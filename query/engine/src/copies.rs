@@ -5,6 +5,7 @@
 //! that are outside its snapshot. `ANALYZE` and query servers also write *small copies* of [`SPAN_RECORDS`] offsets for the incomplete last chunk,
 //! which every query would otherwise parse again.
 
+use std::cmp::Ordering;
 use std::collections::BTreeSet;
 use std::io;
 use std::ops::Range;
@@ -28,6 +29,7 @@ use pyralog_client::LogDescription;
 use std::future::ready;
 use std::pin::pin;
 
+use crate::bounds::FieldTimes;
 use crate::bridge::detach;
 use crate::copied::{Copy, CopyCache, INSTANTS_KEY, Instants};
 use crate::derived::{
@@ -96,6 +98,29 @@ impl Copies {
             start = next;
         }
         parts
+    }
+
+    /// Guesses the part of a range that has the wanted times, by assuming that they rise with the offsets. It is never empty.
+    pub(crate) fn likely_part(
+        &self,
+        range: &PartitionRange,
+        wanted: &[FieldTimes],
+    ) -> PartitionRange {
+        let mut parts = self.cut(range);
+        parts.pop_if(|(piece, copy)| copy.is_none() && piece.len() <= SPAN_RECORDS);
+        let is = |copy: &Option<Copy>, order| {
+            copy.iter().any(|copy| wanted.iter().any(|it| copy.compare(it) == order))
+        };
+        let rest = &parts[parts.partition_point(|it| is(&it.1, Ordering::Less))..];
+        let likely = &rest[..rest.partition_point(|it| !is(&it.1, Ordering::Greater))];
+        let offsets = likely
+            .first()
+            .zip(likely.last())
+            .map(|(first, last)| first.0.offsets.start..last.0.offsets.end);
+        PartitionRange {
+            partition: range.partition,
+            offsets: offsets.unwrap_or(range.offsets.clone()),
+        }
     }
 
     /// Returns the partition and the first offset of each chunk that has a copy.

@@ -27,6 +27,7 @@ use futures_util::stream::BoxStream;
 
 use crate::bridge::run_blocking;
 use crate::conjunction::select_rows;
+use crate::copied::CopyCache;
 use crate::joins::add_key_filters;
 use crate::operators::{drive, evaluate_per_value, preselect_top_rows};
 use crate::reuse::reuse_aggregates;
@@ -41,7 +42,7 @@ pub(crate) fn execute(
     context: Arc<TaskContext>,
 ) -> Result<BoxStream<'static, Result<RecordBatch>>> {
     let plan = plan.transform_up(read_only_extremes)?.data;
-    let (plan, running) = prepare(reuse_aggregates(add_key_filters(plan)?, &context)?)?;
+    let (plan, running) = prepare(reuse_aggregates(add_key_filters(plan)?, &context)?, &context)?;
     let mut builder = RecordBatchReceiverStreamBuilder::new(plan.schema(), 1);
     let (sender, mut batches) = (builder.tx(), execute_stream(plan, context)?);
     builder.spawn(async move {
@@ -56,11 +57,13 @@ pub(crate) fn execute(
 /// Adds the nodes that a plan needs to run once, after its key filters. Its joins fail after the returned counter has been dropped.
 pub(crate) fn prepare(
     plan: Arc<dyn ExecutionPlan>,
+    context: &TaskContext,
 ) -> Result<(Arc<dyn ExecutionPlan>, Arc<AtomicU64>)> {
+    let cache = context.session_config().get_extension::<CopyCache>().unwrap_or_default();
     let running = Arc::new(AtomicU64::new(0));
     let plan = plan.transform_up(preselect_top_rows)?.data;
     let plan = plan.transform_up(select_rows)?.data;
-    let plan = plan.transform_up(evaluate_per_value)?.data;
+    let plan = plan.transform_up(|node| evaluate_per_value(node, &cache.columns))?.data;
     let plan = plan.transform_up(|node| interruptible(node, &running))?.data;
     Ok((plan.transform_up(drive)?.data, running))
 }

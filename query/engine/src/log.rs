@@ -344,7 +344,24 @@ impl RecordSource for Log {
     }
 
     async fn tasks(&self, bounds: &ScanBounds, streams: usize) -> Result<Vec<Arc<dyn ScanTask>>> {
-        Ok(self.tasks_for(self.ranges_within(bounds).await.map_err(external)?, streams))
+        let ranges = self.ranges_within(bounds).await.map_err(external)?;
+        let Some(copies) = self.copies.as_ref().filter(|_| !bounds.fields.is_empty()) else {
+            return Ok(self.tasks_for(ranges, streams));
+        };
+        // The streams get equal shares of the copies that they will not skip, and the outer ones also get the rest.
+        let likely: Vec<_> =
+            ranges.iter().map(|it| copies.likely_part(it, &bounds.fields)).collect();
+        let mut streams = divide_ranges(likely.clone(), streams);
+        for PartitionRange { partition, offsets } in streams.iter_mut().flatten() {
+            let at = ranges.partition_point(|it| it.partition < *partition);
+            if offsets.start == likely[at].offsets.start {
+                offsets.start = ranges[at].offsets.start;
+            }
+            if offsets.end == likely[at].offsets.end {
+                offsets.end = ranges[at].offsets.end;
+            }
+        }
+        Ok(streams.into_iter().map(|it| Arc::new(self.task(it)) as _).collect())
     }
 }
 

@@ -2,8 +2,10 @@
 //!
 //! A full cache evicts columns at random. If it evicted the least recently used one, repeated scans of a log that is slightly larger
 //! than the cache would never find a column.
+//!
+//! A log stores its times as text. The cache also keeps the times that queries have read from a cached text, as long as that text.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::SystemTime;
@@ -11,6 +13,8 @@ use std::time::SystemTime;
 use datafusion::arrow::array::{Array as _, ArrayRef, AsArray as _, RecordBatch};
 use datafusion::arrow::error::ArrowError;
 use datafusion::common::utils::memory::RecordBatchMemoryCounter;
+use datafusion::common::{Result, ScalarValue};
+use datafusion::logical_expr::ScalarUDF;
 use datafusion::parquet::arrow::ProjectionMask;
 use datafusion::parquet::arrow::arrow_reader::{
     ParquetRecordBatchReader, ParquetRecordBatchReaderBuilder,
@@ -34,8 +38,19 @@ pub(crate) struct ColumnCache {
 struct CachedColumns {
     /// Each column and its size. The hash of a key comes first, so that its successor is a random column.
     columns: BTreeMap<(u64, ColumnKey), (Batches, usize)>,
+    /// Each batch of strings in these columns, by the [`address`] of its views.
+    texts: HashMap<usize, CachedText>,
     bytes: usize,
 }
+
+#[derive(Debug)]
+struct CachedText {
+    batch: ArrayRef,
+    converted: Vec<(Conversion, ArrayRef)>,
+}
+
+/// A function of a column, with its other arguments.
+pub(crate) type Conversion = (ScalarUDF, Vec<ScalarValue>);
 
 /// The path, the length and the modification time of a file. They change when a copy is written again.
 pub(super) type FileVersion = (PathBuf, u64, SystemTime);
@@ -84,19 +99,66 @@ impl ColumnCache {
     /// Adds a column, unless that is larger than the cache.
     fn insert(&self, key: ColumnKey, batches: Batches) {
         let (key, size) = ((hash(&key), key), size_of_column(&batches));
-        self.content.change(|CachedColumns { columns, bytes }| {
+        self.content.change(|CachedColumns { columns, texts, bytes }| {
             if size > self.bytes_max || columns.contains_key(&key) {
                 return;
             }
             while *bytes + size > self.bytes_max {
                 let mut successors = columns.range(&key..).chain(&*columns);
                 let evicted = successors.next().expect("the cache is not empty").0.clone();
-                *bytes -= columns.remove(&evicted).map_or(0, |it| it.1);
+                let (batches, size) = columns.remove(&evicted).expect("the key is in the cache");
+                let removed = batches.iter().filter_map(|it| texts.remove(&address(it)?));
+                *bytes -= size
+                    + removed
+                        .flat_map(|it| it.converted)
+                        .map(|it| it.1.get_array_memory_size())
+                        .sum::<usize>();
             }
             *bytes += size;
+            for batch in batches.iter() {
+                let text = || CachedText { batch: Arc::clone(batch), converted: Vec::new() };
+                texts.extend(address(batch).map(|it| (it, text())));
+            }
             columns.insert(key, (batches, size));
         });
     }
+
+    /// Returns the result of `convert`, which applies a conversion to `batch`. Keeps it if that is a whole batch of a cached column,
+    /// and the cache has room.
+    pub(crate) fn converted(
+        &self,
+        batch: &ArrayRef,
+        conversion: &Conversion,
+        convert: impl FnOnce() -> Result<ArrayRef>,
+    ) -> Result<ArrayRef> {
+        let Some(address) = address(batch) else { return convert() };
+        // A slice, or an array with other nulls, can have the same views.
+        let is_same = |it: &CachedText| it.batch.to_data().ptr_eq(&batch.to_data());
+        let find = |it: &CachedText| {
+            Some(Arc::clone(&it.converted.iter().find(|it| it.0 == *conversion)?.1))
+        };
+        if let Some(known) =
+            self.content.read(|it| find(it.texts.get(&address).filter(|it| is_same(it))?))
+        {
+            return Ok(known);
+        }
+        let result = convert()?;
+        self.content.change(|CachedColumns { texts, bytes, .. }| {
+            let size = result.get_array_memory_size();
+            if let Some(text) =
+                texts.get_mut(&address).filter(|it| is_same(it) && find(it).is_none())
+                && *bytes + size <= self.bytes_max
+            {
+                text.converted.push((conversion.clone(), Arc::clone(&result)));
+                *bytes += size;
+            }
+        });
+        Ok(result)
+    }
+}
+
+fn address(batch: &ArrayRef) -> Option<usize> {
+    Some(batch.as_string_view_opt()?.views().as_ptr().addr())
 }
 
 impl ColumnReader {
@@ -182,18 +244,42 @@ fn size_of_column(batches: &[ArrayRef]) -> usize {
 
 #[cfg(test)]
 mod tests {
-    use datafusion::arrow::array::Int64Array;
+    use std::cell::Cell;
+
+    use datafusion::arrow::array::{Int64Array, StringViewArray};
+    use datafusion::functions::string::{lower, upper};
 
     use super::*;
+
+    fn key(number: usize) -> ColumnKey {
+        let file = (number.to_string().into(), 0, SystemTime::UNIX_EPOCH);
+        ColumnKey { file, row_groups: vec![0], path: Vec::new() }
+    }
+
+    #[test]
+    fn a_conversion_is_kept_as_long_as_its_batch_and_for_no_other() {
+        let (cache, runs) = (ColumnCache::new(100_000), Cell::new(0));
+        let texts: ArrayRef = Arc::new(StringViewArray::from(vec!["a"; 100]));
+        let is_computed = |batch: &ArrayRef, function: Arc<ScalarUDF>| {
+            let convert = || {
+                runs.set(1);
+                Ok(Arc::new(Int64Array::from(vec![0; batch.len()])) as _)
+            };
+            cache.converted(batch, &((*function).clone(), Vec::new()), convert).unwrap();
+            runs.take() == 1
+        };
+        assert!(is_computed(&texts, lower()) && is_computed(&texts, lower()));
+        cache.insert(key(0), [Arc::clone(&texts)].into());
+        assert!(is_computed(&texts, lower()) && !is_computed(&texts.slice(0, 100), lower()));
+        assert!(is_computed(&texts.slice(0, 99), lower()) && is_computed(&texts, upper()));
+        cache.insert(key(1), [Arc::new(Int64Array::from(vec![0; 12_400])) as _].into());
+        assert!(is_computed(&texts, lower()));
+        assert_eq!(cache.content.read(|it| (it.texts.len(), it.bytes)), (0, 12_400 * 8));
+    }
 
     #[test]
     fn a_cache_stays_within_its_size_and_serves_part_of_a_larger_scan() {
         let cache = ColumnCache::new(100 * 8000);
-        let key = |number: usize| ColumnKey {
-            file: (number.to_string().into(), 0, SystemTime::UNIX_EPOCH),
-            row_groups: vec![0],
-            path: Vec::new(),
-        };
         let scan = || {
             let is_cached = |number: &usize| {
                 let found = cache.get(&key(*number)).is_some();

@@ -1,5 +1,6 @@
 //! The earliest and the latest time in each field of timestamps of a copy. Parquet's own statistics only order their text.
 
+use std::cmp::Ordering;
 use std::ops::Range;
 
 use datafusion::arrow::array::{ArrayRef, AsArray as _, RecordBatch};
@@ -65,13 +66,17 @@ impl Instants {
         Some((own.times.start, own.times.end - 1))
     }
 
-    /// Returns whether no row can have a time that a query requires of the column at `path`.
-    pub(crate) fn exclude(&self, path: &[String], wanted: &FieldTimes) -> bool {
-        self.0.iter().find(|it| it.path == path).is_some_and(|own| {
-            let margin = if own.has_local_times { wanted.offset_us_max } else { 0 };
-            own.times.end.saturating_add(margin) <= wanted.times.start
-                || wanted.times.end <= own.times.start.saturating_sub(margin)
-        })
+    /// Returns whether all times in the column at `path` are before or after those that a query requires, or else `Equal`.
+    pub(crate) fn compare(&self, path: &[String], wanted: &FieldTimes) -> Ordering {
+        let Some(own) = self.0.iter().find(|it| it.path == path) else { return Ordering::Equal };
+        let margin = if own.has_local_times { wanted.offset_us_max } else { 0 };
+        if own.times.end.saturating_add(margin) <= wanted.times.start {
+            Ordering::Less
+        } else if wanted.times.end <= own.times.start.saturating_sub(margin) {
+            Ordering::Greater
+        } else {
+            Ordering::Equal
+        }
     }
 }
 

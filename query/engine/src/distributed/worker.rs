@@ -195,9 +195,9 @@ impl QueryPart {
 
     /// Makes a task available, and returns its final plan. It runs when its rows are requested.
     pub(super) fn add(self: &Arc<Self>, id: TaskId, plan: Plan) -> Result<Plan> {
-        let (plan, running) = prepare(add_key_filters(guard_broadcast(plan)?)?)?;
         let position = DistributedTaskContext { task_index: id.index, task_count: id.count };
         let context = self.context(self.config(None).with_extension(Arc::new(position)));
+        let (plan, running) = prepare(add_key_filters(guard_broadcast(plan)?)?, &context)?;
         let task = Task { plan: Arc::clone(&plan), context, _running: running };
         self.tasks.send_modify(|tasks| drop(tasks.as_mut().map(|it| it.insert(id.stage, task))));
         Ok(plan)

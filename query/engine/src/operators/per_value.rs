@@ -1,16 +1,17 @@
 //! Evaluates an expression of one column of strings once for each distinct string of a batch, such as `agent LIKE '%bot%'`.
+//! Within it, the conversions of text to times use the [cache of columns](ColumnCache::converted).
 
 use std::fmt;
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
-use datafusion::arrow::array::{RecordBatch, UInt32Array};
+use datafusion::arrow::array::{ArrayRef, RecordBatch, UInt32Array};
 use datafusion::arrow::compute::take;
 use datafusion::arrow::datatypes::{DataType, FieldRef, Schema};
 use datafusion::common::Result;
 use datafusion::common::tree_node::{Transformed, TreeNode as _, TreeNodeRecursion};
 use datafusion::logical_expr::{ColumnarValue, Operator};
-use datafusion::physical_expr::expressions::{BinaryExpr, Column, LikeExpr};
+use datafusion::physical_expr::expressions::{BinaryExpr, Column, LikeExpr, Literal};
 use datafusion::physical_expr::utils::collect_columns;
 use datafusion::physical_expr::{PhysicalExpr, ScalarFunctionExpr};
 use datafusion::physical_expr_common::physical_expr::is_volatile;
@@ -18,10 +19,13 @@ use datafusion::physical_plan::ExecutionPlanProperties as _;
 use datafusion::physical_plan::aggregates::{AggregateExec, AggregateMode, PhysicalGroupBy};
 use datafusion::physical_plan::filter::{FilterExec, FilterExecBuilder};
 use datafusion::physical_plan::projection::ProjectionExec;
+use pyralog_sql::functions::Call;
+use pyralog_values::Type;
 
 use super::Plan;
 use super::dictionary::Dictionary;
 use crate::computed::is_variable;
+use crate::copied::{ColumnCache, Conversion};
 use crate::limits::{DICTIONARY_ROWS_MIN, PER_VALUE_NODES_MAX};
 
 type Expression = Arc<dyn PhysicalExpr>;
@@ -32,17 +36,19 @@ struct PerValue {
     /// The expression, for a batch that has only that column.
     body: Expression,
     original: Expression,
+    /// Set if the expression is a conversion whose results are cached instead.
+    cached: Option<(ColumnCache, Conversion)>,
 }
 
 /// Replaces such expressions in a node of a plan that is about to run.
-pub(crate) fn evaluate_per_value(node: Plan) -> Result<Transformed<Plan>> {
+pub(crate) fn evaluate_per_value(node: Plan, cache: &ColumnCache) -> Result<Transformed<Plan>> {
     // The nodes above may rely on the order of an expression, which they would no longer recognize.
     let ([input], None) = (&node.children()[..], node.output_ordering()) else {
         return Ok(Transformed::no(node));
     };
     let (input, mut has_changed) = (Arc::clone(input), false);
     let mut replace = |expr: &Expression| {
-        let replaced = replace(expr, &input.schema())?;
+        let replaced = replace(expr, &input.schema(), cache)?;
         has_changed |= replaced.transformed;
         Result::<_>::Ok(replaced.data)
     };
@@ -96,7 +102,11 @@ pub(crate) fn evaluate_per_value(node: Plan) -> Result<Transformed<Plan>> {
 }
 
 /// Replaces the largest suitable parts of an expression.
-fn replace(expr: &Expression, schema: &Schema) -> Result<Transformed<Expression>> {
+fn replace(
+    expr: &Expression,
+    schema: &Schema,
+    cache: &ColumnCache,
+) -> Result<Transformed<Expression>> {
     let mut nodes = 0;
     expr.apply(|_| {
         nodes += 1;
@@ -132,13 +142,42 @@ fn replace(expr: &Expression, schema: &Schema) -> Result<Transformed<Expression>
             return Ok(Transformed::no(part));
         }
         let only: Expression = Arc::new(Column::new(column.name(), 0));
-        let body = with_column(&part, &only)?;
+        let body = with_column(&part, &only)?
+            .transform_up(|it| {
+                let Some(conversion) = conversion(&it) else { return Ok(Transformed::no(it)) };
+                let (column, cached) = (Arc::clone(&only), Some((cache.clone(), conversion)));
+                Ok(Transformed::yes(Arc::new(PerValue {
+                    column,
+                    body: Arc::clone(&it),
+                    original: it,
+                    cached,
+                }) as _))
+            })?
+            .data;
         Ok(Transformed::new(
-            Arc::new(PerValue { column: Arc::new(column.clone()), body, original: part }) as _,
+            Arc::new(PerValue {
+                column: Arc::new(column.clone()),
+                body,
+                original: part,
+                cached: None,
+            }) as _,
             true,
             TreeNodeRecursion::Jump,
         ))
     })
+}
+
+/// Recognizes a call that reads the times in a column of text.
+fn conversion(expr: &Expression) -> Option<Conversion> {
+    let physical = expr.downcast_ref::<ScalarFunctionExpr>()?;
+    let (call, (text, others)) =
+        (physical.fun().inner().downcast_ref::<Call>()?, physical.args().split_first()?);
+    let others = others.iter().map(|it| Some(it.downcast_ref::<Literal>()?.value().clone()));
+    let reads_times = matches!(&*call.declaration.signature.name, "$instant" | "$cast" | "$assign")
+        && call.types[0] == Type::TimestampText
+        && text.is::<Column>()
+        && !is_variable(physical.return_type());
+    reads_times.then(|| Some((physical.fun().clone(), others.collect::<Option<_>>()?)))?
 }
 
 /// Replaces the only column of an expression.
@@ -153,24 +192,27 @@ fn with_column(expr: &Expression, column: &Expression) -> Result<Expression> {
     Ok(Arc::clone(expr).transform_up(replace)?.data)
 }
 
+impl PerValue {
+    fn apply(&self, texts: ArrayRef) -> Result<ArrayRef> {
+        let rows = RecordBatch::try_from_iter_with_nullable([("", texts, true)])?;
+        self.body.evaluate(&rows)?.into_array(rows.num_rows())
+    }
+}
+
 impl PhysicalExpr for PerValue {
     fn evaluate(&self, batch: &RecordBatch) -> Result<ColumnarValue> {
         let texts = self.column.evaluate(batch)?.into_array(batch.num_rows())?;
-        let dictionary = (texts.len() >= DICTIONARY_ROWS_MIN)
-            .then(|| Dictionary::of(std::slice::from_ref(&texts)))
-            .flatten();
-        let Some(dictionary) = dictionary else {
-            return self
-                .body
-                .evaluate(&RecordBatch::try_from_iter_with_nullable([("", texts, true)])?);
+        let results = if let Some((cache, conversion)) = &self.cached {
+            cache.converted(&texts, conversion, || self.apply(Arc::clone(&texts)))?
+        } else if texts.len() >= DICTIONARY_ROWS_MIN
+            && let Some(dictionary) = Dictionary::of(std::slice::from_ref(&texts))
+        {
+            let results = self.apply(take(&texts, &dictionary.representatives(), None)?)?;
+            take(&results, &UInt32Array::from(dictionary.codes), None)?
+        } else {
+            self.apply(texts)?
         };
-        let values = RecordBatch::try_from_iter_with_nullable([(
-            "",
-            take(&texts, &dictionary.representatives(), None)?,
-            true,
-        )])?;
-        let results = self.body.evaluate(&values)?.into_array(values.num_rows())?;
-        Ok(take(&results, &UInt32Array::from(dictionary.codes), None)?.into())
+        Ok(results.into())
     }
 
     fn return_field(&self, schema: &Schema) -> Result<FieldRef> {
@@ -184,7 +226,12 @@ impl PhysicalExpr for PerValue {
     fn with_new_children(self: Arc<Self>, mut children: Vec<Expression>) -> Result<Expression> {
         let column = children.swap_remove(0);
         let original = with_column(&self.body, &column)?;
-        Ok(Arc::new(Self { column, body: Arc::clone(&self.body), original }))
+        Ok(Arc::new(Self {
+            column,
+            body: Arc::clone(&self.body),
+            original,
+            cached: self.cached.clone(),
+        }))
     }
 
     fn fmt_sql(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
