@@ -32,6 +32,7 @@ use datafusion::physical_plan::joins::{HashJoinExec, PartitionMode};
 use datafusion::physical_plan::projection::ProjectionExec;
 use datafusion::physical_plan::recursive_query::RecursiveQueryExec;
 use datafusion::physical_plan::repartition::RepartitionExec;
+use datafusion::physical_plan::union::UnionExec;
 use datafusion::physical_plan::{ExecutionPlan, replace_children_if_necessary};
 use futures_util::stream::{self, BoxStream};
 use futures_util::{StreamExt as _, TryStreamExt as _};
@@ -201,6 +202,12 @@ struct KeyFilter {
 
 impl KeyFilter {
     fn push_into(self, node: Plan) -> Result<Plan> {
+        if node.is::<UnionExec>() {
+            let inputs =
+                node.children().into_iter().map(|it| self.clone().push_into(Arc::clone(it)));
+            let inputs = inputs.collect::<Result<_>>()?;
+            return replace_children_if_necessary(node, inputs);
+        }
         let Some((input, column)) = column_source(&*node, self.column) else {
             let label = format!("FilterKeys: {}", node.schema().field(self.column).name());
             return Ok(step(node, label, move |it| self.clone().apply(it)));

@@ -2,13 +2,20 @@
 //!
 //! `DataFusion` hashes and compares the keys of every row. This driver does so only for the [distinct keys](Dictionary) of each batch.
 //! Once there are many groups, it emits them and leaves the remaining rows to `DataFusion`'s operator, which reserves its memory.
+//!
+//! For grouping sets, it groups the rows once by all keys, and repeats the states for each set. The second phase merges them.
+
+use std::sync::Arc;
 
 use datafusion::arrow::array::{AsArray, RecordBatch};
 use datafusion::common::Result;
 use datafusion::logical_expr::{EmitTo, GroupsAccumulator};
+use datafusion::physical_expr::expressions::Column;
 use datafusion::physical_plan::aggregates::group_values::{GroupValues, new_group_values};
 use datafusion::physical_plan::aggregates::order::GroupOrdering;
-use datafusion::physical_plan::aggregates::{AggregateExec, AggregateMode};
+use datafusion::physical_plan::aggregates::{
+    AggregateExec, AggregateMode, PhysicalGroupBy, evaluate_group_by,
+};
 use datafusion::physical_plan::metrics::{BaselineMetrics, RecordOutput as _};
 use datafusion::physical_plan::{ExecutionPlan as _, ExecutionPlanProperties as _};
 use futures_util::{StreamExt as _, TryFutureExt as _, TryStreamExt as _, stream};
@@ -31,7 +38,6 @@ pub(super) fn driver(node: &Plan) -> Result<Option<Driver>> {
     let suits = |it: &&AggregateExec| {
         let (keys, schema) = (it.group_expr(), node.schema());
         *it.mode() == AggregateMode::Partial
-            && keys.is_single()
             && !keys.is_empty()
             && schema.fields()[..keys.expr().len()]
                 .iter()
@@ -48,7 +54,7 @@ pub(super) fn driver(node: &Plan) -> Result<Option<Driver>> {
     };
     Ok(Some(Driver::new([detach(node)?], move |[general], execution| {
         let (mut groups, mut input) =
-            (Groups::new(operator.clone())?, execution.input(0, execution.partition)?);
+            (Groups::new(operator.clone())?, execution.input(0, execution.partition)?.fuse());
         let started = async move {
             let (metrics, mut is_done) =
                 (BaselineMetrics::new(&execution.metrics, execution.partition), false);
@@ -61,11 +67,14 @@ pub(super) fn driver(node: &Plan) -> Result<Option<Driver>> {
                     None => is_done = true,
                 }
             }
-            let first = stream::iter(groups.finish()?.map(|it| Ok(it.record_output(&metrics))));
+            // An empty grouping set has a row even without input.
+            let is_done = is_done && !groups.keys.is_empty();
+            let first =
+                stream::iter(groups.finish()?).map(move |it| Ok(it.record_output(&metrics)));
             Ok(if is_done {
                 first.boxed()
             } else {
-                first.chain(execution.run_on(&general, input)?).boxed()
+                first.chain(execution.run_on(&general, input.boxed())?).boxed()
             })
         };
         Ok(started.try_flatten_stream().boxed())
@@ -74,10 +83,9 @@ pub(super) fn driver(node: &Plan) -> Result<Option<Driver>> {
 
 impl Groups {
     fn new(operator: AggregateExec) -> Result<Self> {
-        let keys = new_group_values(
-            operator.group_expr().group_schema(&operator.input().schema())?,
-            &GroupOrdering::None,
-        )?;
+        let keys = PhysicalGroupBy::new_single(operator.group_expr().expr().to_vec());
+        let keys =
+            new_group_values(keys.group_schema(&operator.input().schema())?, &GroupOrdering::None)?;
         let accumulators = operator
             .aggr_expr()
             .iter()
@@ -109,15 +117,30 @@ impl Groups {
         Ok(())
     }
 
-    /// Returns the keys and the states of all groups.
-    fn finish(mut self) -> Result<Option<RecordBatch>> {
+    /// Returns the keys and the states of all groups, in one batch for each grouping set.
+    fn finish(mut self) -> Result<Vec<RecordBatch>> {
         if self.keys.is_empty() {
-            return Ok(None);
+            return Ok(Vec::new());
         }
-        let mut columns = self.keys.emit(EmitTo::All)?;
+        let keys = RecordBatch::try_from_iter(
+            self.keys.emit(EmitTo::All)?.into_iter().map(|it| ("", it)),
+        )?;
+        let mut states = Vec::new();
         for accumulator in &mut self.accumulators {
-            columns.extend(accumulator.state(EmitTo::All)?);
+            states.extend(accumulator.state(EmitTo::All)?);
         }
-        Ok(Some(RecordBatch::try_new(self.operator.schema(), columns)?))
+        let own = self.operator.group_expr();
+        let columns =
+            (0..keys.num_columns()).map(|it| (Arc::new(Column::new("", it)) as _, String::new()));
+        let sets = PhysicalGroupBy::new(
+            columns.collect(),
+            own.null_expr().to_vec(),
+            own.groups().to_vec(),
+            own.has_grouping_set(),
+        );
+        let batch = |keys| {
+            Ok(RecordBatch::try_new(self.operator.schema(), [keys, states.clone()].concat())?)
+        };
+        evaluate_group_by(&sets, &keys)?.into_iter().map(batch).collect()
     }
 }

@@ -164,6 +164,9 @@ impl Dialect for SqlDialect {
                     .map(|right| super::binary(left.clone(), op, right)),
             );
         }
+        if starts_list_with_parenthesis(parser) {
+            return Some(parse_in_list(parser, left));
+        }
         let negated = parser.parse_keywords(&[NOT, BETWEEN, SYMMETRIC]);
         if negated || parser.parse_keywords(&[BETWEEN, SYMMETRIC]) {
             return Some(parser.parse_between(left.clone(), negated).map(postgres::symmetric));
@@ -253,6 +256,41 @@ fn parse_subquery(parser: &mut Parser<'_>) -> Result<Expr, ParserError> {
     parser.expect_token(&Token::LParen)?;
     let query = parser.parse_query()?;
     parser.expect_token(&Token::RParen).map(|_| Expr::Subquery(query))
+}
+
+/// Recognizes `IN ((SELECT 1), 2)` and `IN ((SELECT 1) + 1)`, which the parser would take for a query in two parentheses.
+fn starts_list_with_parenthesis(parser: &Parser<'_>) -> bool {
+    use Keyword::{EXCEPT, FETCH, FOR, INTERSECT, LIMIT, OFFSET, ORDER, UNION};
+    let first = parser.index() + usize::from(keyword(parser.peek_token_ref()) == Keyword::NOT);
+    let opens = |at: usize| parser.token_at(first + at).token == Token::LParen;
+    if keyword(parser.token_at(first)) != Keyword::IN || !opens(1) || !opens(2) {
+        return false;
+    }
+    let (mut at, mut depth) = (first + 3, 1_usize);
+    while depth > 0 {
+        match parser.token_at(at).token {
+            Token::LParen => depth += 1,
+            Token::RParen => depth -= 1,
+            Token::EOF => return false,
+            _ => {}
+        }
+        at += 1;
+    }
+    let next = parser.token_at(at);
+    next.token != Token::RParen
+        && !matches!(
+            keyword(next),
+            EXCEPT | FETCH | FOR | INTERSECT | LIMIT | OFFSET | ORDER | UNION
+        )
+}
+
+fn parse_in_list(parser: &mut Parser<'_>, left: &Expr) -> Result<Expr, ParserError> {
+    let negated = parser.parse_keyword(Keyword::NOT);
+    parser.expect_keyword_is(Keyword::IN)?;
+    parser.expect_token(&Token::LParen)?;
+    let list = parser.parse_comma_separated(Parser::parse_expr)?;
+    parser.expect_token(&Token::RParen)?;
+    Ok(Expr::InList { expr: Box::new(left.clone()), list, negated })
 }
 
 /// Parses `type 'text'`.

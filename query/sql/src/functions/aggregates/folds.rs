@@ -443,17 +443,23 @@ impl Fold for Moments {
 
 /// The number of exact values, their sum, and the sum of their squares.
 #[derive(Debug, Default)]
-pub(super) struct Squares(Option<[Numeric; 3]>);
+pub(super) struct Squares {
+    /// The totals of the integers of 32 bits, which cannot overflow in 2^63 rows.
+    small: [i128; 3],
+    others: Option<[Numeric; 3]>,
+}
 
 impl Squares {
-    fn include(&mut self, new: [&Numeric; 3]) -> Result<()> {
-        self.0 = Some(match &self.0 {
-            Some([count, sum, squares]) => {
-                [count.add(new[0])?, sum.add(new[1])?, squares.add(new[2])?]
-            }
-            None => new.map(Numeric::clone),
-        });
-        Ok(())
+    fn plus_others(&self, new: [Numeric; 3]) -> Result<[Numeric; 3]> {
+        let Some([count, sum, squares]) = &self.others else { return Ok(new) };
+        Ok([count.add(&new[0])?, sum.add(&new[1])?, squares.add(&new[2])?])
+    }
+
+    fn totals(&self) -> Result<Option<[Numeric; 3]>> {
+        if self.small[0] == 0 {
+            return Ok(self.others.clone());
+        }
+        self.plus_others(self.small.map(|it| Numeric::new(it, 0))).map(Some)
     }
 }
 
@@ -465,22 +471,35 @@ impl Fold for Squares {
     fn add(&mut self, _: &Aggregate, row: &[Datum<'_>], _: &[u8]) -> Result<()> {
         let value = match &row[0] {
             Datum::Null => return Ok(()),
+            Datum::Int(integer) if i32::try_from(*integer).is_ok() => {
+                let [count, sum, squares] = self.small;
+                self.small = [
+                    count + 1,
+                    sum + i128::from(*integer),
+                    squares + i128::from(integer * integer),
+                ];
+                return Ok(());
+            }
             Datum::Int(integer) => &Numeric::from(*integer),
             other => other.numeric(),
         };
-        self.include([&Numeric::from(1_i64), value, &value.mul(value)?])
+        self.others =
+            Some(self.plus_others([Numeric::from(1_i64), value.clone(), value.mul(value)?])?);
+        Ok(())
     }
 
     fn merge(&mut self, _: &Aggregate, state: &Datum<'_>) -> Result<()> {
-        self.include(std::array::from_fn(|it| state.list()[it].numeric()))
+        self.others =
+            Some(self.plus_others(std::array::from_fn(|it| state.list()[it].numeric().clone()))?);
+        Ok(())
     }
 
     fn state(&self) -> Result<Datum<'_>> {
-        Ok(self.0.clone().map(Datum::from_iter).into())
+        Ok(self.totals()?.map(Datum::from_iter).into())
     }
 
     fn finish(&self, of: &Aggregate) -> Result<Datum<'_>> {
-        let Some([count, sum, squares]) = &self.0 else { return Ok(Datum::Null) };
+        let Some([count, sum, squares]) = &self.totals()? else { return Ok(Datum::Null) };
         let freedom =
             count.sub(&i64::from(of.kind == Kind::Variance { is_sample: true }).into())?;
         let (spread, zero) = (count.mul(squares)?.sub(&sum.mul(sum)?)?, Numeric::from(0_i64));
