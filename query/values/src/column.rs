@@ -391,16 +391,19 @@ pub(crate) fn range(sql_type: &Type) -> RangeInclusive<i64> {
     }
 }
 
-pub(crate) fn list(
-    offsets: OffsetBuffer<i32>,
-    items: ArrayRef,
-    nulls: Option<NullBuffer>,
-) -> ArrayRef {
+/// Builds a column of arrays.
+#[must_use]
+pub fn list(offsets: OffsetBuffer<i32>, items: ArrayRef, nulls: Option<NullBuffer>) -> ArrayRef {
     let item = arrow_schema::Field::new_list_field(items.data_type().clone(), true);
     Arc::new(ListArray::new(Arc::new(item), offsets, items, nulls))
 }
 
-pub(crate) fn record(
+/// Builds a column of records.
+///
+/// # Panics
+/// Panics unless the type is a struct with a field for each column.
+#[must_use]
+pub fn record(
     data_type: DataType,
     columns: Vec<ArrayRef>,
     nulls: Option<NullBuffer>,

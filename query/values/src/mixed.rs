@@ -37,6 +37,16 @@ pub fn of_json(json: &str) -> Option<Cow<'_, str>> {
     }
 }
 
+/// Reverses [`text`]. A string that is valid JSON text, such as `12`, becomes that value.
+#[must_use]
+pub fn of_text(text: &str) -> Cow<'_, str> {
+    if needs_mark(text.as_bytes()) && serde_json::from_str::<serde::de::IgnoredAny>(text).is_err() {
+        of_string(text)
+    } else {
+        text.into()
+    }
+}
+
 /// Returns whether a string needs the mark. Objects and lists are recognized by their first and last characters alone.
 #[must_use]
 #[inline]

@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use datafusion::arrow::datatypes::{Schema, SchemaRef};
+use datafusion::arrow::array::{ArrayRef, AsArray as _, RecordBatch};
+use datafusion::arrow::datatypes::{FieldRef, Schema, SchemaRef};
 use datafusion::catalog::{Session as Catalog, TableProvider};
 use datafusion::common::stats::{Precision, Statistics};
 use datafusion::common::{DataFusionError, Result};
@@ -20,12 +21,15 @@ use datafusion::physical_plan::union::UnionExec;
 use futures_util::StreamExt as _;
 use pyralog_client::{Permission, Scope};
 use pyralog_iceberg::{Evolution, Field, Mode, layout};
+use pyralog_values::{Type, column, mixed};
 
 use super::columns::{Origin, arrow_fields, conform};
 use super::{IcebergTable, LogExport};
 use crate::bounds::ScanBounds;
 use crate::failure::Failure;
+use crate::file::map_texts;
 use crate::log::{Log, PartitionRange};
+use crate::operators::HookExec;
 use crate::scan::Scan;
 use crate::schema::TableColumn;
 use crate::session::Session;
@@ -74,13 +78,11 @@ impl Session {
             return Ok(None);
         };
         table.check_source(export.id())?;
-        let (mut metadata, mut ranges, mut sources) =
-            (table.metadata().clone(), Vec::new(), Vec::new());
+        self.align_logs(vec![&mut export.0]).await?;
+        let (mut metadata, mut ranges) = (table.metadata().clone(), Vec::new());
+        let (fields, sources) = LogExport::columns(&export.infer_schema(self).await?, &metadata);
         // New records would also replace rows of the other modes.
         if metadata.design().mode == Mode::Append {
-            self.align_logs(vec![&mut export.0]).await?;
-            let fields;
-            (fields, sources) = LogExport::columns(&export.infer_schema(self).await?, &metadata);
             ranges = export.ranges_after(&metadata.position().unwrap_or_default());
             metadata.evolve(&fields, Evolution::KeepColumns);
         }
@@ -95,7 +97,8 @@ impl Session {
             files.push(found);
         }
         let columns = metadata.schema().fields.clone();
-        let tail = Tail { log: export.0, ranges, sources, schema: schema_of(&columns), columns };
+        let schema = schema_of(&columns, &sources);
+        let tail = Tail { log: export.0, ranges, sources, columns, schema };
         Ok(Some(Arc::new(Archive {
             store,
             files,
@@ -106,9 +109,51 @@ impl Session {
 }
 
 /// Returns the schema of these columns. A type with field ids would differ from the same type elsewhere in a statement.
-fn schema_of(columns: &[Field]) -> SchemaRef {
-    let typed = |it: &Arc<_>| pyralog_values::Type::of_field(it).field(it.name());
-    Arc::new(Schema::new(arrow_fields(columns).iter().map(typed).collect::<Vec<_>>()))
+fn schema_of(columns: &[Field], sources: &[TableColumn]) -> SchemaRef {
+    let typed = |(column, field): (&Field, &FieldRef)| {
+        let source = sources.iter().find(|it| it.field.name() == column.source());
+        let source = source.map_or(Type::Unknown, |it| Type::of_field(&it.field));
+        logged_type(&Type::of_field(field), &source).field(field.name())
+    };
+    Arc::new(Schema::new(columns.iter().zip(&arrow_fields(columns)).map(typed).collect::<Vec<_>>()))
+}
+
+/// Gives the strings in a column the types that they have in the log, so that they compare and sort alike in both.
+fn logged_type(stored: &Type, source: &Type) -> Type {
+    match (stored, source) {
+        (Type::Text, Type::Mixed | Type::TimestampText) => source.clone(),
+        (Type::Array(stored), Type::Array(source)) => logged_type(stored, source).array(),
+        (Type::Record(stored), Type::Record(source)) => {
+            let field = |(name, own): &(String, Type)| {
+                let source = source.iter().find(|it| it.0 == *name);
+                (name.clone(), logged_type(own, source.map_or(&Type::Unknown, |it| &it.1)))
+            };
+            Type::Record(stored.iter().map(field).collect())
+        }
+        _ => stored.clone(),
+    }
+}
+
+/// Converts the strings of a table to mixed values, where a type has them.
+fn read_mixed(values: &ArrayRef, own: &Type) -> ArrayRef {
+    let nulls = values.nulls().cloned();
+    match own {
+        Type::Mixed => map_texts(values, mixed::of_text),
+        Type::Array(element) => {
+            let lists = values.as_list::<i32>();
+            column::list(lists.offsets().clone(), read_mixed(lists.values(), element), nulls)
+        }
+        Type::Record(fields) => {
+            let columns = values.as_struct().columns().iter().zip(fields.iter());
+            column::record(
+                own.arrow(),
+                columns.map(|(it, field)| read_mixed(it, &field.1)).collect(),
+                nulls,
+                values.len(),
+            )
+        }
+        _ => Arc::clone(values),
+    }
 }
 
 #[async_trait]
@@ -131,7 +176,7 @@ impl TableProvider for Archive {
         let mut tail = self.tail.clone();
         if let Some(indexes) = projection {
             tail.columns = indexes.iter().map(|it| self.tail.columns[*it].clone()).collect();
-            tail.schema = schema_of(&tail.columns);
+            tail.schema = Arc::new(tail.schema.project(indexes)?);
             tail.sources
                 .retain(|source| tail.columns.iter().any(|it| it.source() == source.field.name()));
         }
@@ -143,7 +188,8 @@ impl TableProvider for Archive {
         )
         .with_file_groups(FileGroup::new(self.files.clone()).split_files(streams))
         .with_statistics(Statistics::new_unknown(&schema).with_num_rows(rows));
-        let tail = Arc::new(StreamingTableExec::try_new(
+        let types: Vec<_> = schema.fields().iter().map(|it| Type::of_field(it)).collect();
+        let mut plan: Arc<dyn ExecutionPlan> = Arc::new(StreamingTableExec::try_new(
             schema,
             vec![Arc::new(tail)],
             None,
@@ -151,10 +197,22 @@ impl TableProvider for Archive {
             false,
             None,
         )?);
-        if self.files.is_empty() {
-            return Ok(tail);
+        if !self.files.is_empty() {
+            plan = UnionExec::try_new(vec![DataSourceExec::from_data_source(files.build()), plan])?;
         }
-        UnionExec::try_new(vec![DataSourceExec::from_data_source(files.build()), tail])
+        if types.iter().all(|it| mixed::as_text(it) == *it) {
+            return Ok(plan);
+        }
+        Ok(HookExec::above(plan, "ReadMixed", move |input, partition, context| {
+            let types = types.clone();
+            let batches = input.execute(partition, context)?.map(move |rows| {
+                let rows = rows?;
+                let columns =
+                    rows.columns().iter().zip(&types).map(|(it, own)| read_mixed(it, own));
+                Ok(RecordBatch::try_new(rows.schema(), columns.collect())?)
+            });
+            Ok(batches.boxed())
+        }))
     }
 }
 

@@ -35,6 +35,27 @@ fn an_archive_keeps_its_rows_through_truncation_and_changes_of_type() {
 }
 
 #[test]
+fn an_archive_compares_mixed_values_and_times_like_its_log() {
+    let lake = Lake::new();
+    let exported = [
+        r#"{"n": 10, "o": {"l": [9]}, "at": "2026-01-01T09:00:00+09:00"}"#,
+        r#"{"n": "[a] [b]", "o": {"l": ["{x}"]}, "at": "2026-01-01T01:00:00Z"}"#,
+    ];
+    lake.shop.served.fill("a", 1, exported);
+    lake.create("a", "");
+    lake.shop.served.fill("a", 1, [r#"{"n": 9, "at": "2026-01-01T02:00:00Z"}"#]);
+    let queries = [
+        "SELECT n, to_jsonb(n) AS j, to_jsonb(o) AS o FROM {} ORDER BY n",
+        "SELECT _offset FROM {} WHERE at < '2026-01-01T01:30Z' OR n = 9 ORDER BY at",
+    ];
+    let on = |table| queries.map(|it| lake.run(&it.replace("{}", table)));
+    let expected = on("a");
+    assert_eq!(expected[1], "_offset\n0\n1\n2\n");
+    lake.shop.served.truncate("a", 0, 2);
+    assert_eq!(on("iceberg.t"), expected);
+}
+
+#[test]
 fn each_file_of_a_partitioned_table_has_one_period() {
     let lake = Lake::new();
     lake.shop.served.fill("a", 1, []);
