@@ -14,7 +14,8 @@ use datafusion::arrow::ipc::reader::StreamDecoder;
 use datafusion::arrow::ipc::writer::StreamWriter;
 use datafusion::execution::{SpillFile, SpillWriter};
 use futures_util::TryStreamExt as _;
-use pyralog_client::{Permission, Producer, ProducerConfig, Record, Timestamp};
+use pyralog_client::{LogProperty, Permission, Producer, ProducerConfig, Record, Timestamp};
+use pyralog_http::json_line::{self, KeyPath};
 use pyralog_sql::ast::{Insert, ObjectName, Query, SetExpr, TableObject};
 use pyralog_sql::syntax::dotted;
 use pyralog_values::cast::Context;
@@ -75,9 +76,14 @@ impl Session {
         if columns.system[2].is_some_and(|it| columns.types[it].is_number()) {
             self.warn("a number in `_time` counts microseconds since 1970: convert it with to_timestamp or to_timestamp_millis".to_owned());
         }
+        let properties = log.client.log_properties(&log.name).await?;
+        let time_field = LogProperty::time_field(&properties)
+            .map(str::parse)
+            .transpose()
+            .map_err(Failure::usage)?;
         let file = self.disk().create_tmp_file("rows to insert")?;
         let writer = StreamWriter::try_new(file.open_writer()?, &record_schema())?;
-        let mut spool = Spool { columns, writer, rows: 0 };
+        let mut spool = Spool { columns, time_field, writer, rows: 0 };
         self.execute(&bound, &tables, &mut spool).await?;
         spool.writer.finish()?;
         spool.writer.get_mut().finish()?;
@@ -111,6 +117,8 @@ pub(crate) fn write_count(sink: &mut dyn Sink, count: u64) -> Result<(), Failure
 /// A sink that converts rows to records, and writes them to a temporary file.
 struct Spool {
     columns: Columns,
+    /// The field that the log has declared as the time of its events.
+    time_field: Option<KeyPath>,
     writer: StreamWriter<Box<dyn SpillWriter>>,
     rows: usize,
 }
@@ -122,8 +130,28 @@ impl Sink for Spool {
 
     fn write(&mut self, rows: &RecordBatch) -> Result<(), Failure> {
         self.rows += rows.num_rows();
-        Ok(self.writer.write(&self.columns.records(rows)?)?)
+        let mut parts = self.columns.parts(rows)?;
+        if let Some(field) = &self.time_field {
+            parts[1] = event_times(field, &parts[1], &parts[4])?;
+        }
+        Ok(self.writer.write(&RecordBatch::try_new(record_schema(), parts)?)?)
     }
+}
+
+/// Takes each missing time from a field of the value.
+fn event_times(field: &KeyPath, times: &ArrayRef, values: &ArrayRef) -> Result<ArrayRef, Failure> {
+    let rows = times.as_primitive::<Int64Type>().iter().zip(values.as_binary::<i32>());
+    let times = rows.map(|row| {
+        let (None, Some(value)) = row else { return Ok(row.0) };
+        json_line::record(value, None).map_err(|error| error.to_string())?;
+        Ok(field.time(value)?.map(Timestamp::get))
+    });
+    let times = times.collect::<Result<Int64Array, String>>().map_err(|problem| {
+        Failure::usage(problem)
+            .with_sqlstate("22007")
+            .hint("the log takes its times from a JSON field, unless a row has `_time`")
+    })?;
+    Ok(Arc::new(times))
 }
 
 /// Returns the columns of the temporary file: the partition, the time, the key, the headers and the value.
@@ -192,7 +220,8 @@ impl Columns {
         }
     }
 
-    fn records(&self, rows: &RecordBatch) -> Result<RecordBatch, Failure> {
+    /// Returns the columns of [`record_schema`].
+    fn parts(&self, rows: &RecordBatch) -> Result<Vec<ArrayRef>, Failure> {
         let (schema, environment) = (record_schema(), &self.environment);
         let parts = [0, 2, 3, 4, 5].into_iter().zip(schema.fields()).map(|(part, field)| {
             let Some(at) =
@@ -226,8 +255,7 @@ impl Columns {
             };
             Ok::<_, Failure>(cast(&values, field.data_type())?)
         });
-        let parts = parts.collect::<Result<_, _>>()?;
-        Ok(RecordBatch::try_new(schema, parts)?)
+        parts.collect()
     }
 }
 

@@ -58,6 +58,7 @@ const ARROWS: [(&str, &[&str]); 41] = [
             "pyralog-state",
             "pyralog-formats",
             "pyralog-client",
+            "pyralog-http",
             "pyralog-iceberg",
             "pyralog-objects",
             "pyralog-text",

@@ -140,7 +140,7 @@ impl KeyPath {
             value.into()
         };
         let time = str::from_utf8(&text).ok().and_then(event_time).ok_or_else(|| {
-            format!("the field {self} is neither in the form of ISO 8601 nor a number of seconds to nanoseconds since 1970")
+            format!("the field {self} is neither in the form of ISO 8601 nor a Unix time from 1973 to 2286, in seconds to nanoseconds")
         });
         time.map(|it| Some(Timestamp::new(it)))
     }

@@ -247,6 +247,25 @@ fn a_range_of_times_and_the_newest_records_read_little() {
 }
 
 #[test]
+fn an_insert_uses_the_time_field_of_its_log() {
+    let served = Served::start();
+    served.fill("a", 1, []);
+    served.declare_time_field("a", "o.at");
+    let insert = |rows: &str| {
+        served.ask(&format!("INSERT INTO a (_time, value) VALUES {rows}"), Format::Csv)
+    };
+    let rows =
+        r#"(NULL, '{"o": {"at": "2020-01-01T09:00+09:00"}}'), (timestamptz '2021-01-01Z', 'text')"#;
+    for (invalid, problem) in [("text", "not a JSON document"), (r#"{"o": {"at": 5}}"#, "1973")] {
+        let failure = insert(&format!("{rows}, (NULL, '{invalid}')")).unwrap_err();
+        assert!(failure.message().contains(problem), "{}", failure.message());
+    }
+    insert(rows).unwrap();
+    let dates = served.ask("SELECT _time::date AS day FROM a ORDER BY _offset", Format::Csv);
+    assert_eq!(dates.unwrap(), "day\n2020-01-01\n2021-01-01\n");
+}
+
+#[test]
 fn the_latest_times_of_a_field_are_found_in_any_copy() {
     let folder = tempfile::tempdir().unwrap();
     let served = Served::start_with(DataConfig::Dir(folder.path().join("data")));

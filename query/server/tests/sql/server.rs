@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use pyralog_client::blocking::Client;
 use pyralog_client::{
-    ClientConfig, LogConfig, LogOptions, ProducerConfig, Record, Security, Timestamp,
+    ClientConfig, LogConfig, LogOptions, LogProperty, ProducerConfig, Record, Security, Timestamp,
 };
 use pyralog_query::output::{Format, Printer};
 use pyralog_query::{Bridge, Failure, Session, Settings, parse};
@@ -82,6 +82,15 @@ impl Served {
             producer.send_detached(record).unwrap();
         }
         producer.close().unwrap();
+    }
+
+    pub(crate) fn declare_time_field(&self, log: &str, field: &str) {
+        let set = async {
+            let client =
+                pyralog_client::Client::connect([self.address()], ClientConfig::default()).await?;
+            Ok(client.set_log_property(log, LogProperty::TIME_FIELD, Some(field)).await?)
+        };
+        self.bridge.run(None, set).unwrap();
     }
 
     /// Removes the records of a partition before an offset.
