@@ -19,19 +19,20 @@ def gate() -> None:
     require("curl", "ip", "mkfs.ext4")
     TASKS["format"].run([])
     build()
-    # The suites often wait for their clients, so the lints get the idle CPU time.
+    # The suites and the tests often wait for their clients, so the lints get the idle CPU time.
     command = ["chrt", "--idle", "0", sys.executable, "tools/task", "lint"]
     with subprocess.Popen(command, stdin=subprocess.DEVNULL, process_group=0) as linting:
         try:
             for suite in TASKS.values():
                 if suite.gate is not None:
                     suite.run(suite.gate)
+            if not linting.poll():
+                TASKS["test"].run([])
             if linting.wait() != 0:
                 raise TaskError("the lints failed")
         finally:
             if linting.poll() is None:
                 os.killpg(linting.pid, signal.SIGTERM)
-    TASKS["test"].run([])
 
 
 @task("format")

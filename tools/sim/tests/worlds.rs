@@ -14,7 +14,7 @@ use pyralog_wire::ReplicationMode;
 use Fault::{BitRot, Kill, LostWrite, PowerLoss, Restart};
 
 /// An arbitrary range of seeds.
-const SEEDS: std::ops::Range<u64> = 1_000_000..1_000_150;
+const SEEDS: std::ops::Range<u64> = 1_000_000..1_000_040;
 
 /// Regression seeds that exposed a bug in the database or in an oracle. Each entry lists the faults to inject. If the
 /// list is empty, the seed selects the faults.

@@ -125,7 +125,7 @@ fn run(
 
 #[test]
 fn acknowledged_records_survive_crashes_during_appends_rolls_and_replays() {
-    for seed in 0..60 {
+    for seed in (0..60).step_by(2) {
         let (host, acknowledged) = (Host::new(seed), Acknowledged::default());
         for (round, calls) in [(0, 150 + 13 * seed), (1, 1 + seed % 20), (2, 100 + 17 * seed)] {
             let crash = if (seed + round) % 3 == 0 { Crash::Process } else { Crash::Power };

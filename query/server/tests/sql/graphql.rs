@@ -429,7 +429,7 @@ fn depth_cost_and_size_are_limited() {
         ),
         (format!("{{ {} }}", aliases(33, "t { id }")), "32 tables"),
         (format!("{{ t(id_in: [{}]) {{ id }} }}", "1 ".repeat(10_001)), "10000 values"),
-        (format!("{{ t {{ {} }} }}", nested("up { tByUpId {", 5, "id")), "250000 rows"),
+        (format!("{{ t(limit: 26) {{ {} }} }}", nested("up { tByUpId {", 2, "id")), "250000 rows"),
         (format!("{{ tByKey(id: 1) {{ {} }} }}", aliases(17, "s")), "larger than 16 MiB"),
         (
             format!(

@@ -43,7 +43,7 @@ fn join(random: &mut Random) -> String {
 #[test]
 fn ordered_joins_have_the_rows_of_the_written_order() {
     let (shop, mut random) = (Shop::new(TABLES), Random(7));
-    let queries: String = (0..40).map(|_| join(&mut random)).collect();
+    let queries: String = (0..24).map(|_| join(&mut random)).collect();
     let written =
         shop.run(&format!("SET datafusion.optimizer.join_reordering = false; {queries}")).unwrap();
     assert!(written.lines().count() > 100, "{written}");

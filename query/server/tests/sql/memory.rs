@@ -46,15 +46,15 @@ fn a_call_fails_before_it_builds_a_huge_value() {
 #[test]
 fn a_join_holds_only_its_smaller_side() {
     let folder = tempfile::tempdir().unwrap();
-    let rows = "SELECT repeat('a', 100) || nullif(value, 1) AS s FROM range(800000)";
+    let rows = "SELECT repeat('a', 400) || nullif(value, 1) AS s FROM range(220000)";
     for format in ["parquet", "csv"] {
         let file = format!("'{}/many.{format}'", folder.path().display());
         result(&format!("COPY ({rows}) TO {file}"));
         let define = format!("CREATE EXTERNAL TABLE t STORED AS {format} LOCATION {file}");
         for table in [&*file, "t"] {
-            let few = "VALUES (repeat('a', 100) || '2'), ('b')";
+            let few = "VALUES (repeat('a', 400) || '2'), ('b')";
             let sql = format!("{define}; SELECT count(*) AS c FROM {table} WHERE s NOT IN ({few})");
-            assert_eq!(result(&sql), "c\n799998\n", "{sql}");
+            assert_eq!(result(&sql), "c\n219998\n", "{sql}");
         }
     }
 }

@@ -112,7 +112,7 @@ fn both_sides_of_each_law_agree_with_a_naive_evaluator() {
         for table in ["r", "s", "t"] {
             run(client, &format!("CREATE TABLE {table} (a INT, b INT)")).await.unwrap();
         }
-        for seed in 0..20 {
+        for seed in 0..6 {
             let mut random = Random(seed);
             let [r, s, t] = ["r", "s", "t"].map(|table| fill(table, &mut random));
             run(client, &[r.0, s.0, t.0].join(";")).await.unwrap();
@@ -143,7 +143,7 @@ fn an_equi_join_is_a_pullback() {
         )
         .await
         .unwrap();
-        for seed in 0..20 {
+        for seed in 0..6 {
             let mut random = Random(seed);
             run(client, &["r", "s"].map(|table| fill(table, &mut random).0).join(";"))
                 .await

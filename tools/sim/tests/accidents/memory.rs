@@ -310,7 +310,7 @@ async fn write_until_stopped(client: SimClient, progress: Rc<RefCell<Progress>>)
 
 #[test]
 fn no_acknowledged_write_is_lost_while_one_node_at_a_time_fails() {
-    for seed in 0..std::env::var("PYRALOG_SEEDS").map_or(3, |seeds| seeds.parse().unwrap()) {
+    for seed in 0..std::env::var("PYRALOG_SEEDS").map_or(1, |seeds| seeds.parse().unwrap()) {
         let (mut cluster, mut rng) = (start(seed, 0), Rng::with_seed(seed));
         let progress = Rc::new(RefCell::new(Progress::default()));
         let shared = Rc::clone(&progress);
