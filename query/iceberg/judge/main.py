@@ -117,7 +117,7 @@ class Judge:
             code = re.sub(r'"spark.jars.packages", "[^"]*"', f'"spark.jars", "{SPARK_JAR}"', code)
             command = ["bash", "-euc", code] if language == "sh" else [sys.executable, "-c", code]
             environment = self.lake.environment | {"PATH": f"{self.lake.program.parent}:{os.environ['PATH']}"}
-            environment["SPARK_LOCAL_IP"] = "127.0.0.1"
+            environment |= {"SPARK_LOCAL_IP": "127.0.0.1", "JAVA_HOME": os.environ.get("JAVA_HOME", "")}
             done = subprocess.run(command, env=environment, cwd=self.lake.home, text=True, capture_output=True)
             assert done.returncode == 0, code + done.stderr[-3000:]
         print("manual: the examples work")

@@ -74,10 +74,13 @@ def judge_iceberg(program: Path, *arguments: str) -> None:
     tools.check_types("query/iceberg/judge")
     if "s3" in arguments:
         tools.install("moto[s3,server]==5.2.7")
+    env = {}
     if "--spark" in arguments:
         tools.install("pyspark==4.1.4")
+        # Spark 4.1 does not start on Java 25.
+        env["JAVA_HOME"] = conda(TOOLS / "spark-java", "openjdk=21").parent / "lib/jvm"
         jar(tools.home, "org.apache.iceberg:iceberg-spark-runtime-4.1_2.13:1.12.0")
-    tools.run("query/iceberg/judge/main.py", "--program", program, *arguments)
+    tools.run("query/iceberg/judge/main.py", "--program", program, *arguments, env=env)
 
 
 def linted_node(name: str, source: str) -> Path:
