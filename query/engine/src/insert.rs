@@ -15,6 +15,7 @@ use datafusion::arrow::ipc::writer::StreamWriter;
 use datafusion::execution::{SpillFile, SpillWriter};
 use futures_util::TryStreamExt as _;
 use pyralog_client::{LogProperty, Permission, Producer, ProducerConfig, Record, Timestamp};
+use pyralog_formats::time_spec::event_time;
 use pyralog_http::json_line::{self, KeyPath};
 use pyralog_sql::ast::{Insert, ObjectName, Query, SetExpr, TableObject};
 use pyralog_sql::syntax::dotted;
@@ -73,9 +74,6 @@ impl Session {
             bound.columns.iter().map(|it| it.1.clone()).collect(),
             self.environment(),
         )?;
-        if columns.system[2].is_some_and(|it| columns.types[it].is_number()) {
-            self.warn("a number in `_time` counts microseconds since 1970: convert it with to_timestamp or to_timestamp_millis".to_owned());
-        }
         let properties = log.client.log_properties(&log.name).await?;
         let time_field = LogProperty::time_field(&properties)
             .map(str::parse)
@@ -136,6 +134,17 @@ impl Sink for Spool {
         }
         Ok(self.writer.write(&RecordBatch::try_new(record_schema(), parts)?)?)
     }
+}
+
+/// Reads a number as `produce` does, whose magnitude gives its unit.
+fn unix_time(number: &str) -> Result<i64, Failure> {
+    // The text of a large float has an exponent.
+    let time = event_time(number).or_else(|| event_time(&number.parse::<f64>().ok()?.to_string()));
+    time.ok_or_else(|| {
+        Failure::usage(format!("`_time` is {number}, which is not a Unix time from 1973 to 2286"))
+            .with_sqlstate("22008")
+            .hint("convert it with to_timestamp or to_timestamp_micros")
+    })
 }
 
 /// Takes each missing time from a field of the value.
@@ -244,8 +253,13 @@ impl Columns {
                 pyralog_values::cast::array(values, own, &to.into(), Context::Explicit, environment)
             };
             let values = match (SYSTEM[part], own) {
-                ("_time", _) if !own.is_number() => to(Type::TimestampTz)?,
-                ("_partition" | "_time", _) => to(Type::BigInt)?,
+                ("_time", _) if own.is_number() => {
+                    let texts = cell_texts(values, own, environment);
+                    let times = texts.iter().map(|it| it.map(unix_time).transpose());
+                    Arc::new(times.collect::<Result<Int64Array, _>>()?)
+                }
+                ("_time", _) => to(Type::TimestampTz)?,
+                ("_partition", _) => to(Type::BigInt)?,
                 ("_headers", Type::Map(it)) if matches!(**it, Type::Text | Type::Bytea) => {
                     Arc::clone(values)
                 }

@@ -160,6 +160,9 @@ fn the_time_of_an_inserted_record_is_read_like_a_cast() {
     shop.served.fill("w", 1, [r#"{"n":0}"#]);
     shop.run("INSERT INTO w (n, _time) VALUES (1, '2020-01-01 10:00')").unwrap();
     shop.check("SELECT _time FROM w WHERE n = 1", "2020-01-01T10:00:00Z\n");
-    let output = shop.command("INSERT INTO w (n, _time) VALUES (2, 1700000000)").output().unwrap();
-    assert!(String::from_utf8_lossy(&output.stderr).contains("counts microseconds"));
+    for number in ["1700000000", "1700000000000", "1.7e15::float8", "1700000000000000000"] {
+        shop.run(&format!("INSERT INTO w (n, _time) VALUES (2, {number})")).unwrap();
+    }
+    shop.check("SELECT count(*) FROM w WHERE _time = to_timestamp(1700000000)", "\n4\n");
+    assert!(shop.run("INSERT INTO w (n, _time) VALUES (3, 5)").unwrap_err().contains("1973"));
 }
