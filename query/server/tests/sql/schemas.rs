@@ -101,7 +101,7 @@ fn a_commit_succeeds_exactly_if_a_full_check_of_its_result_does() {
             UNION ALL SELECT x.id FROM n x JOIN n y ON y.id = x.a JOIN n z ON z.code = y.b JOIN n w ON w.code = x.b
             JOIN n v ON v.id = z.a WHERE v.id <> w.id";
         let (mut random, mut outcomes) = (Random(41), std::collections::BTreeMap::new());
-        for step in 0..150 {
+        for step in 0..300 {
             // Random changes soon leave mostly nulls, which satisfy the equation trivially.
             if step % 6 == 0 {
                 let reset =
@@ -131,7 +131,7 @@ fn a_commit_succeeds_exactly_if_a_full_check_of_its_result_does() {
             assert_eq!(result.is_ok(), violations == 0, "{sql}: {result:?}");
             *outcomes.entry(result.err().map(|it| it[..5].to_owned())).or_insert(0) += 1;
         }
-        assert!(outcomes.len() == 3 && outcomes.values().all(|count| *count > 2), "{outcomes:?}");
+        assert!(outcomes.len() == 3 && outcomes.values().all(|count| *count > 5), "{outcomes:?}");
     });
 }
 
